@@ -6,7 +6,7 @@
 //! ```text
 //! seed addresses ──> join ──> Membership on disk ──> Transport
 //!
-//! replication ── poll ──> upstream ── update ──> ViewReplica ──> ViewObserver (the broker)
+//! replication ── subscribe ──> upstream ── update ──> ViewReplica ──> ViewObserver (the broker)
 //!      `── on failure: switch to another core, or restore from a snapshot
 //!
 //! proposer ── commands ──> upstream ──> leader
@@ -15,7 +15,7 @@
 //! Start with [`Replicant::start`]. The modules, from the lowest layer up; a module imports only
 //! from those listed before it:
 //!
-//! - `core_selector`, `lease`, `readiness`, `view_replica`: decisions, without I/O.
+//! - `core_selector`, `lease`, `readiness`, `reports`, `view_replica`: decisions, without I/O.
 //! - `identity`, `observer`, `platform`, `settings`: what is stored on disk, and what the
 //!   embedding process supplies.
 //! - `identity_store`, `view`, `upstream`, `status`: the owners of the node's state.
@@ -39,6 +39,7 @@ mod proposer;
 mod readiness;
 mod registration;
 mod replication;
+mod reports;
 mod services;
 mod settings;
 mod status;

@@ -54,7 +54,10 @@ impl MessageLog {
         self.client.catch_up(self, read).await
     }
 
-    pub(crate) async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+    pub(crate) async fn fetch_group(
+        &self,
+        fetch: GroupFetch,
+    ) -> Result<Vec<Assignment>, FeedRefusal> {
         self.check_synced()?;
         let origin = self.identity.origin();
         self.client

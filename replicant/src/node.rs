@@ -192,7 +192,7 @@ impl Replicant {
     }
 
     /// Fetches messages for this node's members of a shared subscription.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, FeedRefusal> {
         self.log.fetch_group(fetch).await
     }
 

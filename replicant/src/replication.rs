@@ -1,34 +1,40 @@
-//! Replicates the view by long-polling the feed of the upstream core. Switches to another core when
+//! Replicates the view from the feed that the upstream core pushes. Switches to another core when
 //! the upstream fails, and restores from a snapshot when the feed cannot be resumed.
 //!
 //! Along with the changes come *notices*: instructions for this node alone, such as to disconnect a
 //! client that was taken over. A revision is *processed* once its changes are applied and its
-//! notices carried out. Polls also request renewals of this node's lease.
+//! notices carried out. The node's reports say how far that is, and request renewals of its lease.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::join_all;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
-use quorate_model::protocol::feed::{FeedRequest, FeedResponse, FeedUpdate, ResyncReason};
+use quorate_model::protocol::feed::{
+    FeedReport, FeedRequest, FeedResponse, FeedStart, FeedUpdate, HEARTBEAT_INTERVAL, Heartbeat,
+    ResyncReason,
+};
 use quorate_model::state::RestoringView;
 use quorate_model::state::view::ClusterView;
-use quorate_transport::{Backoff, ClusterClock, Service, Transport};
+use quorate_transport::{Backoff, ClusterClock, Service, Subscription, Transport, aligned_delay};
 use tokio::time::Instant;
 
 use crate::core_selector::CoreSelector;
 use crate::identity_store::IdentityStore;
 use crate::readiness::StageEvent;
+use crate::reports::{ReportKind, ReportSchedule};
 use crate::settings::ReplicantSettings;
 use crate::status::Status;
 use crate::upstream::Upstream;
 use crate::view::View;
-use crate::view_replica::{Divergence, PartialEntry};
+use crate::view_replica::{self, Divergence, PartialEntry};
 
-/// A core holds a poll for at most 300 ms, so a core that has not responded within this timeout is
-/// considered failed.
-const POLL_TIMEOUT: Duration = Duration::from_millis(750);
-/// Timeout for a snapshot chunk, and the upper limit for the first poll after a failover, when many
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(750);
+/// Updates that wait for this node are merged up to about this size.
+const MAX_MERGED_BYTES: usize = 1 << 20;
+/// Timeout for a snapshot chunk, and the upper limit for subscribing after a failover, when many
 /// replicants may reach the same core at once.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A snapshot transfer cannot continue on another core. From this chunk on, about 10 MB in, a
@@ -41,7 +47,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// An upstream that obtains no lease renewal for this long may be cut off from the leader. The
 /// timeout leaves time to switch cores before the lease expires.
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long to wait for the other cores' revisions. Short, because polling pauses meanwhile.
+/// How long to wait for the other cores' revisions. Short, because replication pauses meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 const HUNG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// When the leader fails, all cores notice within about this time of each other.
@@ -107,7 +113,7 @@ impl Replication<'_> {
     pub(crate) async fn run(&self) -> RolledBack {
         let node = self.identity.origin().node;
         let mut selector = CoreSelector::new(node);
-        // Consecutive upstream failures since the last successful poll.
+        // Consecutive upstream failures since a core last answered a heartbeat.
         let mut failures = 0;
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut snapshot_log = LogThrottle::default();
@@ -180,60 +186,29 @@ impl Replication<'_> {
         {
             return Some(interruption);
         }
-        let mut timeout = first_poll_timeout(*failures);
-        // The sequence number of the last poll that renewed the lease, and when this node learnt of
-        // the renewal.
+        let start = self.view.feed_start()?;
+        let mut feed = match Feed::subscribe(self, core, start, subscribe_timeout(*failures)).await
+        {
+            Ok(feed) => feed,
+            Err(interruption) => return Some(interruption),
+        };
+        // The sequence number of the last request that renewed the lease, and when this node learnt
+        // of the renewal.
         let mut last_renewal = (self.status.lease().granted_seq(), Instant::now());
-        // Collects an entry that is too large for one response.
-        let mut partial = PartialEntry::default();
-        let mut first_poll_seq = None;
         let mut cut_off_since: Option<Instant> = None;
-        // After a failure, ask for a lease only once the core has responded. Otherwise a node that
-        // can send but not receive would delay the expiry of its lease, and with it the takeover of
-        // its clients.
-        let mut asks_for_lease = *failures == 0;
         loop {
-            // Without polls the lease expires. The node learns of that, and rejoins, only once the
-            // broker has recovered.
+            // Without reports the lease expires. The node learns of that, and rejoins, only once
+            // the broker has recovered.
             while self.settings.observer.is_broker_hung() {
                 tokio::time::sleep(HUNG_CHECK_INTERVAL).await;
             }
-            let poll_seq = asks_for_lease.then(|| self.status.lease().record_poll(Instant::now()));
-            let poll = self.view.next_poll(partial.offset(), poll_seq)?;
-            let requested_at = Instant::now();
-            let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;
-            let mut update = match response {
-                Ok(FeedResponse::Update(update)) => update,
-                Ok(FeedResponse::Resync(ResyncReason::HistoryMismatch)) => {
-                    return Some(Interruption::RolledBack);
-                }
-                Ok(FeedResponse::Resync(reason)) => {
-                    return Some(Interruption::SnapshotRequired(reason));
-                }
-                Ok(other) => {
-                    return Some(Interruption::UpstreamFailed(format!(
-                        "unexpected response to a poll: {other:?}"
-                    )));
-                }
+            let update = match feed.next_update().await {
+                Ok(update) => update,
                 Err(interruption) => return Some(interruption),
             };
-            if let Some(cluster_time) = update.cluster_time {
-                self.clock.observe(cluster_time, requested_at);
-            }
-            // A core obtains a lease only after applying all that was committed before the poll.
-            // The first sequence number may be shared with an earlier poll of another core.
-            first_poll_seq = first_poll_seq.or(poll_seq);
-            let is_confirmed = first_poll_seq.is_some() && update.leased_poll_seq > first_poll_seq;
-            if is_confirmed && update.core_revision < poll.after {
-                return Some(Interruption::RolledBack);
-            }
-            // Only a poll that the core may hold shows that the normal timeout suffices.
-            if asks_for_lease {
-                timeout = POLL_TIMEOUT;
+            if update.answers_heartbeat {
                 *failures = 0;
             }
-            asks_for_lease = true;
-            partial.reassemble(&mut update);
             let is_caught_up = update.revision >= update.core_revision;
             let is_core_lagging = update.is_core_lagging;
             let cut_off_at = update.may_core_be_cut_off.then_some(update.core_revision);
@@ -308,13 +283,12 @@ impl Replication<'_> {
     async fn process_update(&self, mut update: FeedUpdate) -> Result<(), Divergence> {
         self.view.apply(&update, self.identity.origin().node)?;
         if !update.notices.is_empty() {
-            // The notices must be carried out before the next poll reports this revision as
-            // processed.
+            // The notices must be carried out before this revision is reported as processed.
             let notices = std::mem::take(&mut update.notices);
             self.settings.observer.notices(notices).await;
         }
-        self.status.lease().record_response(
-            update.leased_poll_seq,
+        self.status.lease().record_update(
+            update.granted_seq,
             update.core_revision,
             update.revision,
         );
@@ -358,9 +332,8 @@ impl Replication<'_> {
     async fn fetch_chunk(&self, core: NodeId, chunk: u32) -> Result<FeedResponse, Interruption> {
         let mut attempt = 1;
         loop {
-            // The core counts a snapshot request as a poll for the purposes of the lease.
-            let poll_seq = self.status.lease().record_poll(Instant::now());
-            let request = FeedRequest::Snapshot { chunk, poll_seq };
+            let lease_seq = self.status.lease().record_request(Instant::now());
+            let request = FeedRequest::Snapshot { chunk, lease_seq };
             let result = call_feed(self.transport, core, &request, MAX_REQUEST_TIMEOUT).await;
             if result.is_ok() || chunk < FIRST_RETRIED_CHUNK || attempt == MAX_CHUNK_ATTEMPTS {
                 return result;
@@ -376,6 +349,153 @@ impl Replication<'_> {
     }
 }
 
+/// A subscription to the feed of one core.
+struct Feed<'a> {
+    node: &'a Replication<'a>,
+    subscription: Subscription,
+    /// The response to the subscription itself, until it is taken.
+    first_update: Option<FeedUpdate>,
+    partial: PartialEntry,
+    schedule: ReportSchedule,
+    first_lease_seq: Option<u64>,
+}
+
+impl<'a> Feed<'a> {
+    async fn subscribe(
+        node: &'a Replication<'a>,
+        core: NodeId,
+        start: FeedStart,
+        timeout: Duration,
+    ) -> Result<Self, Interruption> {
+        let requested_at = Instant::now();
+        let subscribing =
+            node.transport
+                .subscribe(core, Service::Feed, start.encode().into(), timeout);
+        let (response, subscription) = subscribing.await.map_err(Interruption::upstream_failed)?;
+        let mut feed = Self {
+            node,
+            subscription,
+            first_update: None,
+            partial: PartialEntry::default(),
+            schedule: ReportSchedule::new(Instant::now(), timeout),
+            first_lease_seq: None,
+        };
+        let update = feed.receive(&response)?;
+        feed.correct_clock(&update, requested_at);
+        feed.first_update = Some(update);
+        Ok(feed)
+    }
+
+    /// Waits for an update, and merges those that have arrived behind it. An update with notices
+    /// takes a turn of every reactor, so a busy node would never catch up one by one.
+    async fn next_update(&mut self) -> Result<FeedUpdate, Interruption> {
+        if let Some(update) = self.first_update.take() {
+            return Ok(update);
+        }
+        let response = self.next_response().await?;
+        let mut bytes = response.len();
+        let mut update = self.receive(&response)?;
+        while bytes < MAX_MERGED_BYTES
+            && let Some(Some(response)) = self.subscription.next().now_or_never()
+        {
+            bytes += response.len();
+            update = view_replica::merge(update, self.receive(&response)?);
+        }
+        Ok(update)
+    }
+
+    /// Sends the reports that become due while it waits.
+    async fn next_response(&mut self) -> Result<Bytes, Interruption> {
+        let mut awaited = self.node.view.watch_awaited();
+        loop {
+            self.send_due_report()?;
+            let waiting_since = Instant::now();
+            let deadline = self.schedule.deadline(waiting_since);
+            let response = tokio::select! {
+                biased;
+                response = self.subscription.next() => Some(response.ok_or_else(stream_closed)?),
+                Ok(()) = awaited.changed() => None,
+                () = tokio::time::sleep_until(deadline) => None,
+            };
+            self.schedule.record_wait(waiting_since.elapsed());
+            if let Some(response) = response {
+                return Ok(response);
+            }
+            if self.schedule.has_timed_out() {
+                return Err(Interruption::upstream_failed("no answer to a heartbeat"));
+            }
+        }
+    }
+
+    fn send_due_report(&mut self) -> Result<(), Interruption> {
+        let node = self.node;
+        let now = Instant::now();
+        let progress = node.view.progress();
+        let heartbeat_delay = aligned_delay(node.clock.now(), HEARTBEAT_INTERVAL);
+        let heartbeat = match self.schedule.take_due(progress, now, heartbeat_delay) {
+            None => return Ok(()),
+            Some(ReportKind::Progress) => None,
+            Some(ReportKind::Heartbeat) => Some(Heartbeat {
+                cursors: node.upstream.cursors(),
+            }),
+        };
+        let lease_seq = node.status.lease().record_request(now);
+        self.first_lease_seq.get_or_insert(lease_seq);
+        let report = FeedReport {
+            processed: progress.processed,
+            awaited: progress.awaited,
+            lease_seq,
+            heartbeat,
+        };
+        if !node
+            .transport
+            .report(&self.subscription, report.encode().into())
+        {
+            return Err(stream_closed());
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, response: &[u8]) -> Result<FeedUpdate, Interruption> {
+        let mut update = decode_update(response)?;
+        if let Some(sent_at) = self.schedule.record_update(&update) {
+            self.correct_clock(&update, sent_at);
+        }
+        // A core obtains a lease only after applying all that was committed before the request.
+        // The first sequence number may be shared with an earlier request to another core.
+        let is_confirmed =
+            self.first_lease_seq.is_some() && update.granted_seq > self.first_lease_seq;
+        if is_confirmed && update.core_revision < update.revision {
+            return Err(Interruption::RolledBack);
+        }
+        self.partial.reassemble(&mut update);
+        Ok(update)
+    }
+
+    /// `update` answers what this node has sent at `sent_at`.
+    fn correct_clock(&self, update: &FeedUpdate, sent_at: Instant) {
+        if let Some(cluster_time) = update.cluster_time {
+            self.node.clock.observe(cluster_time, sent_at);
+        }
+    }
+}
+
+fn decode_update(response: &[u8]) -> Result<FeedUpdate, Interruption> {
+    match FeedResponse::decode(response).map_err(Interruption::upstream_failed)? {
+        FeedResponse::Update(update) => Ok(update),
+        FeedResponse::Resync(ResyncReason::HistoryMismatch) => Err(Interruption::RolledBack),
+        FeedResponse::Resync(reason) => Err(Interruption::SnapshotRequired(reason)),
+        FeedResponse::Refused(refusal) => Err(Interruption::upstream_failed(refusal)),
+        FeedResponse::SnapshotChunk { .. } | FeedResponse::Proposed { .. } => Err(
+            Interruption::upstream_failed("unexpected response in the feed"),
+        ),
+    }
+}
+
+fn stream_closed() -> Interruption {
+    Interruption::upstream_failed("the stream to the core has closed")
+}
+
 /// Whether another core is ahead of a cut-off upstream. In an idle cluster no core applies more, so
 /// contact with the majority counts too: the upstream cannot relay this node's proposals.
 fn is_ahead(
@@ -386,11 +506,11 @@ fn is_ahead(
         || applied == upstream_applied && !may_be_cut_off && cut_off_for >= CUT_OFF_SKEW
 }
 
-/// The timeout for the first polls to a core. Doubles with repeated failures, in case the cores are
-/// merely overloaded.
-fn first_poll_timeout(failures: u32) -> Duration {
+/// The timeout for a subscription and its first heartbeat. Doubles with repeated failures, in case
+/// the cores are merely overloaded.
+fn subscribe_timeout(failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(2);
-    MAX_REQUEST_TIMEOUT.min(POLL_TIMEOUT * (1 << doublings))
+    MAX_REQUEST_TIMEOUT.min(SUBSCRIBE_TIMEOUT * (1 << doublings))
 }
 
 async fn call_feed(
@@ -409,9 +529,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_poll_timeout_doubles_up_to_the_limit() {
+    fn subscribe_timeout_doubles_up_to_the_limit() {
         let timeouts =
-            [0, 1, 2, 3, 4, u32::MAX].map(|failures| first_poll_timeout(failures).as_millis());
+            [0, 1, 2, 3, 4, u32::MAX].map(|failures| subscribe_timeout(failures).as_millis());
         assert_eq!(timeouts, [750, 750, 1_500, 3_000, 3_000, 3_000]);
     }
 

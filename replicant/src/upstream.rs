@@ -1,6 +1,7 @@
 //! The replicant's connection to the cluster: its transport, and the core that it replicates from
 //! and sends its requests to.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
+use quorate_model::session::ReactorCursor;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Replies, RequestRejection};
 use quorate_transport::{Backoff, Service, Transport};
@@ -32,6 +34,8 @@ pub(crate) struct Upstream {
     /// `None` while the node is not a member.
     transport: Mutex<Option<Transport>>,
     current: watch::Sender<Option<(NodeId, Transport)>>,
+    /// The latest cursor of each reactor, which every heartbeat repeats.
+    cursors: Mutex<BTreeMap<u8, ReactorCursor>>,
 }
 
 impl Upstream {
@@ -50,7 +54,16 @@ impl Upstream {
     /// Returns the transport, for the caller to shut down.
     pub(crate) fn disconnect(&self) -> Option<Transport> {
         self.current.send_replace(None);
+        self.cursors.lock().clear();
         self.transport.lock().take()
+    }
+
+    pub(crate) fn set_cursor(&self, cursor: ReactorCursor) {
+        self.cursors.lock().insert(cursor.reactor, cursor);
+    }
+
+    pub(crate) fn cursors(&self) -> Vec<ReactorCursor> {
+        self.cursors.lock().values().cloned().collect()
     }
 
     /// Sends one control request to any other member and decodes the response.

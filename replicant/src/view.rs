@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::feed::{FeedPoll, FeedUpdate, VIEW_LOG_TARGET};
+use quorate_model::protocol::feed::{FeedStart, FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::RestoredView;
 use quorate_model::state::view::ClusterView;
 use quorate_sync::ShardedLock;
@@ -17,9 +17,10 @@ use tokio::sync::watch;
 
 use crate::identity_store::IdentityStore;
 use crate::observer::ViewObserver;
+use crate::reports::Progress;
 use crate::view_replica::{Divergence, ViewReplica};
 
-/// Freeing a view with this many routes would delay the next poll, so another thread does it.
+/// Freeing a view with this many routes would delay the feed, so another thread does it.
 const LARGE_VIEW_ROUTES: usize = 100_000;
 
 pub(crate) struct View {
@@ -39,6 +40,8 @@ pub(crate) struct View {
     upstream_revision: AtomicU64,
     /// The visibility watermark: every node that serves clients has applied this revision.
     watermark: watch::Sender<Revision>,
+    /// The highest revision that a task has waited for `watermark` to reach.
+    awaited: watch::Sender<Revision>,
     snapshots: AtomicU64,
     divergences: AtomicU64,
 }
@@ -54,6 +57,7 @@ impl View {
             processed: AtomicU64::new(0),
             upstream_revision: AtomicU64::new(0),
             watermark: watch::Sender::default(),
+            awaited: watch::Sender::default(),
             snapshots: AtomicU64::new(0),
             divergences: AtomicU64::new(0),
         }
@@ -111,6 +115,7 @@ impl View {
         self.processed.store(0, Relaxed);
         self.upstream_revision.store(0, Relaxed);
         self.watermark.send_replace(Revision::default());
+        self.awaited.send_replace(Revision::default());
         self.applied.send_replace(Revision::default());
     }
 
@@ -162,26 +167,28 @@ impl View {
         self.processed.store(update.revision.get(), Relaxed);
         self.upstream_revision
             .store(update.core_revision.get(), Relaxed);
-        self.watermark.send_if_modified(|current| {
-            let advanced = update.watermark > *current;
-            *current = update.watermark.max(*current);
-            advanced
-        });
+        raise(&self.watermark, update.watermark);
     }
 
-    /// Builds the poll that continues from the view. `offset` is how many bytes of the next entry
-    /// have already arrived. Returns `None` without a view.
-    pub(crate) fn next_poll(&self, offset: u64, poll_seq: Option<u64>) -> Option<FeedPoll> {
+    /// Where the feed continues from the view. `None` without a view.
+    pub(crate) fn feed_start(&self) -> Option<FeedStart> {
         let replica = self.replica.read();
         let replica = replica.as_ref()?;
-        Some(FeedPoll {
+        Some(FeedStart {
             after: replica.revision(),
             chain_hash: replica.chain_hash(),
-            offset,
-            processed: Revision::new(self.processed.load(Relaxed)),
-            watermark: *self.watermark.borrow(),
-            poll_seq,
         })
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        Progress {
+            processed: Revision::new(self.processed.load(Relaxed)),
+            awaited: *self.awaited.borrow(),
+        }
+    }
+
+    pub(crate) fn watch_awaited(&self) -> watch::Receiver<Revision> {
+        self.awaited.subscribe()
     }
 
     /// The candidates for the upstream: the cores in the view that are not leaving, plus those
@@ -226,6 +233,9 @@ impl View {
 
     /// Waits until the visibility watermark reaches `revision`.
     pub(crate) async fn wait_until_visible(&self, revision: Revision) {
+        if revision > self.watermark() {
+            raise(&self.awaited, revision);
+        }
         let mut watermark = self.watermark.subscribe();
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
     }
@@ -241,6 +251,15 @@ impl View {
     pub(crate) fn count_divergence(&self) {
         self.divergences.fetch_add(1, Relaxed);
     }
+}
+
+/// Wakes the receivers only if `revision` is higher than the current value.
+fn raise(value: &watch::Sender<Revision>, revision: Revision) {
+    value.send_if_modified(|current| {
+        let is_higher = revision > *current;
+        *current = revision.max(*current);
+        is_higher
+    });
 }
 
 #[cfg(test)]
@@ -287,8 +306,7 @@ mod tests {
         // A stale watermark would release SUBACKs early on this node, and a stale `processed`
         // revision on every node.
         assert_eq!(view.watermark(), Revision::default());
-        let poll = view.next_poll(0, None).unwrap();
-        assert_eq!(poll.processed, Revision::default());
+        assert_eq!(view.progress(), Progress::default());
         assert_eq!(view.lag(), 0);
     }
 }

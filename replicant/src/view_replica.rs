@@ -47,11 +47,6 @@ pub(crate) struct UpdateEffects {
 pub(crate) struct PartialEntry(Vec<u8>);
 
 impl PartialEntry {
-    /// The number of bytes buffered, which is where the next page must start.
-    pub(crate) fn offset(&self) -> u64 {
-        self.0.len() as u64
-    }
-
     /// Buffers the page in `update.partial`, if any. The last page of an entry arrives as the first
     /// element of `update.changes` instead; this method replaces that element with the whole entry.
     pub(crate) fn reassemble(&mut self, update: &mut FeedUpdate) {
@@ -62,6 +57,19 @@ impl PartialEntry {
             *last_page = std::mem::take(&mut self.0);
         }
         self.0.append(&mut update.partial);
+    }
+}
+
+/// Combines two consecutive, reassembled updates into one.
+pub(crate) fn merge(mut earlier: FeedUpdate, mut later: FeedUpdate) -> FeedUpdate {
+    earlier.changes.append(&mut later.changes);
+    earlier.notices.append(&mut later.notices);
+    FeedUpdate {
+        digest: later.digest.or(earlier.digest),
+        changes: earlier.changes,
+        notices: earlier.notices,
+        answers_heartbeat: earlier.answers_heartbeat || later.answers_heartbeat,
+        ..later
     }
 }
 
@@ -161,7 +169,9 @@ pub(crate) mod tests {
             notices: Vec::new(),
             core_revision: Revision::new(revision),
             watermark: Revision::new(0),
-            leased_poll_seq: None,
+            announced: Revision::new(revision),
+            granted_seq: None,
+            answers_heartbeat: false,
         }
     }
 
@@ -210,11 +220,11 @@ pub(crate) mod tests {
             partial.reassemble(&mut response);
             replica.apply(&response).unwrap();
         }
-        assert_eq!(partial.offset(), 20);
+        assert_eq!(partial.0.len(), 20);
         let mut response = update(6, vec![encoded[20..].to_vec()], None);
         partial.reassemble(&mut response);
         replica.apply(&response).unwrap();
         assert_eq!(replica.view().setting("key"), Some("value"));
-        assert_eq!(partial.offset(), 0);
+        assert_eq!(partial.0.len(), 0);
     }
 }

@@ -73,12 +73,17 @@ impl ClusterClock {
 /// A task that calls this in a loop runs once per `interval`. A single sleep takes at least a quarter
 /// of it, and at most a quarter more.
 pub async fn sleep_aligned(now: Timestamp, interval: Duration) {
+    tokio::time::sleep(aligned_delay(now, interval)).await;
+}
+
+/// How long [`sleep_aligned`] sleeps.
+pub fn aligned_delay(now: Timestamp, interval: Duration) -> Duration {
     let interval_ms = (interval.as_millis() as u64).max(1);
     let mut delay_ms = interval_ms - now.get() % interval_ms;
     if 4 * delay_ms < interval_ms {
         delay_ms += interval_ms;
     }
-    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+    Duration::from_millis(delay_ms)
 }
 
 #[cfg(test)]

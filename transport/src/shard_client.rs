@@ -4,12 +4,14 @@
 //! it, so if the response is late, the request is *hedged*: it is also sent to the next replica,
 //! and the first response counts. A failed core thus costs a short delay instead of a timeout.
 //!
-//! A tail read is a subscription: the shard's leader goes on pushing what follows its response.
+//! Tail reads and group polls are subscriptions: the shard's leader goes on pushing what follows its
+//! response, and the caller's next read or poll takes what has arrived.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt, TryFutureExt};
@@ -28,6 +30,7 @@ use tokio::time::Instant;
 use crate::connection::backoff::Backoff;
 use crate::endpoint::Transport;
 use crate::rpc::service::Service;
+use crate::rpc::subscription::Subscription;
 
 /// Long enough for a core to wait out a leader election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -87,14 +90,42 @@ pub async fn subscribe_to_log(
     request: &LogRequest,
     timeout: Duration,
 ) -> Result<(LogReply, PushedReplies), FeedRefusal> {
+    let sent_at = Instant::now();
     let subscribing = transport.subscribe(to, Service::Log, request.encode().into(), timeout);
     let (first, subscription) = subscribing.await.map_err(FeedRefusal::unavailable)?;
     let first = LogReply::decode(&first).map_err(FeedRefusal::unavailable)?;
-    let pushed = futures::stream::unfold(subscription, |mut subscription| async move {
-        let reply = LogReply::decode(&subscription.next().await?).ok()?;
-        Some((reply, subscription))
+    let receiver = ReplyReceiver {
+        transport: transport.clone(),
+        subscription,
+        last_keep_alive: matches!(request, LogRequest::FetchGroup(_)).then_some(sent_at),
+    };
+    let pushed = futures::stream::unfold(receiver, |mut receiver| async move {
+        let reply = receiver.next().await?;
+        Some((reply, receiver))
     });
     Ok((first, pushed.boxed()))
+}
+
+struct ReplyReceiver {
+    transport: Transport,
+    subscription: Subscription,
+    /// `None` for a tail read, which needs no keep-alives because it withholds nothing from others.
+    last_keep_alive: Option<Instant>,
+}
+
+impl ReplyReceiver {
+    async fn next(&mut self) -> Option<LogReply> {
+        if let Some(last) = &mut self.last_keep_alive
+            && last.elapsed() >= GroupFetchRequest::KEEP_ALIVE_INTERVAL
+        {
+            *last = Instant::now();
+            if !self.transport.report(&self.subscription, Bytes::new()) {
+                return None;
+            }
+        }
+        let encoded = self.subscription.next().await?;
+        LogReply::decode(&encoded).ok()
+    }
 }
 
 /// The cores that store `shard`, according to `view`.
@@ -112,6 +143,16 @@ pub struct ShardClient {
     sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
     /// By shard. A read takes its shard's entry, and returns it if it is still of use.
     tails: Mutex<BTreeMap<u8, TailSubscription>>,
+    /// By shard and reactor, and taken by a poll in the same way.
+    consumers: Mutex<BTreeMap<(u8, u8), GroupSubscription>>,
+}
+
+/// The leader regards what it has pushed as delivered, so a subscription that is dropped before its
+/// last reply must end its fetch session.
+struct GroupSubscription {
+    core: NodeId,
+    session: u64,
+    replies: PushedReplies,
 }
 
 struct TailSubscription {
@@ -224,9 +265,9 @@ impl ShardClient {
                     .await?
             }
         };
+        let is_continued = served.reply.is_continued_by(served.core);
         let mut messages = tail_messages(served.reply.response)?;
-        // Any other core learns late what is committed, or may be cut off.
-        if served.reply.leader != Some(served.core) {
+        if !is_continued {
             return Ok(messages);
         }
         let mut replies = served.pushed;
@@ -249,18 +290,32 @@ impl ShardClient {
         if subscription.next_read != read {
             return None;
         }
-        let core = subscription.core;
-        let mut replies = subscription.replies;
-        let Ok(reply) = tokio::time::timeout(READ_HEDGE, replies.next()).await else {
+        let pushed = self.next_pushed(
+            read.shard,
+            subscription.core,
+            subscription.replies,
+            READ_HEDGE,
+        );
+        pushed.await.ok()
+    }
+
+    async fn next_pushed(
+        &self,
+        shard: u8,
+        core: NodeId,
+        mut replies: PushedReplies,
+        timeout: Duration,
+    ) -> Result<Served<PushedReplies>, FeedRefusal> {
+        let Ok(reply) = tokio::time::timeout(timeout, replies.next()).await else {
             self.routes.lock().suspect(core, Instant::now());
-            return None;
+            return Err(FeedRefusal::unavailable("the core has fallen silent"));
         };
-        let reply = reply?;
-        self.routes.lock().on_reply(read.shard, core, reply.leader);
-        if matches!(reply.response, LogResponse::Refused(_)) {
-            return None;
+        let reply = reply.ok_or_else(subscription_closed)?;
+        self.routes.lock().on_reply(shard, core, reply.leader);
+        if let LogResponse::Refused(refusal) = reply.response {
+            return Err(refusal);
         }
-        Some(Served {
+        Ok(Served {
             core,
             reply,
             pushed: replies,
@@ -285,22 +340,90 @@ impl ShardClient {
     }
 
     /// Makes one attempt, because a fetch changes what the shard's leader has assigned to the node.
+    /// A poll returns all the assignments that have arrived, oldest first, and a report none.
     pub async fn fetch_group(
         &self,
         cores: &impl LogCores,
         request: GroupFetchRequest,
-    ) -> Result<Assignment, FeedRefusal> {
-        match self
-            .call(
-                cores,
-                &LogRequest::FetchGroup(request),
-                None,
-                GROUP_FETCH_TIMEOUT,
-            )
-            .await?
-        {
-            LogResponse::Assigned(assignment) => Ok(assignment),
-            _ => Err(unexpected_response()),
+    ) -> Result<Vec<Assignment>, FeedRefusal> {
+        if request.fetch.report.is_none() {
+            return self.poll_group(cores, request).await;
+        }
+        let request = LogRequest::FetchGroup(request);
+        self.call(cores, &request, None, GROUP_FETCH_TIMEOUT)
+            .await?;
+        Ok(Vec::new())
+    }
+
+    async fn poll_group(
+        &self,
+        cores: &impl LogCores,
+        poll: GroupFetchRequest,
+    ) -> Result<Vec<Assignment>, FeedRefusal> {
+        let shard = poll.fetch.shard;
+        let consumer = (shard, poll.fetch.reactor);
+        let session = poll.fetch.session;
+        let served = match self.take_group_subscription(consumer, session) {
+            Some(GroupSubscription { core, replies, .. }) => {
+                self.next_pushed(shard, core, replies, GROUP_FETCH_TIMEOUT)
+                    .await?
+            }
+            None => {
+                let request = LogRequest::FetchGroup(poll);
+                let subscribe = |core| cores.subscribe(core, &request, GROUP_FETCH_TIMEOUT);
+                self.try_replicas(cores, &request, None, subscribe).await?
+            }
+        };
+        let core = served.core;
+        let mut reply = served.reply;
+        let mut replies = served.pushed;
+        let mut assignments = Vec::new();
+        let mut bytes = 0;
+        loop {
+            let is_last = !reply.is_continued_by(core) || cores.local_node() == Some(core);
+            let LogResponse::Assigned(assignment) = reply.response else {
+                return Err(unexpected_response());
+            };
+            bytes += assignment.batch.bytes();
+            assignments.push(assignment);
+            if is_last {
+                return Ok(assignments);
+            }
+            if bytes >= MAX_MERGED_BYTES {
+                break;
+            }
+            let Some(arrived) = replies.next().now_or_never() else {
+                break;
+            };
+            reply = arrived.ok_or_else(subscription_closed)?;
+        }
+        let subscription = GroupSubscription {
+            core,
+            session,
+            replies,
+        };
+        self.keep_group_subscription(consumer, subscription);
+        Ok(assignments)
+    }
+
+    fn take_group_subscription(
+        &self,
+        consumer: (u8, u8),
+        session: u64,
+    ) -> Option<GroupSubscription> {
+        let mut consumers = self.consumers.lock();
+        if consumers.get(&consumer)?.session != session {
+            return None;
+        }
+        consumers.remove(&consumer)
+    }
+
+    /// The last poll of an ended fetch session may finish after the first poll of the next.
+    fn keep_group_subscription(&self, consumer: (u8, u8), subscription: GroupSubscription) {
+        let mut consumers = self.consumers.lock();
+        let current = consumers.get(&consumer);
+        if current.is_none_or(|current| current.session < subscription.session) {
+            consumers.insert(consumer, subscription);
         }
     }
 
@@ -435,7 +558,7 @@ fn merge_arrived(messages: &mut TailMessages, replies: &mut PushedReplies, leade
     while messages.batch.bytes() < MAX_MERGED_BYTES
         && let Some(arrived) = replies.next().now_or_never()
     {
-        let Some(reply) = arrived.filter(|reply| reply.leader == Some(leader)) else {
+        let Some(reply) = arrived.filter(|reply| reply.is_continued_by(leader)) else {
             return false;
         };
         let LogResponse::Messages(following) = reply.response else {
@@ -471,6 +594,10 @@ fn tail_messages(response: LogResponse) -> Result<TailMessages, FeedRefusal> {
         LogResponse::Messages(messages) => Ok(messages),
         _ => Err(unexpected_response()),
     }
+}
+
+fn subscription_closed() -> FeedRefusal {
+    FeedRefusal::unavailable("the stream to the core has closed")
 }
 
 fn unexpected_response() -> FeedRefusal {

@@ -314,12 +314,12 @@ impl LogClient {
         let shard = request.shard;
         let session = request.session;
         let is_poll = request.report.is_none();
-        let done = move |response: Result<Assignment, Unavailable>| {
+        let done = move |response: Result<Vec<Assignment>, Unavailable>| {
             mailboxes[reactor].push(ReactorEvent::GroupResponse(Box::new(GroupResponse {
                 shard,
                 session,
                 is_poll,
-                assignment: response.ok(),
+                assignments: response.ok(),
             })));
         };
         self.control.fetch_for_group(request, Box::new(done));

@@ -22,6 +22,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Commits and applies `commands` in order, after everything the same caller proposed before,
     /// then calls `done` from any thread. `done` is called exactly once per call, in call order,
     /// and after a commit only once the view includes it; cursor commits are not part of the view.
+    /// A reactor's cursor may commit after `done`, but never before the commands that precede it.
     /// There is no timeout: without a quorum, the call stays pending.
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
@@ -86,8 +87,8 @@ pub type ReadCallback = Box<dyn FnOnce(Result<TailMessages, Unavailable>) + Send
 /// Receives the result of [`ControlPlane::catch_up`].
 pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + Send>;
 
-/// Receives the result of [`ControlPlane::fetch_for_group`].
-pub type AssignmentCallback = Box<dyn FnOnce(Result<Assignment, Unavailable>) + Send>;
+/// Receives the result of [`ControlPlane::fetch_for_group`]: the assignments, oldest first.
+pub type AssignmentCallback = Box<dyn FnOnce(Result<Vec<Assignment>, Unavailable>) + Send>;
 
 /// Receives the outcome of a proposal.
 pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;

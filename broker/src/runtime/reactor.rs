@@ -1228,7 +1228,8 @@ impl Reactor {
 
     fn on_group_response(&mut self, response: GroupResponse) {
         let shard = response.shard;
-        if let Some(assignment) = self.group_handler().on_response(response) {
+        for assignment in self.group_handler().on_response(response) {
+            self.group_handler().on_cursors(shard, &assignment);
             let mut messages = assignment.batch.messages().peekable();
             for deliveries in assignment.deliveries.chunk_by(|a, b| a.offset == b.offset) {
                 let offset = deliveries[0].offset;

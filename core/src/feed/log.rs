@@ -1,11 +1,12 @@
 //! Records the changes of each applied Raft entry in the feed's ring buffer.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::feed::{self, FeedPoll, ResyncReason};
+use quorate_model::ids::{Digest, NodeId, Revision};
+use quorate_model::protocol::feed::{self, ResyncReason};
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use tokio::sync::watch;
@@ -18,7 +19,27 @@ use crate::state::observer::ApplyObserver;
 /// beyond which they are evicted too.
 const RING_BYTES: usize = 64 << 20;
 /// Size limit of the changes in one response. A larger entry is split across several responses.
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
+
+/// How far a core has sent the feed to a replicant.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SentPosition {
+    pub(super) revision: Revision,
+    pub(super) chain_hash: Digest,
+    /// The bytes of the next entry's changes that have been sent as pages.
+    pub(super) paged_bytes: usize,
+}
+
+impl SentPosition {
+    pub(super) fn advance(&mut self, sent: &RingRange) {
+        if sent.end.revision > self.revision {
+            self.paged_bytes = 0;
+        }
+        self.paged_bytes += sent.partial.len();
+        self.revision = sent.end.revision;
+        self.chain_hash = sent.end.chain_hash;
+    }
+}
 
 /// Observes the Raft state machine: records each applied entry for the feed, then passes it on to
 /// the observer it wraps.
@@ -26,8 +47,10 @@ pub(crate) struct FeedLog {
     /// `None` while the cluster has no replicants, which saves the ring's memory.
     ring: Mutex<Option<Ring>>,
     /// The revision of the last restored snapshot or entry that is not [quiet](Applied::is_quiet).
-    /// Only those wake the long polls. It changes while `ring` is locked.
+    /// Only those wake all replicants. It changes while `ring` is locked.
     announced: watch::Sender<Revision>,
+    /// For each subscribed replicant, the revision of the last quiet entry that it waits for.
+    proposed: Mutex<BTreeMap<NodeId, watch::Sender<Revision>>>,
     inner: Arc<dyn ApplyObserver>,
 }
 
@@ -36,12 +59,19 @@ impl FeedLog {
         Self {
             ring: Mutex::default(),
             announced: watch::Sender::default(),
+            proposed: Mutex::default(),
             inner,
         }
     }
 
     pub(crate) fn watch_announced(&self) -> watch::Receiver<Revision> {
         self.announced.subscribe()
+    }
+
+    pub(super) fn watch_proposed_by(&self, node: NodeId) -> watch::Receiver<Revision> {
+        let mut proposed = self.proposed.lock();
+        proposed.retain(|_, sender| !sender.is_closed());
+        proposed.entry(node).or_default().subscribe()
     }
 
     /// The newest revisions, between which there are only quiet entries.
@@ -67,26 +97,28 @@ impl FeedLog {
         }
     }
 
-    /// Reads the changes after the poll's position and moves the pin of `node` there. Returns
-    /// `None` if there is nothing to send yet. An error says why the replicant must start again
-    /// from a snapshot.
-    pub(crate) fn read_after(
+    /// Keeps the entries after `revision` for `node`.
+    pub(super) fn pin(&self, node: NodeId, revision: Revision) {
+        if let Some(ring) = &mut *self.ring.lock() {
+            ring.pin(node, revision);
+        }
+    }
+
+    /// Returns `None` if there is nothing to send yet. An error says why the replicant must start
+    /// again from a snapshot.
+    pub(super) fn read_after(
         &self,
         node: NodeId,
-        poll: &FeedPoll,
+        sent: SentPosition,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
-        match &mut *self.ring.lock() {
-            Some(ring) => {
-                ring.pin(node, poll.after);
-                ring.read_after(
-                    node,
-                    poll.after,
-                    poll.chain_hash,
-                    offset,
-                    MAX_RESPONSE_BYTES,
-                )
-            }
+        match &*self.ring.lock() {
+            Some(ring) => ring.read_after(
+                node,
+                sent.revision,
+                sent.chain_hash,
+                sent.paged_bytes,
+                MAX_RESPONSE_BYTES,
+            ),
             // This core has not yet applied the entry that admitted the replicant.
             None => Ok(None),
         }
@@ -100,7 +132,16 @@ impl FeedLog {
     /// and go. `applied` is `None` for blank and Raft membership entries.
     fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
         let mut ring = self.ring.lock();
-        if !applied.is_some_and(Applied::is_quiet) {
+        if let Some(quiet) = applied.filter(|applied| applied.is_quiet()) {
+            let proposed = self.proposed.lock();
+            for sender in quiet
+                .waiting_nodes
+                .iter()
+                .filter_map(|node| proposed.get(node))
+            {
+                sender.send_replace(state.revision());
+            }
+        } else {
             self.announced.send_replace(state.revision());
         }
         if !state.view().has_replicants() {

@@ -1,4 +1,4 @@
-//! The feed: the ordered stream of view changes that replicants poll from a core.
+//! The feed: the ordered stream of view changes that a core pushes to its replicants.
 //!
 //! ```text
 //! applied entries ──> FeedLog (Ring) ──┐
@@ -11,10 +11,12 @@
 //!
 //! - `log`, `ring`: the in-memory buffer of recent entries.
 //! - `pins`: the entries that replicants still need, which must not be evicted yet.
-//! - `server`: serves polls, snapshot requests and proposals.
-//! - `subscribers`: the progress and lease of each polling replicant.
+//! - `server`: pushes updates, and serves reports, snapshot requests and proposals.
+//! - `subscribers`: the progress and lease of each replicant.
+//! - `cursors`: commits the cursors in the replicants' heartbeats.
 //! - `transfers`: snapshots being sent in chunks.
 
+mod cursors;
 mod log;
 mod pins;
 mod ring;
@@ -22,6 +24,8 @@ mod server;
 mod subscribers;
 mod transfers;
 
+pub(crate) use cursors::ReportedCursors;
 pub(crate) use log::FeedLog;
 pub(crate) use server::FeedServer;
 pub(crate) use subscribers::{FeedSubscribers, SubscriberReport};
+pub(crate) use transfers::Transfers;

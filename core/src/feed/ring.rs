@@ -32,7 +32,7 @@ pub(crate) struct RingEntry {
     pub(crate) notices: Vec<(NodeId, Notice)>,
 }
 
-/// The consecutive entries that go into one poll response.
+/// The consecutive entries that go into one update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RingRange {
     /// The replicant's position once it has applied `changes`.
@@ -267,7 +267,7 @@ mod tests {
         let rest = read_all(&ring, 18);
         assert_eq!((rest.end, rest.changes.len()), (position(20), 1));
         assert_eq!(read_after(&ring, 20, UNLIMITED), Ok(None));
-        // A replicant that previously polled another core may be ahead of this one.
+        // A replicant that comes from another core may be ahead of this one.
         assert_eq!(read_after(&ring, 25, UNLIMITED), Ok(None));
     }
 

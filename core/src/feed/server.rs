@@ -1,21 +1,24 @@
-//! Serves the feed RPCs of replicants: long polls, requests for snapshot chunks, and proposals to
-//! relay to the leader. Polls also ask for lease renewals.
+//! Serves the feed to replicants: their subscriptions and reports, requests for snapshot chunks, and
+//! proposals to relay to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::Urgency;
-use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
+use quorate_model::protocol::feed::{
+    FeedRefusal, FeedReport, FeedRequest, FeedResponse, FeedStart, FeedUpdate, ResyncReason,
+};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
 use quorate_model::state::permissions::may_replicant_propose;
-use quorate_transport::{KnownPeer, RefusalLog};
+use quorate_transport::{KnownPeer, RefusalLog, ServedSubscription};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use super::log::FeedLog;
+use super::cursors::ReportedCursors;
+use super::log::{FeedLog, SentPosition};
 use super::subscribers::FeedSubscribers;
 use super::transfers::Transfers;
 use crate::health::Health;
@@ -23,67 +26,40 @@ use crate::metrics::Role;
 use crate::peers::cluster_time::ClusterTime;
 use crate::state::core::Core;
 
-/// How long a poll is held when there is nothing to send. Must stay well below the timeout after
-/// which a replicant switches to another core.
-const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
-/// The same on a core that lags or may be cut off, so that the replicant can switch soon.
-const LAGGING_POLL_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often a core that lags or may be cut off says so, so that the replicant can switch soon.
+const LAGGING_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// With this many routes, encoding a snapshot on the leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
-    core: Core,
-    log: Arc<FeedLog>,
-    subscribers: Arc<FeedSubscribers>,
-    transfers: Transfers,
-    watermark: watch::Receiver<Revision>,
-    refusals: Arc<RefusalLog>,
-    health: Arc<Health>,
-    time: Arc<ClusterTime>,
+    pub(crate) core: Core,
+    pub(crate) log: Arc<FeedLog>,
+    pub(crate) subscribers: Arc<FeedSubscribers>,
+    pub(crate) cursors: Arc<ReportedCursors>,
+    pub(crate) transfers: Transfers,
+    pub(crate) watermark: watch::Receiver<Revision>,
+    /// Closes when the lease agent stops, which it does first when the core shuts down. The
+    /// replicants' progress then no longer reaches the leader, so they must switch to another core.
+    pub(crate) lease_agent_running: watch::Receiver<()>,
+    pub(crate) refusals: Arc<RefusalLog>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) time: Arc<ClusterTime>,
 }
 
 impl FeedServer {
-    pub(crate) fn new(
-        core: Core,
-        log: Arc<FeedLog>,
-        subscribers: Arc<FeedSubscribers>,
-        watermark: watch::Receiver<Revision>,
-        refusals: Arc<RefusalLog>,
-        health: Arc<Health>,
-        time: Arc<ClusterTime>,
-    ) -> Self {
-        Self {
-            core,
-            log,
-            subscribers,
-            transfers: Transfers::default(),
-            watermark,
-            refusals,
-            health,
-            time,
-        }
-    }
-
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let response = match FeedRequest::decode(request) {
-            Ok(_) if !self.is_current_member(from) => {
-                FeedResponse::Refused(FeedRefusal::unavailable(
-                    "this core does not know this node yet, or its incarnation is superseded",
-                ))
-            }
-            Ok(FeedRequest::Poll(poll)) => self.poll(from, poll).await,
+            Ok(_) if !self.is_current_member(from) => not_a_member(),
             Ok(FeedRequest::Snapshot { chunk: 0, .. })
                 if self.should_redirect_snapshot(from.node) =>
             {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
-            Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
-                // A snapshot request counts as a poll for the lease, but reports no progress.
+            Ok(FeedRequest::Snapshot { chunk, lease_seq }) => {
                 self.subscribers
-                    .record_poll(from.origin(), Some(poll_seq), None);
-                // Keep the entries after the snapshot in the buffer until the replicant polls for
-                // them.
+                    .record_request(from.origin(), lease_seq, None);
+                // Keep the entries after the snapshot until the replicant subscribes to them.
                 self.log.renew_pin(from.node);
                 let capture_snapshot = || {
                     self.core
@@ -141,75 +117,57 @@ impl FeedServer {
             && self.transfers.try_redirect(replicant)
     }
 
-    /// Long poll: returns on new entries, on a higher visibility watermark, or after
-    /// `LONG_POLL_TIMEOUT`. A poll that asks for no lease returns at once. Quiet entries, and the
-    /// watermark's passing them, are sent with whatever comes next.
-    async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
-        let processed = Some(poll.processed);
+    pub(crate) fn subscribe(
+        self: Arc<Self>,
+        from: KnownPeer,
+        request: &[u8],
+    ) -> ServedSubscription {
+        let start = match FeedStart::decode(request) {
+            Ok(_) if !self.is_current_member(&from) => return only_response(&not_a_member()),
+            Ok(start) => start,
+            Err(error) => {
+                self.refusals
+                    .record_request(from.name.as_str(), &error.to_string());
+                return only_response(&FeedResponse::Refused(FeedRefusal::malformed(error)));
+            }
+        };
+        self.log.pin(from.node, start.after);
+        let demand = watch::Sender::new(Demand::default());
+        let pusher = Pusher::new(Arc::clone(&self), from.clone(), start, demand.subscribe());
+        let responses = futures::stream::unfold(Some(pusher), |pusher| async move {
+            let mut pusher = pusher?;
+            let response = pusher.next_response().await;
+            let is_open = matches!(response, FeedResponse::Update(_));
+            Some((Bytes::from(response.encode()), is_open.then_some(pusher)))
+        });
+        let on_report = move |report: &[u8]| match FeedReport::decode(report) {
+            Ok(report) => {
+                demand.send_if_modified(|demand| demand.add(&report));
+                self.record_report(&from, report);
+            }
+            Err(error) => self
+                .refusals
+                .record_request(from.name.as_str(), &error.to_string()),
+        };
+        ServedSubscription {
+            responses: responses.boxed(),
+            on_report: Box::new(on_report),
+        }
+    }
+
+    fn record_report(&self, from: &KnownPeer, report: FeedReport) {
+        if !self.is_current_member(from) {
+            return;
+        }
+        let origin = from.origin();
         self.subscribers
-            .record_poll(from.origin(), poll.poll_seq, processed);
+            .record_request(origin, report.lease_seq, Some(report.processed));
         self.subscribers
             .signal_progress(from.node, &self.log.quiet_revisions());
-        // A replicant that polls no longer needs its snapshot.
-        self.transfers.finish(from.node);
-        let deadline = if self.health.is_lagging() || self.health.may_be_cut_off() {
-            Instant::now() + LAGGING_POLL_TIMEOUT
-        } else {
-            Instant::now() + LONG_POLL_TIMEOUT
-        };
-        let mut announced = self.log.watch_announced();
-        let mut watermark = self.watermark.clone();
-        loop {
-            // The lease agent stops first when the core shuts down. The replicant's progress then
-            // no longer reaches the leader, so it must switch to another core.
-            if watermark.has_changed().is_err() {
-                return FeedResponse::Refused(FeedRefusal::unavailable("this core is stopping"));
-            }
-            let announced_revision = *announced.borrow_and_update();
-            let visible = *watermark.borrow_and_update();
-            // Read before the log, so that `core_revision` covers every entry that the lease
-            // depends on.
-            let granted_seq = self.subscribers.granted_seq(from.node);
-            let range = match self.log.read_after(from.node, &poll) {
-                Ok(range) => range,
-                Err(reason) => return FeedResponse::Resync(reason),
-            };
-            let timed_out = Instant::now() >= deadline;
-            let has_entries = range.is_some() && announced_revision > poll.after;
-            let has_watermark = visible.min(announced_revision) > poll.watermark;
-            if has_entries || has_watermark || timed_out || poll.poll_seq.is_none() {
-                let empty_update = FeedUpdate {
-                    revision: poll.after,
-                    chain_hash: poll.chain_hash,
-                    digest: None,
-                    changes: Vec::new(),
-                    partial: Vec::new(),
-                    notices: Vec::new(),
-                    core_revision: self.log.last_revision().unwrap_or(poll.after),
-                    watermark: visible,
-                    leased_poll_seq: granted_seq,
-                    is_core_lagging: self.health.is_lagging(),
-                    may_core_be_cut_off: self.health.may_be_cut_off(),
-                    cluster_time: self.time.get(),
-                };
-                return FeedResponse::Update(match range {
-                    None => empty_update,
-                    Some(range) => FeedUpdate {
-                        revision: range.end.revision,
-                        chain_hash: range.end.chain_hash,
-                        digest: Some(range.end.digest),
-                        changes: range.changes,
-                        partial: range.partial,
-                        notices: range.notices,
-                        ..empty_update
-                    },
-                });
-            }
-            tokio::select! {
-                Ok(()) = announced.changed() => {}
-                _ = watermark.changed() => {}
-                () = tokio::time::sleep_until(deadline) => {}
-            }
+        self.log.pin(from.node, report.processed);
+        if let Some(heartbeat) = report.heartbeat {
+            self.transfers.finish(from.node);
+            self.cursors.record(&self.core, origin, heartbeat.cursors);
         }
     }
 
@@ -230,5 +188,159 @@ impl FeedServer {
             .replica()
             .relay(request, bytes, Urgency::Immediate)
             .await
+    }
+}
+
+fn not_a_member() -> FeedResponse {
+    FeedResponse::Refused(FeedRefusal::unavailable(
+        "this core does not know this node yet, or its incarnation is superseded",
+    ))
+}
+
+fn only_response(response: &FeedResponse) -> ServedSubscription {
+    ServedSubscription::new(futures::stream::iter([response.encode().into()]))
+}
+
+/// What the reports of a subscription have asked for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Demand {
+    heartbeats: u64,
+    /// See [`FeedReport::awaited`].
+    awaited: Revision,
+}
+
+impl Demand {
+    /// Returns whether the report asks for more.
+    fn add(&mut self, report: &FeedReport) -> bool {
+        let before = *self;
+        self.heartbeats += u64::from(report.heartbeat.is_some());
+        self.awaited = report.awaited;
+        *self != before
+    }
+}
+
+/// Produces the responses of one subscription. It keeps a position and no queue, so a slow
+/// replicant gets larger updates without delaying others.
+struct Pusher {
+    server: Arc<FeedServer>,
+    replicant: KnownPeer,
+    sent: SentPosition,
+    sent_watermark: Revision,
+    /// The `Demand::heartbeats` that the last update has answered. `None` before the first update.
+    answered_heartbeats: Option<u64>,
+    demand: watch::Receiver<Demand>,
+    announced: watch::Receiver<Revision>,
+    proposed: watch::Receiver<Revision>,
+    watermark: watch::Receiver<Revision>,
+    lease_agent_running: watch::Receiver<()>,
+}
+
+impl Pusher {
+    fn new(
+        server: Arc<FeedServer>,
+        replicant: KnownPeer,
+        start: FeedStart,
+        demand: watch::Receiver<Demand>,
+    ) -> Self {
+        Self {
+            sent: SentPosition {
+                revision: start.after,
+                chain_hash: start.chain_hash,
+                paged_bytes: 0,
+            },
+            sent_watermark: Revision::default(),
+            answered_heartbeats: None,
+            demand,
+            announced: server.log.watch_announced(),
+            proposed: server.log.watch_proposed_by(replicant.node),
+            watermark: server.watermark.clone(),
+            lease_agent_running: server.lease_agent_running.clone(),
+            server,
+            replicant,
+        }
+    }
+
+    async fn next_response(&mut self) -> FeedResponse {
+        let health = &self.server.health;
+        if health.is_lagging() || health.may_be_cut_off() {
+            let _ = tokio::time::timeout(LAGGING_UPDATE_INTERVAL, self.wait_until_due()).await;
+        } else {
+            self.wait_until_due().await;
+        }
+        if self.lease_agent_running.has_changed().is_err() {
+            return FeedResponse::Refused(FeedRefusal::unavailable("this core is stopping"));
+        }
+        if !self.server.is_current_member(&self.replicant) {
+            return not_a_member();
+        }
+        match self.next_update() {
+            Ok(update) => FeedResponse::Update(update),
+            Err(reason) => FeedResponse::Resync(reason),
+        }
+    }
+
+    /// Waits until the replicant needs an update, or the core stops. Other nodes' quiet entries, and
+    /// a watermark that the replicant does not wait for, are sent with whatever comes next.
+    async fn wait_until_due(&mut self) {
+        loop {
+            let demand = *self.demand.borrow_and_update();
+            let announced = *self.announced.borrow_and_update();
+            let proposed = *self.proposed.borrow_and_update();
+            let watermark = *self.watermark.borrow_and_update();
+            let has_heartbeat = self.answered_heartbeats != Some(demand.heartbeats);
+            let has_entries = announced.max(proposed) > self.sent.revision;
+            let awaits_watermark = demand.awaited > self.sent_watermark;
+            let has_watermark = awaits_watermark && watermark > self.sent_watermark;
+            if has_heartbeat || has_entries || has_watermark {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = self.lease_agent_running.changed() => return,
+                Ok(()) = self.demand.changed() => {}
+                Ok(()) = self.announced.changed() => {}
+                Ok(()) = self.proposed.changed() => {}
+                Ok(()) = self.watermark.changed(), if awaits_watermark => {}
+            }
+        }
+    }
+
+    fn next_update(&mut self) -> Result<FeedUpdate, ResyncReason> {
+        let server = &self.server;
+        let node = self.replicant.node;
+        let heartbeats = self.demand.borrow().heartbeats;
+        let answered_heartbeats = self.answered_heartbeats.replace(heartbeats);
+        self.sent_watermark = *self.watermark.borrow();
+        // Read before the log, so that `core_revision` covers every entry that the lease depends on.
+        let granted_seq = server.subscribers.granted_seq(node);
+        let range = server.log.read_after(node, self.sent)?;
+        if let Some(range) = &range {
+            self.sent.advance(range);
+        }
+        let core_revision = server.log.last_revision().unwrap_or(self.sent.revision);
+        let announced = *self.announced.borrow();
+        let mut update = FeedUpdate {
+            revision: self.sent.revision,
+            chain_hash: self.sent.chain_hash,
+            digest: None,
+            changes: Vec::new(),
+            partial: Vec::new(),
+            notices: Vec::new(),
+            core_revision,
+            announced,
+            watermark: self.sent_watermark,
+            granted_seq,
+            answers_heartbeat: answered_heartbeats.unwrap_or(0) != heartbeats,
+            is_core_lagging: server.health.is_lagging(),
+            may_core_be_cut_off: server.health.may_be_cut_off(),
+            cluster_time: server.time.get(),
+        };
+        if let Some(range) = range {
+            update.digest = Some(range.end.digest);
+            update.changes = range.changes;
+            update.partial = range.partial;
+            update.notices = range.notices;
+        }
+        Ok(update)
     }
 }

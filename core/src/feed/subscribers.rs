@@ -1,5 +1,5 @@
-//! Tracks the replicants that poll this core: the latest poll and processed revision of each, and
-//! how much of this the leader knows. They are unrelated to MQTT subscribers.
+//! Tracks the replicants of this core: the latest lease request and processed revision of each,
+//! and how much of this the leader knows. They are unrelated to MQTT subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -26,26 +26,21 @@ pub(crate) struct FeedSubscribers {
 struct Subscriber {
     incarnation: Incarnation,
     last_seen: Instant,
-    /// Sequence number of the latest poll that asked for a lease.
-    poll_seq: Option<u64>,
-    /// Sequence number of the latest poll for which the leader granted a lease.
+    /// Sequence number of the latest request for a lease.
+    lease_seq: u64,
+    /// Sequence number of the latest request for which the leader granted a lease.
     granted_seq: Option<u64>,
     processed: Revision,
     /// The value of `processed` last reported to the leader.
     reported: Option<Revision>,
 }
 
-/// Incarnations whose leases are to be renewed, each with the sequence number of its latest poll.
+/// Incarnations whose leases are to be renewed, each with the sequence number of its latest request.
 pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
 
 impl FeedSubscribers {
-    /// Records a request from a replicant. `processed` is `None` for snapshot requests.
-    pub(crate) fn record_poll(
-        &self,
-        from: Origin,
-        poll_seq: Option<u64>,
-        processed: Option<Revision>,
-    ) {
+    /// Records a report from a replicant, or a snapshot request if `processed` is `None`.
+    pub(crate) fn record_request(&self, from: Origin, lease_seq: u64, processed: Option<Revision>) {
         let mut subscribers = self.by_node.lock();
         let subscriber = subscribers
             .entry(from.node)
@@ -55,11 +50,11 @@ impl FeedSubscribers {
         }
         // Snapshot requests do not signal `arrived`: they are frequent, and the replicant needs no
         // lease until it has loaded the snapshot.
-        if subscriber.granted_seq.is_none() && poll_seq.is_some() && processed.is_some() {
+        if subscriber.granted_seq.is_none() && processed.is_some() {
             self.arrived.notify_one();
         }
         subscriber.last_seen = Instant::now();
-        subscriber.poll_seq = poll_seq.or(subscriber.poll_seq);
+        subscriber.lease_seq = lease_seq;
         // A replicant that fetches a snapshot has discarded its previous lease.
         subscriber.granted_seq = subscriber.granted_seq.filter(|_| processed.is_some());
         subscriber.processed = processed.unwrap_or(subscriber.processed);
@@ -81,8 +76,8 @@ impl FeedSubscribers {
         }
     }
 
-    /// The latest poll of `node` for which the leader granted a lease. The replicant counts its
-    /// lease from the time at which it sent that poll.
+    /// The latest request of `node` for which the leader granted a lease. The replicant counts its
+    /// lease from the time at which it sent that request.
     pub(crate) fn granted_seq(&self, node: NodeId) -> Option<u64> {
         self.by_node
             .lock()
@@ -102,25 +97,25 @@ impl FeedSubscribers {
         }
         let pending = subscribers
             .iter()
-            .filter(|(_, subscriber)| subscriber.granted_seq != subscriber.poll_seq);
-        let pending = pending.filter_map(|(node, subscriber)| {
+            .filter(|(_, subscriber)| subscriber.granted_seq != Some(subscriber.lease_seq));
+        let pending = pending.map(|(node, subscriber)| {
             let node = *node;
             let incarnation = subscriber.incarnation;
-            Some((Origin { node, incarnation }, subscriber.poll_seq?))
+            (Origin { node, incarnation }, subscriber.lease_seq)
         });
         pending.collect()
     }
 
-    /// Records the leader's response to `report`: each poll in it is granted a lease if its
+    /// Records the leader's response to `report`: each request in it is granted a lease if its
     /// incarnation is in `renewed`.
     pub(crate) fn grant_leases(&self, report: &SubscriberReport, renewed: &[Origin]) {
         let renewed: BTreeSet<&Origin> = renewed.iter().collect();
         let mut subscribers = self.by_node.lock();
-        for (origin, poll_seq) in report.iter().filter(|(origin, _)| renewed.contains(origin)) {
+        for (origin, lease_seq) in report.iter().filter(|(origin, _)| renewed.contains(origin)) {
             if let Some(subscriber) = subscribers.get_mut(&origin.node)
                 && subscriber.incarnation == origin.incarnation
             {
-                subscriber.granted_seq = Some(*poll_seq);
+                subscriber.granted_seq = Some(*lease_seq);
             }
         }
     }
@@ -152,33 +147,10 @@ impl Subscriber {
         Self {
             incarnation,
             last_seen: Instant::now(),
-            poll_seq: None,
+            lease_seq: 0,
             granted_seq: None,
             processed: Revision::default(),
             reported: None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn poll_without_a_sequence_number_renews_no_lease() {
-        let replicant = Origin {
-            node: NodeId::new(4),
-            incarnation: Incarnation::new(1),
-        };
-        let subscribers = FeedSubscribers::default();
-        let poll = |poll_seq| {
-            subscribers.record_poll(replicant, poll_seq, Some(Revision::default()));
-            subscribers.pending_renewals()
-        };
-        assert_eq!(poll(None), []);
-        let report = poll(Some(7));
-        assert_eq!(report, [(replicant, 7)]);
-        subscribers.grant_leases(&report, &[replicant]);
-        assert_eq!(poll(None), []);
     }
 }

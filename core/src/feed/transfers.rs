@@ -70,13 +70,13 @@ impl Transfers {
         redirected.insert(node, Instant::now()).is_none()
     }
 
-    /// Drops the transfer of a replicant that has started polling, and so has the whole snapshot.
+    /// Drops the transfer of a replicant that has subscribed, and so has the whole snapshot.
     pub(crate) fn finish(&self, node: NodeId) {
         self.by_node.lock().remove(&node);
         self.remove_abandoned();
     }
 
-    /// Drops idle transfers. Runs on every poll as well as on snapshot requests, because a further
+    /// Drops idle transfers. Runs on every heartbeat and on snapshot requests, because a further
     /// snapshot request may never come.
     fn remove_abandoned(&self) {
         let mut by_node = self.by_node.lock();
@@ -157,7 +157,7 @@ mod tests {
         let transfer_count = || transfers.by_node.lock().len();
         start(1);
         tokio::time::advance(ABANDON_TIMEOUT).await;
-        // Both another node's snapshot request and another node's poll trigger the clean-up.
+        // Both another node's snapshot request and its heartbeat trigger the clean-up.
         start(2);
         assert_eq!(transfer_count(), 1);
         tokio::time::advance(ABANDON_TIMEOUT).await;

@@ -1,5 +1,5 @@
 //! The lease agent: the background tasks with which a core renews leases and reports progress to
-//! the leader. The core does both for itself and for the replicants that poll it.
+//! the leader. The core does both for itself and for its replicants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,8 @@ pub(crate) struct LeaseAgent {
     /// The number of entries that this node has applied and acted on, if it serves clients.
     processed_entries: watch::Sender<u64>,
     lease_deadline: watch::Sender<Option<Instant>>,
+    /// Never sends; the channel closes with the agent.
+    running: watch::Sender<()>,
 }
 
 /// Leases granted by the leader to this node and its replicants. A grant takes effect only once
@@ -53,8 +55,8 @@ struct LeaseGrant {
     /// When the renewal was sent. This node's lease is counted from here.
     requested_at: Instant,
     /// The replicants whose renewal was requested, each with the sequence number of its latest
-    /// poll.
-    polls: SubscriberReport,
+    /// request.
+    requests: SubscriberReport,
     renewed: Vec<Origin>,
     required_revision: Revision,
 }
@@ -95,12 +97,18 @@ impl LeaseAgent {
             latest_grant: watch::Sender::default(),
             processed_entries: watch::Sender::default(),
             lease_deadline: watch::Sender::default(),
+            running: watch::Sender::default(),
         }
     }
 
     /// The channel closes when the agent's tasks have stopped.
     pub(crate) fn watch_watermark(&self) -> watch::Receiver<Revision> {
         self.watermark.subscribe()
+    }
+
+    /// The channel closes when the agent's tasks have stopped, and never changes before.
+    pub(crate) fn watch_running(&self) -> watch::Receiver<()> {
+        self.running.subscribe()
     }
 
     pub(crate) fn watch_lease_deadline(&self) -> watch::Receiver<Option<Instant>> {
@@ -133,8 +141,8 @@ impl LeaseAgent {
             let is_hung = self.observer.is_broker_hung();
             may_own_clients |= !is_hung;
             let strands_clients = is_hung && may_own_clients;
-            let polls = self.subscribers.pending_renewals();
-            let replicants = polls.iter().map(|(origin, _)| *origin);
+            let requests = self.subscribers.pending_renewals();
+            let replicants = requests.iter().map(|(origin, _)| *origin);
             // A stalled core, which has stopped following the cluster state, could not use its
             // lease, but would hold back the visibility watermark for as long as it renewed it.
             let local_origin = self
@@ -156,7 +164,7 @@ impl LeaseAgent {
                 backoff.reset();
                 self.latest_grant.send_replace(Some(Arc::new(LeaseGrant {
                     requested_at,
-                    polls,
+                    requests,
                     renewed,
                     required_revision,
                 })));
@@ -169,12 +177,13 @@ impl LeaseAgent {
         }
     }
 
-    /// Makes each effective grant available to the replicants' next poll responses.
+    /// Makes each effective grant available to the replicants' next updates.
     async fn grant_replicant_leases(self: Arc<Self>) {
         let mut grants = self.latest_grant.subscribe();
         let mut applied = self.peers.core().watch_applied();
         while let Some(grant) = LeaseGrant::next_effective(&mut grants, &mut applied).await {
-            self.subscribers.grant_leases(&grant.polls, &grant.renewed);
+            self.subscribers
+                .grant_leases(&grant.requests, &grant.renewed);
         }
     }
 
@@ -327,7 +336,7 @@ mod tests {
         let grant = |required_revision| {
             grant_tx.send_replace(Some(Arc::new(LeaseGrant {
                 requested_at: Instant::now(),
-                polls: Vec::new(),
+                requests: Vec::new(),
                 renewed: Vec::new(),
                 required_revision: Revision::new(required_revision),
             })));

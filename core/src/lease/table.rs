@@ -1,11 +1,11 @@
 //! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
 //! each has caught up with the cluster state.
 //!
-//! The polls of a replicant ask for lease renewals and report the node's progress, and its core
+//! The reports of a replicant ask for lease renewals and state the node's progress, and its core
 //! passes both on to the leader:
 //!
 //! ```text
-//! replicant ── poll ──> its core ── renewals, progress ──> leader
+//! replicant ─ report ─> its core ── renewals, progress ──> leader
 //!     ^                    ^                                 |
 //!     `────────────────────┴─────── lease, watermark ────────'
 //! ```

@@ -7,13 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use futures::stream::BoxStream;
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::state::command::Command;
 use quorate_transport::{
-    Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve, Service,
-    TaskGroup, Transport, dispatch_forwarded,
+    Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve,
+    ServedSubscription, Service, TaskGroup, Transport, dispatch_forwarded,
 };
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
@@ -22,7 +21,7 @@ use crate::api::control::ControlService;
 use crate::api::queries::Queries;
 use crate::backup::export::ExportService;
 use crate::config::CoreConfig;
-use crate::feed::{FeedLog, FeedServer, FeedSubscribers};
+use crate::feed::{FeedLog, FeedServer, FeedSubscribers, ReportedCursors, Transfers};
 use crate::health::Health;
 use crate::lease::agent::LeaseAgent;
 use crate::lease::service::LeaseService;
@@ -40,6 +39,7 @@ use crate::membership::operation::OperationStatus;
 use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
 use crate::membership::{autoclean, awaited_cores, founding, promotion};
+use crate::message_log::push;
 use crate::message_log::retention::{accountant, disk_space};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
@@ -180,15 +180,19 @@ impl ActiveMember {
             Arc::clone(&context.observer),
             Arc::clone(&health),
         );
-        let feed = FeedServer::new(
-            core.clone(),
-            feed_log,
+        let reported_cursors = Arc::<ReportedCursors>::default();
+        let feed = FeedServer {
+            core: core.clone(),
+            log: feed_log,
             subscribers,
-            lease_agent.watch_watermark(),
-            Arc::clone(&context.refusals),
-            Arc::clone(&health),
-            Arc::clone(&time),
-        );
+            cursors: Arc::clone(&reported_cursors),
+            transfers: Transfers::default(),
+            watermark: lease_agent.watch_watermark(),
+            lease_agent_running: lease_agent.watch_running(),
+            refusals: Arc::clone(&context.refusals),
+            health: Arc::clone(&health),
+            time: Arc::clone(&time),
+        };
         let admission = AdmissionService {
             context: Arc::clone(context),
             identity: Arc::clone(identity),
@@ -244,6 +248,7 @@ impl ActiveMember {
         let lease_deadline = lease_agent.watch_lease_deadline();
         lease_agent.spawn(&tasks, Arc::clone(&time) as _);
         tasks.spawn(leases.expire_leases());
+        tasks.spawn(reported_cursors.run(core.clone()));
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
         tasks.spawn(accountant::run(Arc::clone(&log_server)));
@@ -545,15 +550,13 @@ impl Serve for Services {
         }
     }
 
-    fn subscribe(
-        &self,
-        caller: Caller,
-        service: Service,
-        request: Bytes,
-    ) -> BoxStream<'static, Bytes> {
+    fn subscribe(&self, caller: Caller, service: Service, request: Bytes) -> ServedSubscription {
         match (caller, service) {
-            (Caller::Node(peer), Service::Log) => Arc::clone(&self.log_server).push(peer, &request),
-            _ => Box::pin(futures::stream::empty()),
+            (Caller::Node(peer), Service::Log) => {
+                push::serve(Arc::clone(&self.log_server), peer, &request)
+            }
+            (Caller::Node(peer), Service::Feed) => Arc::clone(&self.feed).subscribe(peer, &request),
+            _ => ServedSubscription::new(futures::stream::empty()),
         }
     }
 

@@ -12,7 +12,7 @@
 //!
 //! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
-//! - `server`: serves appends and reads.
+//! - `server`, `push`: serve appends and reads, as calls and as subscriptions.
 //! - `tail`: passes the newest messages to the nodes that have sessions for them.
 //! - `catch_up`: reads the messages that sessions have missed.
 //! - `backlog`, `survey`: measure given backlogs, and find the largest.
@@ -30,6 +30,7 @@ mod index;
 pub(crate) mod leader_balance;
 mod link;
 mod machine;
+pub(crate) mod push;
 pub(crate) mod retention;
 pub(crate) mod server;
 mod shard;

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
@@ -72,38 +71,8 @@ impl LogServer {
         reply.encode().into()
     }
 
-    /// Responds to a tail read again and again, each time with what follows the previous response.
-    /// A refusal is the last response.
-    pub(crate) fn push(
-        self: Arc<Self>,
-        from: KnownPeer,
-        request: &[u8],
-    ) -> BoxStream<'static, Bytes> {
-        let Ok(LogRequest::Read(first)) = LogRequest::decode(request) else {
-            let refusal = FeedRefusal::malformed("only a tail read can be subscribed to");
-            let reply = LogReply {
-                leader: None,
-                response: LogResponse::Refused(refusal),
-            };
-            return futures::stream::iter([reply.encode().into()]).boxed();
-        };
-        let replies = futures::stream::unfold(Some((self, from, first)), |state| async move {
-            let (server, from, mut read) = state?;
-            let reply = server.reply(Some(&from), &LogRequest::Read(read)).await;
-            let mut state = None;
-            if let LogResponse::Messages(messages) = &reply.response
-                && read.from != LogRead::END
-            {
-                read.from = messages.batch.next.max(read.from);
-                state = Some((server, from, read));
-            }
-            Some((reply.encode().into(), state))
-        });
-        replies.boxed()
-    }
-
     /// `from` is `None` for this core's own requests.
-    async fn reply(&self, from: Option<&KnownPeer>, request: &LogRequest) -> LogReply {
+    pub(super) async fn reply(&self, from: Option<&KnownPeer>, request: &LogRequest) -> LogReply {
         let response = match request {
             LogRequest::Propose {
                 shard,
@@ -430,7 +399,10 @@ impl LogServer {
         self.client.read(self, read).await
     }
 
-    pub(crate) async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+    pub(crate) async fn fetch_group(
+        &self,
+        fetch: GroupFetch,
+    ) -> Result<Vec<Assignment>, FeedRefusal> {
         let origin = self.peers.core().replica().group().origin();
         self.client
             .fetch_group(self, GroupFetchRequest { origin, fetch })

@@ -520,7 +520,7 @@ impl CoreNode {
     }
 
     /// Fetches messages for this node's members of a shared subscription.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
         active.log_server.fetch_group(fetch).await
     }

@@ -22,6 +22,5 @@ pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> 
 
 /// Whether `origin` is the current incarnation of a member that is up.
 pub(crate) fn is_live(state: &ClusterState, origin: Origin) -> bool {
-    let member = state.view().member(origin.node);
-    member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
+    state.view().is_live(origin)
 }

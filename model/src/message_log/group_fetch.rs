@@ -3,9 +3,13 @@
 //! reactor of a node, and serves all the groups of that reactor.
 //!
 //! A consumer has at most two requests in flight per shard: a *report* of what has changed, which
-//! is answered at once, and a long *poll* for messages. Both belong to a numbered *fetch session*.
+//! is answered at once, and a *poll*, to which the leader goes on pushing assignments. Both belong
+//! to a numbered *fetch session*.
+//!
 //! After any failure the consumer opens a new session and lists everything that it holds. The
 //! leader reassigns the rest, so a lost request or response loses no message.
+
+use std::time::Duration;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -23,6 +27,14 @@ pub struct GroupFetchRequest {
     /// The node that hosts the members. It may differ from the sender, which can be forwarding.
     pub origin: Origin,
     pub fetch: GroupFetch,
+}
+
+impl GroupFetchRequest {
+    /// A consumer that waits for an assignment sends a keep-alive if its last is older than this.
+    pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(50);
+    /// After an assignment, the leader waits for a keep-alive if the last is older than this. That
+    /// bounds the messages that a failed node withholds from the group's other members.
+    pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(100);
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

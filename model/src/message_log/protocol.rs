@@ -129,6 +129,12 @@ impl LogRequest {
 }
 
 impl LogReply {
+    /// Whether `core`, which has sent this reply to a subscription, pushes another. Only the shard's
+    /// leader does, because any other core learns late what is committed, or may be cut off.
+    pub fn is_continued_by(&self, core: NodeId) -> bool {
+        self.leader == Some(core) && !matches!(self.response, LogResponse::Refused(_))
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         frame::encode(RESPONSE_FORMAT, self)
     }

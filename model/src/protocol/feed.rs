@@ -1,20 +1,21 @@
-//! The feed protocol, with which a replicant long-polls a core for changes to the view.
+//! The feed protocol, with which a core pushes the changes of the view to a replicant.
 //!
 //! ```text
-//! Poll(after r) ── held until there is a revision beyond r ──> Update(r+1 ..= s)
-//!      ^                                                          |
-//!      `─────────── applied and checked against the digest <──────'
+//! replicant ── FeedStart ──> core
+//!           <── FeedUpdate ──        at once, for each change, and for each heartbeat
+//!           ── FeedReport ──>        progress, lease renewals and heartbeats
 //! ```
 //!
-//! A replicant polls again as soon as it has applied an update. A slow replicant therefore receives
-//! larger updates without delaying others. Polls double as progress reports and as heartbeats
-//! that renew the replicant's lease to serve clients.
+//! Snapshots and proposals are ordinary calls. See `docs/design/feed.md`.
+
+use std::time::Duration;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format, FrameError};
 use crate::ids::{Digest, Revision, Timestamp};
 use crate::limits::MAX_ENTRY_BYTES;
+use crate::session::ReactorCursor;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
@@ -22,44 +23,59 @@ use crate::state::notice::Notice;
 /// all nodes agree.
 pub const VIEW_LOG_TARGET: &str = "quorate_views";
 
+/// Replicants send their heartbeats at the multiples of this in cluster time, so that a core
+/// handles them all in one wake-up.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+
+const START: Format = Format::new(*b"QFST", 1);
+const REPORT: Format = Format::new(*b"QFRP", 1);
 const REQUEST: Format = Format::new(*b"QFRQ", 1);
 const RESPONSE: Format = Format::new(*b"QFAN", 1);
 const CHANGES: Format = Format::new(*b"QCHG", 1);
+/// Enough for the cursors of 256 reactors in the most shards.
+const MAX_REPORT_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedRequest {
-    Poll(FeedPoll),
     /// Fetches one chunk of a snapshot of the view. Requesting chunk 0 starts a new snapshot.
     Snapshot {
         chunk: u32,
-        /// A snapshot request counts as a poll for the lease; see `FeedPoll::poll_seq`.
-        poll_seq: u64,
+        /// Renews the lease, like `FeedReport::lease_seq`.
+        lease_seq: u64,
     },
     /// An encoded [`Request`](crate::state::command::Request) for the leader.
-    Propose {
-        request: Vec<u8>,
-    },
+    Propose { request: Vec<u8> },
 }
 
+/// Subscribes to the feed. It renews no lease, so a node that can send but not receive does not
+/// delay the takeover of its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct FeedPoll {
+pub struct FeedStart {
     /// The revision of the replicant's view.
     pub after: Revision,
     /// A hash chained over all Raft entries up to `after`. Detects a replicant with a different
     /// history.
     pub chain_hash: Digest,
-    /// How many bytes of the next entry's changes the replicant has already received through
-    /// `FeedUpdate::partial`.
-    pub offset: u64,
-    /// The revision up to which the replicant has also acted on the changes, beyond applying them
-    /// to its view. It may lag behind `after`.
+}
+
+/// What a replicant tells its core. A report states the present, so a later one makes up for it.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FeedReport {
+    /// The revision up to which the replicant has applied the changes and acted on the notices.
     pub processed: Revision,
-    /// The highest `FeedUpdate::watermark` that the replicant has received.
-    pub watermark: Revision,
-    /// Identifies this poll. The core echoes it in `FeedUpdate::leased_poll_seq`, so that the
-    /// replicant can count its lease from the time it sent the poll. A poll without one does not
-    /// ask for a lease, and gets its response at once.
-    pub poll_seq: Option<u64>,
+    /// The core pushes each rise of the watermark until it has reached this revision.
+    pub awaited: Revision,
+    /// Asks for a lease. The core echoes it in `FeedUpdate::granted_seq`, so that the replicant can
+    /// count its lease from the time at which it sent this report.
+    pub lease_seq: u64,
+    /// The core answers a heartbeat with an update at once. The replicant sends no other until then.
+    pub heartbeat: Option<Heartbeat>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// The core commits those that are ahead of the cluster state.
+    pub cursors: Vec<ReactorCursor>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -78,7 +94,7 @@ pub enum FeedResponse {
     Refused(FeedRefusal),
 }
 
-/// All changes after the polled revision, up to and including `revision`.
+/// All changes since the previous update, up to and including `revision`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedUpdate {
     pub revision: Revision,
@@ -87,8 +103,7 @@ pub struct FeedUpdate {
     /// A hash of the view's contents after applying `changes`. `None` if the update contains no
     /// entries.
     pub digest: Option<Digest>,
-    /// One [`encode_changes`] frame per entry that changed the view. The first starts at byte
-    /// `FeedPoll::offset`.
+    /// One [`encode_changes`] frame per entry that changed the view.
     pub changes: Vec<Vec<u8>>,
     /// An entry whose changes are too large for one response is sent in pages, one per update.
     /// Every page but the last arrives here, with `changes` empty; the last arrives in `changes`.
@@ -96,14 +111,17 @@ pub struct FeedUpdate {
     /// Notifications addressed to this replicant only, such as client takeovers.
     pub notices: Vec<Notice>,
     /// The core's latest revision, which may be ahead of `revision`. It covers everything committed
-    /// before the lease in `leased_poll_seq` was granted, so that lease takes effect only once the
+    /// before the lease in `granted_seq` was granted, so that lease takes effect only once the
     /// replicant has caught up to here.
     pub core_revision: Revision,
+    /// The revision of the core's last entry that is not quiet. Clients may wait for the replicant's
+    /// progress up to here, so it reports that at once.
+    pub announced: Revision,
     /// The visibility watermark: every node that serves clients has applied this revision.
     pub watermark: Revision,
-    /// The `poll_seq` of the latest poll for which the leader has renewed this replicant's lease,
-    /// if any.
-    pub leased_poll_seq: Option<u64>,
+    /// The latest `lease_seq` for which the leader has renewed this replicant's lease, if any.
+    pub granted_seq: Option<u64>,
+    pub answers_heartbeat: bool,
     /// Whether the core trails the majority in some Raft group, so that another core would serve
     /// the replicant sooner.
     pub is_core_lagging: bool,
@@ -148,6 +166,27 @@ impl FeedRefusal {
     pub fn unavailable(detail: impl ToString) -> Self {
         let detail = detail.to_string();
         Self::Unavailable { detail }
+    }
+}
+
+impl FeedStart {
+    pub fn encode(&self) -> Vec<u8> {
+        frame::encode(START, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
+        frame::decode(START, bytes)
+    }
+}
+
+impl FeedReport {
+    pub fn encode(&self) -> Vec<u8> {
+        frame::encode(REPORT, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
+        frame::check_size(REPORT, bytes, MAX_REPORT_BYTES)?;
+        frame::decode(REPORT, bytes)
     }
 }
 

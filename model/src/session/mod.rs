@@ -36,6 +36,7 @@ use crate::retained::QoS;
 use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+pub use crate::session::reactor_cursor::ReactorCursor;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey};
 use crate::session::will::{PreviousWill, Will};

@@ -17,6 +17,24 @@ pub(crate) struct ReactorId {
     pub reactor: u8,
 }
 
+/// The cursor of one reactor, on its way to the cluster state.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReactorCursor {
+    pub origin: Origin,
+    pub reactor: u8,
+    /// Indexed by shard.
+    pub offsets: Vec<Offset>,
+}
+
+impl ReactorCursor {
+    pub(crate) const fn id(&self) -> ReactorId {
+        ReactorId {
+            origin: self.origin,
+            reactor: self.reactor,
+        }
+    }
+}
+
 /// For each shard, the offset before which the reactor's followers have consumed all messages.
 pub(crate) struct ReactorCursors;
 
@@ -62,6 +80,13 @@ impl Table<ReactorCursors> {
             session.cursors.skip_to(shard, *next);
         }
         session.follows = None;
+    }
+
+    /// Whether `cursor` is ahead of the stored one in any shard.
+    pub(crate) fn is_behind(&self, cursor: &ReactorCursor) -> bool {
+        let stored = self.get(&cursor.id()).map_or(&[][..], Vec::as_slice);
+        let mut offsets = cursor.offsets.iter().enumerate();
+        offsets.any(|(shard, next)| *next > stored.get(shard).copied().unwrap_or_default())
     }
 
     /// Moves a reactor's cursor forward.

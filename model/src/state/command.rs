@@ -28,7 +28,7 @@ use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
 use crate::session::reader_id::ReaderId;
 use crate::session::will::{Will, WillId};
-use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
+use crate::session::{ReactorCursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 use crate::version;
@@ -345,6 +345,10 @@ pub enum Command {
     DropSessions {
         user: UserName,
     },
+    /// Like `CommitReactorCursor`, for the cursors in the heartbeats of a core's replicants.
+    CommitReportedCursors {
+        cursors: Vec<ReactorCursor>,
+    },
 }
 
 impl Command {
@@ -365,8 +369,26 @@ impl Command {
             self,
             Self::CommitCursors { .. }
                 | Self::CommitReactorCursor { .. }
+                | Self::CommitReportedCursors { .. }
                 | Self::AdvanceCursors { .. }
         )
+    }
+
+    /// Whether only the proposing node can wait for the command's revision. That is not so for a
+    /// subscription, for example, even if its route exists already.
+    pub(crate) const fn concerns_only_its_node(&self) -> bool {
+        self.is_cursor_commit()
+            || matches!(
+                self,
+                Self::Claim { .. }
+                    | Self::ClaimWithWill { .. }
+                    | Self::ClaimSession { .. }
+                    | Self::Release { .. }
+                    | Self::LeaveSession { .. }
+                    | Self::TakeWill { .. }
+                    | Self::RemoveWill { .. }
+                    | Self::Barrier
+            )
     }
 
     /// Returns commands that make this change and audit it, or do neither. They must be proposed

@@ -109,6 +109,10 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursors {
             client, checkpoint, ..
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
+        Command::CommitReportedCursors { cursors } => cursors
+            .iter()
+            .map(|cursor| size_of_val(cursor) + size_of_val(cursor.offsets.as_slice()))
+            .sum(),
         Command::CommitReactorCursor { offsets, .. } => size_of_val(offsets.as_slice()),
         Command::UpdatePlacement { .. } => 0,
         Command::AdvanceCursors { readers, .. } => {

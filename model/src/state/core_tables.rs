@@ -12,13 +12,14 @@ use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
+use crate::limits::MAX_SHARDS;
 use crate::quota::Usage;
 use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
 use crate::session::group::LoggedGroup;
 use crate::session::owner::Owner;
-use crate::session::reactor_cursor::ReactorCursors;
+use crate::session::reactor_cursor::{ReactorCursor, ReactorCursors};
 use crate::session::will::{StoredWill, TakenWill, Will, WillId, WillKind};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::state::client_scan::OwnersSnapshot;
@@ -232,6 +233,14 @@ impl CoreTables {
         }
         let owned = self.clients_by_owner.entry(origin).or_default();
         owned.insert(client);
+    }
+
+    /// Whether storing `cursor` would advance any session. An incarnation without clients has no
+    /// followers, and nothing would remove its cursors.
+    pub(super) fn needs_reactor_cursor(&self, cursor: &ReactorCursor) -> bool {
+        cursor.offsets.len() <= usize::from(MAX_SHARDS)
+            && self.clients_by_owner.contains_key(&cursor.origin)
+            && self.rows.reactor_cursors.is_behind(cursor)
     }
 
     /// Removes the client's owner. Its will and session are left unchanged.

@@ -52,6 +52,7 @@ use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
 use crate::ids::{Digest, Incarnation, NodeId, Origin, Revision, Timestamp, TokenId};
+use crate::session::ReactorCursor;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::state::apply::admission::{admit, check_command_count};
@@ -157,6 +158,11 @@ impl ClusterState {
         self.view.exclude_log_routes();
     }
 
+    /// Whether a `CommitReportedCursors` with `cursor` would change the state.
+    pub fn needs_reactor_cursor(&self, cursor: &ReactorCursor) -> bool {
+        self.view.is_live(cursor.origin) && self.core.needs_reactor_cursor(cursor)
+    }
+
     /// The seed that this state was created with, for reuse when restoring a snapshot.
     pub fn hash_seed(&self) -> u64 {
         self.hash_seed
@@ -173,12 +179,20 @@ impl ClusterState {
             outcomes: Vec::with_capacity(batch.requests.len()),
             changes: Vec::new(),
             notices: Vec::new(),
-            has_only_cursor_commits: commands.all(command::Command::is_cursor_commit),
+            concerns_only_proposers: commands.all(command::Command::concerns_only_its_node),
+            waiting_nodes: Vec::new(),
         };
         self.remove_expired_retained(&mut applied.changes);
         for request in &batch.requests {
             let outcome = self.apply_request(request, &mut applied);
             applied.outcomes.push(outcome);
+            if !request
+                .commands
+                .iter()
+                .all(command::Command::is_cursor_commit)
+            {
+                applied.waiting_nodes.push(request.origin.node);
+            }
         }
         self.core.sweep(&self.view.tables, self.progress.time);
         self.delete_dropped_sessions(&mut applied);

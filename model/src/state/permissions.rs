@@ -51,6 +51,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ExpireSessions
         | Command::DropSessions { .. }
         | Command::AdvanceCursors { .. }
+        | Command::CommitReportedCursors { .. }
         | Command::ExpireLease { .. }
         | Command::CreateLog { .. }
         | Command::RaiseAlarm(_)

@@ -29,15 +29,18 @@ pub struct Applied {
     pub changes: Vec<Change>,
     /// Events that individual nodes must act on, such as a client takeover, in order.
     pub notices: Vec<(NodeId, Notice)>,
-    /// Whether the entry holds nothing but cursor commits.
-    pub has_only_cursor_commits: bool,
+    /// Whether nothing but their own nodes can wait for the revision of the entry's commands.
+    pub concerns_only_proposers: bool,
+    /// The nodes that wait for their views to include the entry: those that have proposed more
+    /// than cursor commits.
+    pub waiting_nodes: Vec<NodeId>,
 }
 
 impl Applied {
-    /// Whether no node has to learn of the entry promptly. A *quiet* entry has no effect outside the
-    /// cores, and nothing waits for its revision.
+    /// Whether only `waiting_nodes` have to learn of the entry promptly. A *quiet* entry has no
+    /// effect outside the cores, and nothing waits for the watermark to reach its revision.
     pub const fn is_quiet(&self) -> bool {
-        self.has_only_cursor_commits && self.changes.is_empty() && self.notices.is_empty()
+        self.concerns_only_proposers && self.changes.is_empty() && self.notices.is_empty()
     }
 }
 

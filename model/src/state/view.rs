@@ -329,6 +329,12 @@ impl ClusterView {
         self.tables.members.get(&node)
     }
 
+    /// Whether `origin` is the current incarnation of a member, and is up.
+    pub fn is_live(&self, origin: Origin) -> bool {
+        let member = self.member(origin.node);
+        member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
+    }
+
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.tables.members.iter().map(|(_, member)| member)
     }

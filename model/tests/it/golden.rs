@@ -17,17 +17,20 @@ use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::rebalance::RebalanceProgress;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Digest, Epoch, Incarnation, NodeId, Offset, Revision, SessionId, ShardIndex,
+    ClusterId, Digest, Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, ShardIndex,
     Timestamp, TokenId,
 };
 use quorate_model::message_log::{
     Addressees, Compaction, FetchedMessage, LoggedFor, MessageBatchWriter, MessageWriter,
     PublishId, ShardCommand, ShardState, StoredMessage, UnreleasedId,
 };
-use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
+use quorate_model::protocol::feed::{
+    self, FeedReport, FeedResponse, FeedStart, FeedUpdate, Heartbeat,
+};
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
+use quorate_model::session::ReactorCursor;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
@@ -341,18 +344,28 @@ fn digests_v1() {
 
 #[test]
 fn feed_v1() {
-    // The feed is the stream of state changes that replicants poll from a core. `follow.v1.bin`
-    // holds one poll, and `steps.v1.bin` one update sent in response.
-    let poll = FeedRequest::Poll(FeedPoll {
+    let start = FeedStart {
         after: Revision::new(17),
         chain_hash: Digest::new(5),
-        offset: 3,
+    };
+    let golden = assert_golden("feed-start.v1.bin", &start.encode());
+    assert_eq!(FeedStart::decode(&golden), Ok(start));
+    let cursors = vec![ReactorCursor {
+        origin: Origin {
+            node: NodeId::new(4),
+            incarnation: Incarnation::new(2),
+        },
+        reactor: 1,
+        offsets: vec![Offset::new(40)],
+    }];
+    let report = FeedReport {
         processed: Revision::new(16),
-        watermark: Revision::new(12),
-        poll_seq: Some(99),
-    });
-    let golden = assert_golden("follow.v1.bin", &poll.encode());
-    assert_eq!(FeedRequest::decode(&golden), Ok(poll));
+        awaited: Revision::new(12),
+        lease_seq: 99,
+        heartbeat: Some(Heartbeat { cursors }),
+    };
+    let golden = assert_golden("feed-report.v1.bin", &report.encode());
+    assert_eq!(FeedReport::decode(&golden), Ok(report));
     let changes = vec![Change::MemberSet(member(4, Roles::Replicant))];
     let update = FeedResponse::Update(FeedUpdate {
         revision: Revision::new(18),
@@ -366,12 +379,14 @@ fn feed_v1() {
         }],
         core_revision: Revision::new(20),
         watermark: Revision::new(15),
-        leased_poll_seq: Some(98),
+        announced: Revision::new(19),
+        granted_seq: Some(98),
+        answers_heartbeat: true,
         is_core_lagging: false,
         may_core_be_cut_off: false,
         cluster_time: Some(Timestamp::new(1_700_000_000_000)),
     });
-    let golden = assert_golden("steps.v1.bin", &update.encode());
+    let golden = assert_golden("feed-update.v1.bin", &update.encode());
     assert_eq!(FeedResponse::decode(&golden), Ok(update));
     assert_eq!(
         feed::decode_changes(&feed::encode_changes(&changes)),

@@ -122,7 +122,7 @@ impl ClusterHandle {
         }
     }
 
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, Unavailable> {
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, Unavailable> {
         match self {
             Self::Core(node) => node.fetch_group(fetch).await.map_err(unavailable),
             Self::Replicant(node) => node.fetch_group(fetch).await.map_err(unavailable),

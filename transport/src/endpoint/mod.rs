@@ -111,6 +111,14 @@ impl Transport {
         link.call(&self.connector, service, timeout, send).await
     }
 
+    /// Sends a report to the server of `subscription`. Returns false if the stream has closed or
+    /// is congested.
+    pub fn report(&self, subscription: &Subscription, report: Bytes) -> bool {
+        let rpcs = &self.connector.environment.rpcs;
+        rpcs.fetch_add(1, Ordering::Relaxed);
+        subscription.report(report)
+    }
+
     /// Checks and counts a request that is about to be sent.
     fn link_for_request(
         &self,

@@ -257,6 +257,7 @@ pub(crate) async fn serve_stream(
                     }
                 }
                 FrameKind::Credit => subscribers.add_credit(id),
+                FrameKind::Report => subscribers.report(id, &body),
                 FrameKind::Subscribe => {
                     subscribers.open(id, request_handler.subscribe(caller.clone(), service, body));
                 }

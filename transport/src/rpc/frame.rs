@@ -52,6 +52,8 @@ pub(crate) enum FrameKind {
     Subscribe = 5,
     /// Lets the subscription with the same call ID send more. Valid wherever a request is.
     Credit = 6,
+    /// A message to the server of the subscription with the same call ID. Valid wherever a request is.
+    Report = 7,
 }
 
 /// A protocol violation on a stream. It closes the whole connection.
@@ -263,6 +265,7 @@ fn parse_header(
         FrameKind::Request if found == FrameKind::Cancel as u8 => FrameKind::Cancel,
         FrameKind::Request if found == FrameKind::Subscribe as u8 => FrameKind::Subscribe,
         FrameKind::Request if found == FrameKind::Credit as u8 => FrameKind::Credit,
+        FrameKind::Request if found == FrameKind::Report as u8 => FrameKind::Report,
         _ => return Err(FrameError::UnexpectedKind { expected, found }),
     };
     header.advance(3);

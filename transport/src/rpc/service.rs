@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
@@ -11,6 +10,7 @@ use quorate_model::version;
 
 use crate::pki::session::SessionBinding;
 use crate::rpc::one_way::OneWayReceiver;
+use crate::rpc::subscription::ServedSubscription;
 
 /// The service that a stream addresses. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,7 +22,7 @@ pub enum Service {
     Raft = 2,
     /// Cluster management among members, such as status reports, certificate renewal and leaving.
     Control = 3,
-    /// The feed of cluster state changes that replicants poll from cores.
+    /// The feed of cluster state changes that cores push to replicants.
     Feed = 4,
     /// MQTT messages forwarded directly from one node to another.
     Messages = 5,
@@ -76,10 +76,9 @@ pub trait Serve: Send + Sync + 'static {
     /// it is dropped when the caller abandons the call or the connection closes.
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Returns the responses to a subscription. They are polled as the caller's credit allows, and
-    /// dropped when it cancels. The default implementation sends none.
-    fn subscribe(&self, _: Caller, _: Service, _request: Bytes) -> BoxStream<'static, Bytes> {
-        Box::pin(futures::stream::empty())
+    /// Starts serving a subscription. The default implementation sends no response.
+    fn subscribe(&self, _: Caller, _: Service, _request: Bytes) -> ServedSubscription {
+        ServedSubscription::new(futures::stream::empty())
     }
 
     /// Consumes a one-way stream. Dropping the receiver before the stream ends notifies the sender;

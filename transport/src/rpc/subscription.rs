@@ -6,6 +6,7 @@
 //!        <── Response ───
 //!        <── Response ───   while the subscription has credit
 //!        ─── Credit ────>   for the responses that the caller has taken
+//!        ─── Report ────>   at any time; it has no response
 //!        ─── Cancel ────>   when the caller drops it
 //! ```
 //!
@@ -16,9 +17,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable};
 use futures::stream::{BoxStream, SelectAll};
+use futures::{Stream, StreamExt};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::rpc::channel::RpcChannel;
@@ -77,6 +78,15 @@ impl Subscription {
         }
         Some(response)
     }
+
+    /// Returns false if the stream has closed or its write queue is full.
+    pub(crate) fn report(&self, body: Bytes) -> bool {
+        self.channel.try_send(Frame {
+            kind: FrameKind::Report,
+            id: self.call_id,
+            body,
+        })
+    }
 }
 
 impl Drop for Subscription {
@@ -84,6 +94,26 @@ impl Drop for Subscription {
         self.channel.forget(self.call_id);
         if let Some(slot) = self.cancel_slot.take() {
             slot.send(Frame::empty(FrameKind::Cancel, self.call_id));
+        }
+    }
+}
+
+/// The serving end of a subscription. It is dropped when the caller cancels.
+pub struct ServedSubscription {
+    /// Polled as the caller's credit allows.
+    pub responses: BoxStream<'static, Bytes>,
+    pub on_report: ReportHandler,
+}
+
+/// Called with each report, also while the subscription has no credit. Must not block.
+type ReportHandler = Box<dyn FnMut(&[u8]) + Send>;
+
+impl ServedSubscription {
+    /// A subscription that ignores reports.
+    pub fn new(responses: impl Stream<Item = Bytes> + Send + 'static) -> Self {
+        Self {
+            responses: responses.boxed(),
+            on_report: Box::new(|_| {}),
         }
     }
 }
@@ -99,6 +129,7 @@ pub(super) struct Subscribers {
 struct Subscriber {
     credit: Arc<Semaphore>,
     abort: AbortHandle,
+    on_report: ReportHandler,
 }
 
 impl Subscribers {
@@ -106,11 +137,11 @@ impl Subscribers {
         self.open.len()
     }
 
-    pub(super) fn open(&mut self, call_id: u64, responses: BoxStream<'static, Bytes>) {
+    pub(super) fn open(&mut self, call_id: u64, served: ServedSubscription) {
         self.cancel(call_id);
         let credit = Arc::new(Semaphore::new(WINDOW as usize));
         let available = Arc::clone(&credit);
-        let frames = responses.then(move |body| {
+        let frames = served.responses.then(move |body| {
             let available = Arc::clone(&available);
             async move {
                 // The semaphore is never closed.
@@ -126,7 +157,18 @@ impl Subscribers {
         });
         let (frames, abort) = futures::stream::abortable(frames.boxed());
         self.responses.push(frames);
-        self.open.insert(call_id, Subscriber { credit, abort });
+        let subscriber = Subscriber {
+            credit,
+            abort,
+            on_report: served.on_report,
+        };
+        self.open.insert(call_id, subscriber);
+    }
+
+    pub(super) fn report(&mut self, call_id: u64, body: &[u8]) {
+        if let Some(subscriber) = self.open.get_mut(&call_id) {
+            (subscriber.on_report)(body);
+        }
     }
 
     pub(super) fn add_credit(&self, call_id: u64) {
@@ -165,7 +207,10 @@ mod tests {
         for (bytes, cost) in [(0, 1), (2 * UNIT_BYTES, 2), (16 << 20, MAX_COST)] {
             let mut subscribers = Subscribers::default();
             let response = Bytes::from(vec![0; bytes]);
-            subscribers.open(7, futures::stream::repeat(response).boxed());
+            subscribers.open(
+                7,
+                ServedSubscription::new(futures::stream::repeat(response)),
+            );
             assert_eq!(count_ready(&mut subscribers), WINDOW / cost);
             subscribers.add_credit(7);
             subscribers.add_credit(7);

@@ -28,6 +28,8 @@ use crate::util::ids::{SessionHandle, SessionKey};
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
 /// The shortest period, in which a client that keeps up can acknowledge what it had been sent.
 const MIN_CHECKPOINT_DELAY_MS: u64 = 50;
+/// A period ends this long before a heartbeat of the feed, which carries a replicant's cursors.
+const HEARTBEAT_LEAD_MS: u64 = 20;
 
 /// The sessions that are due for a checkpoint.
 #[derive(Debug, Default)]
@@ -82,8 +84,9 @@ impl Checkpoints {
     /// The periods end at the same cluster times on all reactors of all nodes, so that their
     /// commands share Raft entries.
     pub(crate) fn set_timer(cluster_time: Timestamp, turn: &mut Turn) {
-        let earliest_ms = cluster_time.get() + MIN_CHECKPOINT_DELAY_MS;
-        let delay_ms = earliest_ms.next_multiple_of(CHECKPOINT_INTERVAL_MS) - cluster_time.get();
+        let earliest_ms = cluster_time.get() + MIN_CHECKPOINT_DELAY_MS + HEARTBEAT_LEAD_MS;
+        let heartbeat_ms = earliest_ms.next_multiple_of(CHECKPOINT_INTERVAL_MS);
+        let delay_ms = heartbeat_ms - HEARTBEAT_LEAD_MS - cluster_time.get();
         turn.set_exact_timer(turn.now().plus_millis(delay_ms), Timer::Checkpoint);
     }
 

@@ -236,24 +236,25 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Handles a response, and returns the messages to pass to [`Self::deliver`]. Call
-    /// [`Self::send_requests`] afterwards.
-    pub(crate) fn on_response(&mut self, response: GroupResponse) -> Option<Assignment> {
-        let shard = usize::from(response.shard);
-        let consumer = &mut self.groups.consumers[shard];
+    /// Handles a response, and returns the assignments to pass to [`Self::on_cursors`] and
+    /// [`Self::deliver`]. Call [`Self::send_requests`] afterwards.
+    pub(crate) fn on_response(&mut self, response: GroupResponse) -> Vec<Assignment> {
+        let consumer = &mut self.groups.consumers[usize::from(response.shard)];
         if response.session != consumer.session() {
-            return None;
+            return Vec::new();
         }
-        let assignment = response.assignment.filter(|_| !self.turn.is_fenced());
-        consumer.on_response(response.is_poll, assignment.is_some());
-        let assignment = assignment?;
+        let assignments = response.assignments.filter(|_| !self.turn.is_fenced());
+        consumer.on_response(response.is_poll, assignments.is_some());
+        assignments.unwrap_or_default()
+    }
+
+    pub(crate) fn on_cursors(&mut self, shard: u8, assignment: &Assignment) {
         for (group, cursor) in &assignment.cursors {
             if cursor.is_none() && self.logged_at(group).is_none() {
                 self.update_group(group, None);
             }
-            self.groups.consumers[shard].on_cursor(group, *cursor);
+            self.groups.consumers[usize::from(shard)].on_cursor(group, *cursor);
         }
-        Some(assignment)
     }
 
     /// Delivers one message to a member of each group in `deliveries`, which index `groups`.

@@ -145,7 +145,7 @@ pub(crate) struct GroupResponse {
     pub(crate) session: u64,
     pub(crate) is_poll: bool,
     /// `None` if the request failed.
-    pub(crate) assignment: Option<Assignment>,
+    pub(crate) assignments: Option<Vec<Assignment>>,
 }
 
 type Inspect = dyn FnOnce(&Sessions, &Connections) + Send;

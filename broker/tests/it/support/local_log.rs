@@ -169,7 +169,7 @@ impl LocalLog {
         let Some(report) = &request.report else {
             let assignment = state.assign(request.reactor);
             drop(state);
-            return done(Ok(assignment));
+            return done(Ok(vec![assignment]));
         };
         for entry in &report.groups {
             let group = state.groups.entry(entry.group.clone()).or_default();
@@ -184,7 +184,7 @@ impl LocalLog {
             }
         }
         drop(state);
-        done(Ok(Assignment::default()));
+        done(Ok(Vec::new()));
     }
 
     pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {

@@ -22,7 +22,7 @@ use super::consumers::ConsumerId;
 use super::dispatcher::{Dispatcher, Source, Visitor};
 use crate::leader_task::leader_task;
 use crate::message_log::Shard;
-use crate::message_log::tail::LONG_POLL_TIMEOUT;
+use crate::message_log::tail::{LONG_POLL_TIMEOUT, idle_deadline};
 use crate::peers::client::Peers;
 use crate::state::core::Core;
 use crate::state::members::is_live;
@@ -148,7 +148,6 @@ async fn serve_as_leader(
     term: u64,
     request: &GroupFetchRequest,
 ) -> Result<Assignment, FeedRefusal> {
-    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let source = ShardSource { core, shard };
     let session = request.fetch.session;
     let consumer = ConsumerId {
@@ -158,7 +157,7 @@ async fn serve_as_leader(
     if let Some(report) = &request.fetch.report {
         let entry_count = report.min_revision.get().saturating_add(1);
         let caught_up = core.replica().wait_applied(entry_count);
-        if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
+        if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
             return Err(FeedRefusal::unavailable(
                 "this core has not yet applied the revision that the report requires",
             ));
@@ -169,6 +168,7 @@ async fn serve_as_leader(
         with_dispatcher(shard, term, apply).await??;
         return Ok(Assignment::default());
     }
+    let deadline = idle_deadline(core);
     loop {
         let poll = |dispatcher: &mut Dispatcher| dispatcher.poll(&source, consumer, session);
         let (assignment, wake) = with_dispatcher(shard, term, poll).await??;

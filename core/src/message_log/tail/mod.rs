@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{LogRead, MessageBatch, MessageBatchWriter};
-use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::protocol::feed::{FeedRefusal, HEARTBEAT_INTERVAL};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
@@ -32,8 +32,8 @@ const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 /// Approximate size limit of a response.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// Returns the next messages for the sessions of `node` or addressed to it, or none after
-/// `LONG_POLL_TIMEOUT`.
+/// Returns the next messages for the sessions of `node` or addressed to it, or none at the
+/// [`idle_deadline`].
 pub(super) async fn read(
     shard: &Shard,
     core: &Core,
@@ -44,7 +44,7 @@ pub(super) async fn read(
     if read.from == LogRead::END {
         return Ok(MessageBatch::empty(shard.end_offset()));
     }
-    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+    let deadline = idle_deadline(core);
     // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
     let entry_count = read.min_revision.get().saturating_add(1);
     let caught_up = core.replica().wait_applied(entry_count);
@@ -59,6 +59,14 @@ pub(super) async fn read(
         Reader::Node(node, read.min_revision)
     };
     reader.poll(shard, core, read.from, deadline).await
+}
+
+/// When a request without messages gets its response: with the last heartbeat of the feed that is
+/// within `LONG_POLL_TIMEOUT`, for which the core and the node are awake anyway.
+pub(super) fn idle_deadline(core: &Core) -> Instant {
+    let latest_ms = core.replica().entry_time().get() + LONG_POLL_TIMEOUT.as_millis() as u64;
+    let since_heartbeat_ms = latest_ms % HEARTBEAT_INTERVAL.as_millis() as u64;
+    Instant::now() + LONG_POLL_TIMEOUT - Duration::from_millis(since_heartbeat_ms)
 }
 
 /// Like [`read`], but returns the messages regardless of their topics.

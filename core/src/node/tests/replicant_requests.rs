@@ -16,14 +16,16 @@ use quorate_model::message_log::{
     MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage, TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
-use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
+use quorate_model::protocol::feed::{
+    FeedRefusal, FeedReport, FeedRequest, FeedResponse, FeedStart, FeedUpdate, Heartbeat,
+};
 use quorate_model::protocol::wire::{self, RaftCommand};
-use quorate_model::session::SessionRequest;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::{ReactorCursor, SessionRequest};
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::{Replies, Reply};
 use quorate_model::topic::filter::TopicFilter;
-use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Transport};
+use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Subscription, Transport};
 
 use super::support::*;
 use crate::samples::subscribe;
@@ -100,6 +102,30 @@ impl Fixture {
             .response
     }
 
+    /// Subscribes to the feed from the core's current revision.
+    async fn subscribe_to_feed(&self) -> Subscription {
+        let start = self.member.core().unwrap().read_local(|state| FeedStart {
+            after: state.revision(),
+            chain_hash: state.chain_hash(),
+        });
+        let start = start.encode().into();
+        let subscribing =
+            self.replicant
+                .subscribe(self.core_id, Service::Feed, start, CALL_TIMEOUT);
+        let (_, subscription) = subscribing.await.unwrap();
+        subscription
+    }
+
+    fn send_heartbeat(&self, feed: &Subscription, cursors: Vec<ReactorCursor>) {
+        let report = FeedReport {
+            processed: Revision::default(),
+            awaited: Revision::default(),
+            lease_seq: 1,
+            heartbeat: Some(Heartbeat { cursors }),
+        };
+        assert!(self.replicant.report(feed, report.encode().into()));
+    }
+
     async fn stop(self) {
         self.replicant.shutdown(Duration::ZERO).await;
         self.member.shutdown().await;
@@ -113,6 +139,25 @@ fn request(node: NodeId, incarnation: u64, sequence: u64, command: impl RaftComm
         sequence: Sequence::new(sequence),
         commands: vec![command],
     })
+}
+
+/// Returns the first update that includes `revision`.
+async fn update_with(feed: &mut Subscription, revision: Revision) -> FeedUpdate {
+    loop {
+        let response = tokio::time::timeout(CALL_TIMEOUT, feed.next()).await;
+        match FeedResponse::decode(&response.unwrap().unwrap()).unwrap() {
+            FeedResponse::Update(update) if update.revision >= revision => return update,
+            FeedResponse::Update(_) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn claim(client: &str) -> Command {
+    Command::Claim {
+        client: ClientId::new(client).unwrap(),
+        expected_epoch: None,
+    }
 }
 
 fn member_up(incarnation: u64) -> Command {
@@ -174,23 +219,71 @@ async fn replicant_cannot_remove_members_or_renew_their_leases() {
     fixture.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_entry_is_pushed_only_to_its_proposer() {
+    let fixture = Fixture::start().await;
+    let core = fixture.member.core().unwrap();
+    fixture.commit(1, member_up(1)).await;
+    let mut feed = fixture.subscribe_to_feed().await;
+
+    let other = core.propose(claim("other")).await.unwrap().revision;
+    let own = fixture.commit(2, claim("own")).await.revision;
+
+    // The core may still be setting up the cluster, with entries that are announced.
+    let update = update_with(&mut feed, other).await;
+    assert!(
+        update.revision >= own || !update.changes.is_empty(),
+        "{update:?}"
+    );
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeat_commits_only_the_cursors_of_its_sender() {
+    let fixture = Fixture::start().await;
+    let core = fixture.member.core().unwrap();
+    fixture.commit(1, member_up(1)).await;
+    fixture.commit(2, claim("own")).await;
+    core.propose(claim("other")).await.unwrap();
+    let cursor = |node, reactor| {
+        let member = core.read_local(|state| state.view().member(node).cloned());
+        let incarnation = member.unwrap().incarnation;
+        ReactorCursor {
+            origin: Origin { node, incarnation },
+            reactor,
+            offsets: vec![Offset::new(7)],
+        }
+    };
+    let own = cursor(REPLICANT, 0);
+    let forged = cursor(fixture.core_id, 1);
+    let is_committed = |cursor| !core.read_local(|state| state.needs_reactor_cursor(cursor));
+    assert!(!is_committed(&own));
+
+    let feed = fixture.subscribe_to_feed().await;
+    fixture.send_heartbeat(&feed, vec![forged.clone(), own.clone()]);
+
+    let mut applied = core.watch_applied();
+    while !is_committed(&own) {
+        applied.changed().await.unwrap();
+    }
+    assert!(core.read_local(|state| state.view().is_live(own.origin)));
+    assert!(!is_committed(&forged));
+    fixture.stop().await;
+}
+
 /// A response may be lost after the request took effect. A second claim of the same client ID would
 /// be rejected, so a retry must get the original response.
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_proposal_gets_the_original_response() {
     let fixture = Fixture::start().await;
     assert_eq!(fixture.commit(1, member_up(1)).await.replies, [Reply::Done]);
-    let claim = || Command::Claim {
-        client: ClientId::new("meter").unwrap(),
-        expected_epoch: None,
-    };
-    let first_outcome = fixture.commit(2, claim()).await;
+    let first_outcome = fixture.commit(2, claim("meter")).await;
     assert!(
         matches!(first_outcome.replies[..], [Reply::Claimed { .. }]),
         "{first_outcome:?}"
     );
-    assert_eq!(fixture.commit(2, claim()).await, first_outcome);
-    let second_claim = fixture.commit(3, claim()).await;
+    assert_eq!(fixture.commit(2, claim("meter")).await, first_outcome);
+    let second_claim = fixture.commit(3, claim("meter")).await;
     assert!(
         matches!(second_claim.replies[..], [Reply::Rejected(_)]),
         "{second_claim:?}"

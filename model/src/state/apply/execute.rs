@@ -149,6 +149,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             epoch,
             expiry_s,
         } => sessions::leave_session(tx, client, *epoch, *expiry_s),
+        Command::CommitReportedCursors { cursors } => {
+            sessions::commit_reported_cursors(tx, cursors)
+        }
         Command::CommitReactorCursor { reactor, offsets } => {
             sessions::commit_reactor_cursor(tx, *reactor, offsets)
         }

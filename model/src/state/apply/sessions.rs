@@ -22,7 +22,7 @@ use crate::limits::MAX_SHARDS;
 use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
-use crate::session::reactor_cursor::ReactorId;
+use crate::session::reactor_cursor::{ReactorCursor, ReactorId};
 use crate::session::reader_id::ReaderId;
 use crate::session::replay::ReplayKey;
 use crate::session::{
@@ -338,6 +338,21 @@ pub(super) fn commit_reactor_cursor(
         reactor,
     };
     tx.core.rows.reactor_cursors.advance(id, offsets);
+    Ok(Reply::Done)
+}
+
+/// Commits the cursors that replicants have sent with their heartbeats. Like any command of a node,
+/// they count only while its incarnation is up.
+pub(super) fn commit_reported_cursors(
+    tx: &mut Transaction<'_>,
+    cursors: &[ReactorCursor],
+) -> CommandResult {
+    for cursor in cursors {
+        if tx.view.is_live(cursor.origin) && tx.core.needs_reactor_cursor(cursor) {
+            let stored = &mut tx.core.rows.reactor_cursors;
+            stored.advance(cursor.id(), &cursor.offsets);
+        }
+    }
     Ok(Reply::Done)
 }
 

@@ -72,6 +72,36 @@ fn sessions_of_a_failed_node_keep_its_last_reactor_cursor() {
 }
 
 #[test]
+fn reported_cursor_is_stored_once_and_only_for_a_live_node_with_clients() {
+    let mut cluster = TestCluster::formed();
+    let node = NodeId::new(1);
+    let incarnation = Incarnation::new(1);
+    // Returns whether the core would have proposed the cursor.
+    let report = |cluster: &mut TestCluster, next| {
+        let cursor = ReactorCursor {
+            origin: Origin { node, incarnation },
+            reactor: 0,
+            offsets: vec![Offset::new(next)],
+        };
+        let is_needed = cluster.state.needs_reactor_cursor(&cursor);
+        let cursors = vec![cursor];
+        cluster.execute(2, 1, Command::CommitReportedCursors { cursors });
+        is_needed
+    };
+    assert!(!report(&mut cluster, 5));
+    assert_eq!(cluster.state.core.rows.reactor_cursors.len(), 0);
+    let epoch = subscriber(&mut cluster, "a");
+    cluster.run(checkpoint("a", epoch, 9, Some(0)));
+    assert!(report(&mut cluster, 20));
+    assert!(!report(&mut cluster, 20));
+    assert!(!report(&mut cluster, 15));
+    cluster.execute(2, 1, Command::MemberDown { node, incarnation });
+    assert!(!report(&mut cluster, 30));
+    assert_eq!(position(&cluster, "a"), 20);
+    assert_eq!(cluster.state.core.rows.reactor_cursors.len(), 0);
+}
+
+#[test]
 fn unloading_a_session_does_not_extend_its_life() {
     let mut cluster = TestCluster::formed();
     let epoch = subscriber(&mut cluster, "a");
