@@ -121,7 +121,7 @@ impl Health {
                     () = peers.core().sleep_aligned(IDLE_SAMPLE_INTERVAL) => {}
                 }
             } else {
-                tokio::time::sleep(SAMPLE_INTERVAL).await;
+                peers.core().sleep_aligned(SAMPLE_INTERVAL).await;
             }
             let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {
                 Ok(Some(position)) => {

@@ -26,7 +26,7 @@
 //! - `local`: the node's settings, its machine, and its identity and stores on disk.
 //! - `peers`: calls to other nodes, their addresses and their clocks.
 //! - `health`: detects a slow disk or a lagging replica, and moves leadership off a bad disk.
-//! - `feed`: the stream of state changes that replicants poll.
+//! - `feed`: the stream of state changes that is pushed to replicants.
 //! - `lease`: tracking which nodes are alive and which revision each has applied.
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
 //! - `sessions`: wills and expiry for clients of failed nodes, and session queries.

@@ -41,12 +41,14 @@ impl Proposer {
     }
 
     /// Commits the commands and waits until the view includes them, unless they only commit
-    /// cursors, which the feed does not announce. Concurrent calls queue.
+    /// cursors, which the feed does not announce. Reactor cursors alone are committed after the call
+    /// has returned. Concurrent calls queue.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
         let only_commits_cursors = commands.iter().all(Command::is_cursor_commit);
         let mut sequencer = self.sequencer.lock().await;
         // A cursor must not overtake the command with which a session stops following it. With the
-        // lock held, all earlier proposals have their outcomes.
+        // lock held, all earlier proposals have their outcomes. It may commit late, because a session
+        // starts following only at or beyond all earlier cursors.
         if let Some(cursors) = self.as_reactor_cursors(&commands) {
             for cursor in cursors {
                 self.upstream.set_cursor(cursor);

@@ -447,10 +447,7 @@ impl<'a> Feed<'a> {
             lease_seq,
             heartbeat,
         };
-        if !node
-            .transport
-            .report(&self.subscription, report.encode().into())
-        {
+        if !self.subscription.report(report.encode().into()) {
             return Err(stream_closed());
         }
         Ok(())

@@ -148,6 +148,21 @@ pub(crate) mod tests {
         }
     }
 
+    #[test]
+    fn merged_update_keeps_all_changes_and_the_last_digest() {
+        let first = FeedUpdate {
+            answers_heartbeat: true,
+            ..update(6, vec![vec![1]], Some(Digest::new(6)))
+        };
+        let second = update(7, vec![vec![2]], Some(Digest::new(7)));
+        let without_entries = update(7, Vec::new(), None);
+        let expected = FeedUpdate {
+            answers_heartbeat: true,
+            ..update(7, vec![vec![1], vec![2]], Some(Digest::new(7)))
+        };
+        assert_eq!(merge(merge(first, second), without_entries), expected);
+    }
+
     fn replica() -> ViewReplica {
         ViewReplica::restored(restored(5))
     }

@@ -95,7 +95,6 @@ pub async fn subscribe_to_log(
     let (first, subscription) = subscribing.await.map_err(FeedRefusal::unavailable)?;
     let first = LogReply::decode(&first).map_err(FeedRefusal::unavailable)?;
     let receiver = ReplyReceiver {
-        transport: transport.clone(),
         subscription,
         last_keep_alive: matches!(request, LogRequest::FetchGroup(_)).then_some(sent_at),
     };
@@ -107,7 +106,6 @@ pub async fn subscribe_to_log(
 }
 
 struct ReplyReceiver {
-    transport: Transport,
     subscription: Subscription,
     /// `None` for a tail read, which needs no keep-alives because it withholds nothing from others.
     last_keep_alive: Option<Instant>,
@@ -119,7 +117,7 @@ impl ReplyReceiver {
             && last.elapsed() >= GroupFetchRequest::KEEP_ALIVE_INTERVAL
         {
             *last = Instant::now();
-            if !self.transport.report(&self.subscription, Bytes::new()) {
+            if !self.subscription.report(Bytes::new()) {
                 return None;
             }
         }
@@ -310,16 +308,27 @@ impl ShardClient {
             self.routes.lock().suspect(core, Instant::now());
             return Err(FeedRefusal::unavailable("the core has fallen silent"));
         };
-        let reply = reply.ok_or_else(subscription_closed)?;
+        Ok(Served {
+            core,
+            reply: self.accept_pushed(shard, core, reply)?,
+            pushed: replies,
+        })
+    }
+
+    /// Fails if the subscription has ended, or `reply` is a refusal.
+    fn accept_pushed(
+        &self,
+        shard: u8,
+        core: NodeId,
+        reply: Option<LogReply>,
+    ) -> Result<LogReply, FeedRefusal> {
+        let closed = || FeedRefusal::unavailable("the stream to the core has closed");
+        let reply = reply.ok_or_else(closed)?;
         self.routes.lock().on_reply(shard, core, reply.leader);
         if let LogResponse::Refused(refusal) = reply.response {
             return Err(refusal);
         }
-        Ok(Served {
-            core,
-            reply,
-            pushed: replies,
-        })
+        Ok(reply)
     }
 
     pub async fn catch_up(
@@ -380,6 +389,7 @@ impl ShardClient {
         let mut assignments = Vec::new();
         let mut bytes = 0;
         loop {
+            // This node's own replica pushes nothing, and is simply asked again.
             let is_last = !reply.is_continued_by(core) || cores.local_node() == Some(core);
             let LogResponse::Assigned(assignment) = reply.response else {
                 return Err(unexpected_response());
@@ -395,7 +405,7 @@ impl ShardClient {
             let Some(arrived) = replies.next().now_or_never() else {
                 break;
             };
-            reply = arrived.ok_or_else(subscription_closed)?;
+            reply = self.accept_pushed(shard, core, arrived)?;
         }
         let subscription = GroupSubscription {
             core,
@@ -594,10 +604,6 @@ fn tail_messages(response: LogResponse) -> Result<TailMessages, FeedRefusal> {
         LogResponse::Messages(messages) => Ok(messages),
         _ => Err(unexpected_response()),
     }
-}
-
-fn subscription_closed() -> FeedRefusal {
-    FeedRefusal::unavailable("the stream to the core has closed")
 }
 
 fn unexpected_response() -> FeedRefusal {

@@ -15,7 +15,7 @@ use quorate_model::cluster::probe::{BootstrapPromise, ProbeResponse};
 use quorate_model::cluster::rules::{BootstrapAction, BootstrapState, ProbeRound, WaitReason};
 use quorate_model::ids::{ClusterId, NodeId};
 use quorate_transport::admission::{ProbeError, Prober};
-use quorate_transport::{JoinConnectionError, find_members};
+use quorate_transport::{JoinConnectionError, aligned_delay, find_members};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -254,7 +254,7 @@ impl Bootstrapper {
         let Some(active) = active.filter(|active| !has_leader(active)) else {
             self.leaderless_since = None;
             self.check_for_duplicate_cluster(cluster).await;
-            return IDLE_INTERVAL;
+            return aligned_delay(self.context.cluster_clock.now(), IDLE_INTERVAL);
         };
         let since = *self.leaderless_since.get_or_insert_with(Instant::now);
         let addresses = self.discovery.addresses().borrow().clone();

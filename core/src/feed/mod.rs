@@ -27,5 +27,5 @@ mod transfers;
 pub(crate) use cursors::ReportedCursors;
 pub(crate) use log::FeedLog;
 pub(crate) use server::FeedServer;
-pub(crate) use subscribers::{FeedSubscribers, SubscriberReport};
+pub(crate) use subscribers::{FeedSubscribers, LeaseRequests};
 pub(crate) use transfers::Transfers;

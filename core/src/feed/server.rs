@@ -124,6 +124,10 @@ impl FeedServer {
     ) -> ServedSubscription {
         let start = match FeedStart::decode(request) {
             Ok(_) if !self.is_current_member(&from) => return only_response(&not_a_member()),
+            Ok(_) if from.roles.is_core() => {
+                let detail = String::from("a core has no use for the feed");
+                return only_response(&FeedResponse::Refused(FeedRefusal::NotAllowed { detail }));
+            }
             Ok(start) => start,
             Err(error) => {
                 self.refusals
@@ -142,7 +146,7 @@ impl FeedServer {
         });
         let on_report = move |report: &[u8]| match FeedReport::decode(report) {
             Ok(report) => {
-                demand.send_if_modified(|demand| demand.add(&report));
+                demand.send_if_modified(|demand| demand.update(&report));
                 self.record_report(&from, report);
             }
             Err(error) => self
@@ -210,8 +214,8 @@ struct Demand {
 }
 
 impl Demand {
-    /// Returns whether the report asks for more.
-    fn add(&mut self, report: &FeedReport) -> bool {
+    /// Returns whether the report has changed the demand.
+    fn update(&mut self, report: &FeedReport) -> bool {
         let before = *self;
         self.heartbeats += u64::from(report.heartbeat.is_some());
         self.awaited = report.awaited;
@@ -312,7 +316,7 @@ impl Pusher {
         let answered_heartbeats = self.answered_heartbeats.replace(heartbeats);
         self.sent_watermark = *self.watermark.borrow();
         // Read before the log, so that `core_revision` covers every entry that the lease depends on.
-        let granted_seq = server.subscribers.granted_seq(node);
+        let granted_seq = server.subscribers.granted_seq(self.replicant.origin());
         let range = server.log.read_after(node, self.sent)?;
         if let Some(range) = &range {
             self.sent.advance(range);

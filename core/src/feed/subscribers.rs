@@ -36,7 +36,7 @@ struct Subscriber {
 }
 
 /// Incarnations whose leases are to be renewed, each with the sequence number of its latest request.
-pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
+pub(crate) type LeaseRequests = Vec<(Origin, u64)>;
 
 impl FeedSubscribers {
     /// Records a report from a replicant, or a snapshot request if `processed` is `None`.
@@ -76,18 +76,21 @@ impl FeedSubscribers {
         }
     }
 
-    /// The latest request of `node` for which the leader granted a lease. The replicant counts its
+    /// The latest request of `origin` for which the leader granted a lease. The replicant counts its
     /// lease from the time at which it sent that request.
-    pub(crate) fn granted_seq(&self, node: NodeId) -> Option<u64> {
-        self.by_node
-            .lock()
-            .get(&node)
-            .and_then(|subscriber| subscriber.granted_seq)
+    pub(crate) fn granted_seq(&self, origin: Origin) -> Option<u64> {
+        let subscribers = self.by_node.lock();
+        let subscriber = subscribers.get(&origin.node)?;
+        // A restarted node numbers its requests anew, and gets an update before its first report.
+        if subscriber.incarnation != origin.incarnation {
+            return None;
+        }
+        subscriber.granted_seq
     }
 
     /// Returns the subscribers that have asked for a lease since their last. Also removes idle ones,
     /// and triggers a report of all progress.
-    pub(crate) fn pending_renewals(&self) -> SubscriberReport {
+    pub(crate) fn pending_renewals(&self) -> LeaseRequests {
         let mut subscribers = self.by_node.lock();
         subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);
         let is_unreported =
@@ -106,12 +109,15 @@ impl FeedSubscribers {
         pending.collect()
     }
 
-    /// Records the leader's response to `report`: each request in it is granted a lease if its
+    /// Records the leader's response to `requests`: each of them is granted a lease if its
     /// incarnation is in `renewed`.
-    pub(crate) fn grant_leases(&self, report: &SubscriberReport, renewed: &[Origin]) {
+    pub(crate) fn grant_leases(&self, requests: &LeaseRequests, renewed: &[Origin]) {
         let renewed: BTreeSet<&Origin> = renewed.iter().collect();
         let mut subscribers = self.by_node.lock();
-        for (origin, lease_seq) in report.iter().filter(|(origin, _)| renewed.contains(origin)) {
+        for (origin, lease_seq) in requests
+            .iter()
+            .filter(|(origin, _)| renewed.contains(origin))
+        {
             if let Some(subscriber) = subscribers.get_mut(&origin.node)
                 && subscriber.incarnation == origin.incarnation
             {
@@ -152,5 +158,24 @@ impl Subscriber {
             processed: Revision::default(),
             reported: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn restarted_replicant_does_not_inherit_a_lease() {
+        let [previous, restarted] = [1, 2].map(|incarnation| Origin {
+            node: NodeId::new(4),
+            incarnation: Incarnation::new(incarnation),
+        });
+        let subscribers = FeedSubscribers::default();
+        subscribers.record_request(previous, 7, Some(Revision::default()));
+        subscribers.grant_leases(&subscribers.pending_renewals(), &[previous]);
+        assert_eq!(subscribers.granted_seq(previous), Some(7));
+        assert_eq!(subscribers.granted_seq(restarted), None);
+        assert_eq!(subscribers.pending_renewals(), []);
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::TimeSource;
-use crate::feed::{FeedSubscribers, SubscriberReport};
+use crate::feed::{FeedSubscribers, LeaseRequests};
 use crate::health::Health;
 use crate::lease::service::LeaseService;
 use crate::lease::table::raise_watermark;
@@ -56,7 +56,7 @@ struct LeaseGrant {
     requested_at: Instant,
     /// The replicants whose renewal was requested, each with the sequence number of its latest
     /// request.
-    requests: SubscriberReport,
+    requests: LeaseRequests,
     renewed: Vec<Origin>,
     required_revision: Revision,
 }

@@ -12,6 +12,12 @@ use tokio::time::Instant;
 
 use crate::message_log::server::LogServer;
 
+// A consumer must find a keep-alive due whenever the leader waits for one.
+const _: () = assert!(
+    GroupFetchRequest::KEEP_ALIVE_INTERVAL.as_millis()
+        < GroupFetchRequest::KEEP_ALIVE_TIMEOUT.as_millis()
+);
+
 struct Pusher {
     server: Arc<LogServer>,
     caller: KnownPeer,

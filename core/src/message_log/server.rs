@@ -31,7 +31,7 @@ use crate::message_log::retention::{backpressure, budget};
 use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
 use crate::message_log::survey::Survey;
-use crate::message_log::tail::{self, LONG_POLL_TIMEOUT};
+use crate::message_log::tail::{self, MAX_WAIT};
 use crate::message_log::{Shard, backlog, catch_up};
 use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
@@ -220,7 +220,7 @@ impl LogServer {
         let mut applied = shard.replica.watch_applied();
         let has_end =
             async { while shard.end_offset() < read.min_end && applied.changed().await.is_ok() {} };
-        let has_end = tokio::time::timeout(LONG_POLL_TIMEOUT, has_end).await;
+        let has_end = tokio::time::timeout(MAX_WAIT, has_end).await;
         has_end.map_err(|_| lagging())?;
         let node = from.map_or(self.peers.core().node(), |from| from.node);
         let requested = Arc::new(read.clone());
@@ -304,7 +304,7 @@ impl LogServer {
             let caught_up = core
                 .replica()
                 .wait_applied(revision.get().saturating_add(1));
-            if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
+            if tokio::time::timeout(MAX_WAIT, caught_up).await != Ok(true) {
                 return Err(lagging());
             }
             let state = core.read_local(|state| StateCopy {

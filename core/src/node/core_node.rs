@@ -274,8 +274,8 @@ impl CoreNode {
         }
     }
 
-    /// The last revision that the feed has announced. Later ones have changed only cursors, and
-    /// the replicants are in no hurry to learn of them.
+    /// The last revision that the feed has announced. Later entries are quiet, and most replicants
+    /// learn of them only with their next heartbeat.
     pub fn announced_revision(&self) -> Revision {
         let active = self.active();
         active.map_or(Revision::default(), |active| active.announced_revision())

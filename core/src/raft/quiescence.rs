@@ -200,6 +200,7 @@ async fn control_heartbeats(group: &Group, kind: GroupKind) {
             },
             () = control => {}
         }
+        // A replica starts each role awake.
         group.quiescence.record_request();
     }
 }
@@ -256,6 +257,7 @@ async fn control_elections(group: &Group) {
             let _ = changed.await;
             continue;
         };
+        // Waking a follower shortens its suspension to `wake_timeout`.
         let was_woken = until <= Instant::now() + group.quiescence.wake_timeout;
         tokio::select! {
             biased;

@@ -68,7 +68,7 @@ pub struct FeedReport {
     /// Asks for a lease. The core echoes it in `FeedUpdate::granted_seq`, so that the replicant can
     /// count its lease from the time at which it sent this report.
     pub lease_seq: u64,
-    /// The core answers a heartbeat with an update at once. The replicant sends no other until then.
+    /// The core answers a heartbeat with an update at once. The next heartbeat waits for that.
     pub heartbeat: Option<Heartbeat>,
 }
 

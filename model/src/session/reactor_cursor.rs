@@ -82,7 +82,7 @@ impl Table<ReactorCursors> {
         session.follows = None;
     }
 
-    /// Whether `cursor` is ahead of the stored one in any shard.
+    /// Whether the stored cursor is behind `cursor` in any shard.
     pub(crate) fn is_behind(&self, cursor: &ReactorCursor) -> bool {
         let stored = self.get(&cursor.id()).map_or(&[][..], Vec::as_slice);
         let mut offsets = cursor.offsets.iter().enumerate();

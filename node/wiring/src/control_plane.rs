@@ -1,7 +1,7 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! Proposals are batched and committed in the order they were submitted. Group fetches are long
-//! polls, and a read of the tail takes what a core has pushed.
+//! Proposals are batched and committed in the order they were submitted. Group polls and reads of
+//! the tail take what a core has pushed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -170,7 +170,7 @@ impl ControlPlane for ClusterControlPlane {
         let backoff = self.fetch_backoff.clone();
         let shard = fetch.shard;
         let cluster = self.cluster.clone();
-        // Detached: the core's long-poll timeout bounds the task.
+        // Detached: the timeout of the request bounds the task.
         self.spawn(async move {
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;

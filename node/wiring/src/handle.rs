@@ -218,7 +218,7 @@ impl ClusterHandle {
     }
 
     /// The revision of this node's view, less any trailing quiet entries if it is a core. Other
-    /// nodes get it promptly, so it is the one to wait for.
+    /// nodes get a core's promptly, and a replicant's within a heartbeat.
     pub fn announced_revision(&self) -> Revision {
         match self {
             Self::Core(node) => node.announced_revision(),

@@ -18,6 +18,7 @@ pub(crate) mod hello;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -118,10 +119,11 @@ impl Connection {
         &self,
         service: Service,
         request: Bytes,
+        rpcs: Arc<AtomicU64>,
     ) -> Result<(Bytes, Subscription), String> {
         let channel = self.shared_channel(service).await;
         let channel = channel.map_err(|error| error.to_string())?;
-        let subscription = channel.subscribe(request).await;
+        let subscription = channel.subscribe(request, rpcs).await;
         let mut subscription = subscription.map_err(|_| self.close_reason())?;
         let first = subscription
             .next()

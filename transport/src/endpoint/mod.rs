@@ -105,18 +105,11 @@ impl Transport {
         timeout: Duration,
     ) -> Result<(Bytes, Subscription), LinkError> {
         let link = self.link_for_request(to, service, &request)?;
+        let rpcs = Arc::clone(&self.connector.environment.rpcs);
         let send = |connection: Arc<Connection>| async move {
-            connection.subscribe(service, request).await
+            connection.subscribe(service, request, rpcs).await
         };
         link.call(&self.connector, service, timeout, send).await
-    }
-
-    /// Sends a report to the server of `subscription`. Returns false if the stream has closed or
-    /// is congested.
-    pub fn report(&self, subscription: &Subscription, report: Bytes) -> bool {
-        let rpcs = &self.connector.environment.rpcs;
-        rpcs.fetch_add(1, Ordering::Relaxed);
-        subscription.report(report)
     }
 
     /// Checks and counts a request that is about to be sent.

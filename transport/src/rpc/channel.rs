@@ -135,6 +135,7 @@ impl RpcChannel {
     pub(crate) async fn subscribe(
         self: Arc<Self>,
         request: Bytes,
+        rpcs: Arc<AtomicU64>,
     ) -> Result<Subscription, ChannelClosed> {
         let cancel_slot = self.queue.clone().reserve_owned().await;
         let cancel_slot = cancel_slot.map_err(|_| ChannelClosed)?;
@@ -147,7 +148,13 @@ impl RpcChannel {
             id: call_id,
             body: request,
         });
-        Ok(Subscription::new(self, call_id, responses, cancel_slot))
+        Ok(Subscription::new(
+            self,
+            call_id,
+            responses,
+            cancel_slot,
+            rpcs,
+        ))
     }
 
     /// Returns false if the queue is full or the stream has closed.

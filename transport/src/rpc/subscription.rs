@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable};
@@ -46,6 +47,8 @@ pub struct Subscription {
     responses: mpsc::Receiver<Bytes>,
     unreturned_credit: u32,
     cancel_slot: Option<mpsc::OwnedPermit<Frame>>,
+    /// The node's count of requests, which includes reports.
+    rpcs: Arc<AtomicU64>,
 }
 
 impl Subscription {
@@ -54,6 +57,7 @@ impl Subscription {
         call_id: u64,
         responses: mpsc::Receiver<Bytes>,
         cancel_slot: mpsc::OwnedPermit<Frame>,
+        rpcs: Arc<AtomicU64>,
     ) -> Self {
         Self {
             channel,
@@ -61,6 +65,7 @@ impl Subscription {
             responses,
             unreturned_credit: 0,
             cancel_slot: Some(cancel_slot),
+            rpcs,
         }
     }
 
@@ -80,7 +85,8 @@ impl Subscription {
     }
 
     /// Returns false if the stream has closed or its write queue is full.
-    pub(crate) fn report(&self, body: Bytes) -> bool {
+    pub fn report(&self, body: Bytes) -> bool {
+        self.rpcs.fetch_add(1, Ordering::Relaxed);
         self.channel.try_send(Frame {
             kind: FrameKind::Report,
             id: self.call_id,

@@ -45,7 +45,7 @@ pub(crate) struct CatchUpQueue<K> {
     by_session: BTreeMap<K, EntryId>,
     /// The entries by [`CatchUpCursor::caught_up_messages`].
     by_messages: BTreeSet<(u32, EntryId)>,
-    /// Whether the next round is ordered by waiting time instead.
+    /// Whether the next round takes the entries in the order of `entries`, not of `by_messages`.
     prefers_longest_wait: bool,
     next_id: EntryId,
     round: Option<Round>,

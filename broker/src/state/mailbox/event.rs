@@ -81,7 +81,7 @@ pub(crate) enum ReactorEvent {
         shard: u8,
         response: Option<Box<CatchUpBatch>>,
     },
-    /// A shard's response to this reactor's long poll for messages of its logged groups, or to its
+    /// A shard's response to this reactor's poll for messages of its logged groups, or to its
     /// report of their acks and returned messages.
     GroupResponse(Box<GroupResponse>),
     /// Group members have acked or returned messages that this reactor fetched from the shard.

@@ -29,7 +29,7 @@ use super::delivery_state::GroupDeliveryState;
 
 /// How long a new leader waits for a node with members that does not register its groups.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A session is closed after this long without a request. Must exceed the long-poll time.
+/// A session is closed after this long without a request. Must exceed the wait of an idle poll.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Above this many queued messages in all groups together, each group queues only one.
 const MAX_TOTAL_QUEUED: usize = 256 * 1024;

@@ -22,16 +22,16 @@ use super::consumers::ConsumerId;
 use super::dispatcher::{Dispatcher, Source, Visitor};
 use crate::leader_task::leader_task;
 use crate::message_log::Shard;
-use crate::message_log::tail::{LONG_POLL_TIMEOUT, idle_deadline};
+use crate::message_log::tail::{MAX_WAIT, idle_deadline};
 use crate::peers::client::Peers;
 use crate::state::core::Core;
 use crate::state::members::is_live;
 
-/// Timeout for a fetch forwarded to the leader. Must exceed the leader's long-poll time.
+/// Timeout for a fetch forwarded to the leader. Must exceed `MAX_WAIT`.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long the leader may take to confirm its leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(300);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dispatcher of one shard, while this core leads it.
@@ -157,7 +157,7 @@ async fn serve_as_leader(
     if let Some(report) = &request.fetch.report {
         let entry_count = report.min_revision.get().saturating_add(1);
         let caught_up = core.replica().wait_applied(entry_count);
-        if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
+        if tokio::time::timeout(MAX_WAIT, caught_up).await != Ok(true) {
             return Err(FeedRefusal::unavailable(
                 "this core has not yet applied the revision that the report requires",
             ));

@@ -25,8 +25,8 @@ pub(crate) use routed::RoutedCache;
 use crate::message_log::Shard;
 use crate::state::core::Core;
 
-/// How long a request is held when there are no new messages.
-pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a request waits for new messages, or for this core to catch up with its caller.
+pub(crate) const MAX_WAIT: Duration = Duration::from_millis(500);
 /// How long one request may scan for matching messages before it returns the offset it has reached.
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 /// Approximate size limit of a response.
@@ -62,11 +62,11 @@ pub(super) async fn read(
 }
 
 /// When a request without messages gets its response: with the last heartbeat of the feed that is
-/// within `LONG_POLL_TIMEOUT`, for which the core and the node are awake anyway.
+/// within `MAX_WAIT`, for which the core and the node are awake anyway.
 pub(super) fn idle_deadline(core: &Core) -> Instant {
-    let latest_ms = core.replica().entry_time().get() + LONG_POLL_TIMEOUT.as_millis() as u64;
+    let latest_ms = core.replica().entry_time().get() + MAX_WAIT.as_millis() as u64;
     let since_heartbeat_ms = latest_ms % HEARTBEAT_INTERVAL.as_millis() as u64;
-    Instant::now() + LONG_POLL_TIMEOUT - Duration::from_millis(since_heartbeat_ms)
+    Instant::now() + MAX_WAIT - Duration::from_millis(since_heartbeat_ms)
 }
 
 /// Like [`read`], but returns the messages regardless of their topics.
@@ -75,7 +75,7 @@ pub(super) async fn read_all(
     core: &Core,
     from: Offset,
 ) -> Result<MessageBatch, FeedRefusal> {
-    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+    let deadline = Instant::now() + MAX_WAIT;
     Reader::All.poll(shard, core, from, deadline).await
 }
 

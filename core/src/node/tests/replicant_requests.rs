@@ -12,8 +12,9 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    Addressees, CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
-    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage, TailMessages, Urgency,
+    Addressees, CatchUpRead, ConsumerReport, GroupFetch, GroupFetchRequest, LogRead, LogReply,
+    LogRequest, LogResponse, LoggedFor, MessageBatch, MessageWriter, ReadDepth, SessionProgress,
+    ShardCommand, StoredMessage, TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{
@@ -28,6 +29,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Subscription, Transport};
 
 use super::support::*;
+use crate::message_log::tail::MAX_WAIT;
 use crate::samples::subscribe;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -114,16 +116,6 @@ impl Fixture {
                 .subscribe(self.core_id, Service::Feed, start, CALL_TIMEOUT);
         let (_, subscription) = subscribing.await.unwrap();
         subscription
-    }
-
-    fn send_heartbeat(&self, feed: &Subscription, cursors: Vec<ReactorCursor>) {
-        let report = FeedReport {
-            processed: Revision::default(),
-            awaited: Revision::default(),
-            lease_seq: 1,
-            heartbeat: Some(Heartbeat { cursors }),
-        };
-        assert!(self.replicant.report(feed, report.encode().into()));
     }
 
     async fn stop(self) {
@@ -260,7 +252,14 @@ async fn heartbeat_commits_only_the_cursors_of_its_sender() {
     assert!(!is_committed(&own));
 
     let feed = fixture.subscribe_to_feed().await;
-    fixture.send_heartbeat(&feed, vec![forged.clone(), own.clone()]);
+    let cursors = vec![forged.clone(), own.clone()];
+    let report = FeedReport {
+        processed: Revision::default(),
+        awaited: Revision::default(),
+        lease_seq: 1,
+        heartbeat: Some(Heartbeat { cursors }),
+    };
+    assert!(feed.report(report.encode().into()));
 
     let mut applied = core.watch_applied();
     while !is_committed(&own) {
@@ -268,6 +267,58 @@ async fn heartbeat_commits_only_the_cursors_of_its_sender() {
     }
     assert!(core.read_local(|state| state.view().is_live(own.origin)));
     assert!(!is_committed(&forged));
+    fixture.stop().await;
+}
+
+/// What is pushed to a failed node is withheld from the other members of its groups.
+#[tokio::test(flavor = "multi_thread")]
+async fn assignments_are_pushed_only_while_the_consumer_sends_keep_alives() {
+    let fixture = Fixture::start().await;
+    fixture.commit(1, member_up(1)).await;
+    let fetch = |report| {
+        let origin = Origin {
+            node: REPLICANT,
+            incarnation: Incarnation::new(1),
+        };
+        let fetch = GroupFetch {
+            shard: 0,
+            reactor: 0,
+            session: 1,
+            report,
+        };
+        LogRequest::FetchGroup(GroupFetchRequest { origin, fetch })
+    };
+    let opening = ConsumerReport {
+        opens_session: true,
+        ..ConsumerReport::default()
+    };
+    // The shard may not have started yet.
+    let deadline = tokio::time::Instant::now() + CALL_TIMEOUT;
+    while let LogResponse::Refused(refusal) = fixture.call_log(fetch(Some(opening.clone()))).await {
+        assert!(tokio::time::Instant::now() < deadline, "{refusal}");
+        tokio::time::sleep(MAX_WAIT / 10).await;
+    }
+    let poll = fetch(None).encode().into();
+    let subscribing =
+        fixture
+            .replicant
+            .subscribe(fixture.core_id, Service::Log, poll, CALL_TIMEOUT);
+    let (first, mut pushed) = subscribing.await.unwrap();
+
+    assert!(
+        tokio::time::timeout(2 * MAX_WAIT, pushed.next())
+            .await
+            .is_err()
+    );
+    // A core that lags on a busy machine ends the subscription instead.
+    if LogReply::decode(&first)
+        .unwrap()
+        .is_continued_by(fixture.core_id)
+    {
+        assert!(pushed.report(Bytes::new()));
+        let next = tokio::time::timeout(CALL_TIMEOUT, pushed.next()).await;
+        assert!(next.unwrap().is_some());
+    }
     fixture.stop().await;
 }
 

@@ -20,12 +20,14 @@ use crate::engine::cpu::SimCpu;
 use crate::engine::driver::Host;
 use crate::engine::runtime::{PauseGate, lock};
 
-/// The cluster transport port of every node.
+/// The cluster transport port of every node that has its own address.
 pub const PORT: u16 = 4370;
 
 pub struct Machine {
     pub id: u64,
     pub roles: Roles,
+    /// The machine whose IP address this one has. Normally that is itself.
+    host_id: u64,
     pub gate: Arc<PauseGate>,
     pub clock: Arc<SimClock>,
     /// Charges computation to simulated time; `None` if computation is instantaneous.
@@ -52,6 +54,7 @@ impl Machine {
         Self {
             id,
             roles,
+            host_id: id,
             gate: Arc::default(),
             clock: Arc::default(),
             cpu,
@@ -68,9 +71,19 @@ impl Machine {
         }
     }
 
+    /// Makes this machine use another port at the address of the earlier machine `host_id`.
+    #[must_use]
+    pub fn with_host(self, host_id: u64) -> Self {
+        Self { host_id, ..self }
+    }
+
+    pub(super) const fn port(&self) -> u16 {
+        PORT + (self.id - self.host_id) as u16
+    }
+
     /// The address and port at which other nodes reach this one.
     pub fn endpoint(&self) -> String {
-        format!("{}:{PORT}", self.address())
+        format!("{}:{}", self.address(), self.port())
     }
 
     /// Moves the machine to the next subnet, where its next process will start.
@@ -154,12 +167,12 @@ impl Machine {
 
 impl Host for Machine {
     fn address(&self) -> IpAddr {
-        address(self.id, self.subnet.load(Ordering::Relaxed))
+        address(self.host_id, self.subnet.load(Ordering::Relaxed))
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
         (0..self.subnets)
-            .map(|subnet| address(self.id, subnet))
+            .map(|subnet| address(self.host_id, subnet))
             .collect()
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use quinn::AsyncUdpSocket;
 use quorate_checkers::rng::Rng;
 use quorate_core::{
@@ -24,7 +24,7 @@ use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity, Replica
 use quorate_transport::{NoForwarding, TransportConfig};
 
 use crate::cluster::environment::environment;
-use crate::cluster::machine::{Machine, PORT};
+use crate::cluster::machine::Machine;
 use crate::cluster::socket::SimSocket;
 use crate::engine::driver::{Driver, Host};
 use crate::engine::event::HostEvent;
@@ -48,17 +48,18 @@ pub struct Process<S: Scenario> {
 }
 
 impl<S: Scenario> Process<S> {
-    /// Adds `machine` to the simulation. Each of its processes executes `main`, which returns only
-    /// if the node fails, and has its own random stream, derived from `seed` and `label`.
+    /// Adds `machines`, which have the same address, to the simulation. Each of their processes
+    /// executes `main`, which returns only if the node fails, and has its own random stream, derived
+    /// from `seed` and `label`.
     pub fn install<F: Future<Output = String> + 'static>(
         driver: &mut Driver<S>,
         world: &Arc<World<S>>,
-        machine: &Arc<Machine>,
+        machines: &[Arc<Machine>],
         (seed, label): (u64, u64),
         main: fn(Arc<Self>) -> F,
     ) {
         let world = Arc::clone(world);
-        driver.add_host(machine, move |machine: Arc<Machine>, address: IpAddr| {
+        let boot = move |machine: Arc<Machine>, address: IpAddr| {
             let world = Arc::clone(&world);
             async move {
                 if machine.address() == address {
@@ -79,9 +80,18 @@ impl<S: Scenario> Process<S> {
                     let error = process.context.scope(main(Arc::clone(&process))).await;
                     process.report_exit(&error);
                 }
-                turmoil::Result::Ok(())
             }
+        };
+        let hosted = machines.to_vec();
+        driver.add_host(&machines[0], move |_, address| {
+            let processes = hosted
+                .iter()
+                .map(|machine| boot(Arc::clone(machine), address));
+            join_all(processes).map(|_| turmoil::Result::Ok(()))
         });
+        for guest in &machines[1..] {
+            driver.add_guest(Arc::<Machine>::clone(guest));
+        }
     }
 
     /// A node may exit only if its disk has failed.
@@ -275,7 +285,7 @@ impl<S: Scenario> Platform for SimPlatform<S> {
     }
 
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        self.0.bind(PORT)
+        self.0.bind(self.0.machine.port())
     }
 
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -338,7 +348,7 @@ impl<S: Scenario> replicant::Platform for SimPlatform<S> {
     }
 
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        self.0.bind(PORT)
+        self.0.bind(self.0.machine.port())
     }
 
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -164,6 +164,13 @@ impl<S: Scenario> Driver<S> {
         self.hosts.push(Arc::<H>::clone(host));
     }
 
+    /// Adds the next machine, whose processes the previous host boots. A kill or a partition of
+    /// either affects both.
+    pub fn add_guest(&mut self, guest: Arc<dyn Host>) {
+        guest.set_max_sync_ms(self.max_sync_ms);
+        self.hosts.push(guest);
+    }
+
     /// Sets the maximum latency that applies whenever no fault delays the network.
     pub fn set_max_latency(&mut self, latency: Duration) {
         self.max_latency = latency;

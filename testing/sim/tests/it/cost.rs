@@ -5,9 +5,9 @@ use quorate_sim::scenarios::full_cluster::cost::{self, Cost};
 /// Two heartbeats every 100 ms in the metadata group, the renewals of leases with their reads, the
 /// cluster time, and the rare heartbeats of the quiescent shard.
 const IDLE_CORE_RPCS: f64 = 42.0;
-/// The polls of the feed and of the tail.
-const IDLE_REPLICANT_RPCS: f64 = 5.5;
-/// The polls for the one logged group.
+/// The heartbeats of the feed, and the checks for a new certificate.
+const IDLE_REPLICANT_RPCS: f64 = 4.5;
+/// The keep-alives for the one logged group.
 const IDLE_GROUP_RPCS: f64 = 2.0;
 
 fn measure(replicants: u64, messages_per_second: u64) -> Cost {
@@ -23,11 +23,12 @@ fn measure(replicants: u64, messages_per_second: u64) -> Cost {
 fn assert_cost_is_independent_of_replicants(replicants: u64) {
     let few = measure(4, 100).per_message;
     let many = measure(replicants, 100).per_message;
-    // The append, its two copies, and the response to the one node that reads it.
-    assert!(few.rpcs <= 4.5, "{few:?}");
+    // The append and its two copies. The delivery is pushed, and so counts only as packets.
+    assert!(few.rpcs <= 3.5, "{few:?}");
     for (few_count, many_count) in [
         (few.entries, many.entries),
         (few.rpcs, many.rpcs),
+        (few.packets, many.packets),
         (few.wake_ups, many.wake_ups),
         (few.syncs, many.syncs),
     ] {
@@ -40,11 +41,10 @@ fn work_per_message_is_the_same_with_4_and_16_replicants() {
     assert_cost_is_independent_of_replicants(16);
 }
 
-/// A step of the simulated network takes time in proportion to the cube of the number of nodes.
 #[test]
-#[ignore = "slow: run by .ci/full slow-tests"]
-fn work_per_message_is_the_same_with_4_and_64_replicants() {
-    assert_cost_is_independent_of_replicants(64);
+#[ignore = "slow: run by .ci/full cost"]
+fn work_per_message_is_the_same_with_4_and_200_replicants() {
+    assert_cost_is_independent_of_replicants(200);
 }
 
 /// A simulated broker thread runs up to 6 ms late, so a tick's requests take about two entries.

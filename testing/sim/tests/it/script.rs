@@ -326,7 +326,7 @@ impl Script {
         status.expect("the observer does not know that member")
     }
 
-    /// The core whose feed `replicant` polls.
+    /// The core whose feed `replicant` follows.
     #[track_caller]
     pub(crate) fn upstream(&self, replicant: u64) -> u64 {
         let node = self.node(replicant);

@@ -14,6 +14,7 @@ use crate::scenarios::full_cluster::plan::{FullClusterPlan, SubscriptionPlan};
 use crate::scenarios::full_cluster::run::Cluster;
 
 const CORES: u64 = 3;
+const MAX_REPLICANT_HOSTS: u64 = 16;
 /// Time for the clients to subscribe, and for the nodes to notice the load.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Time for the log to be trimmed, for the shard to move to its preferred leader, and to quiesce.
@@ -74,7 +75,8 @@ pub fn measure(replicants: u64, messages_per_second: u64) -> Result<Cost, String
         filter: String::from("$share/idle/s/0"),
         qos: QoS::AtLeastOnce,
     });
-    let mut cluster = Cluster::new(plan, false);
+    let mut cluster =
+        Cluster::with_shared_hosts(plan, false, replicants.div_ceil(MAX_REPLICANT_HOSTS));
     // QUIC would take reordering for loss, and send packets again.
     cluster.driver.set_max_latency(TICK);
     run(&mut cluster).ok_or_else(|| {

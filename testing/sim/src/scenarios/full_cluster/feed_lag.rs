@@ -19,7 +19,7 @@ use crate::scenarios::full_cluster::run::Cluster;
 use crate::scenarios::full_cluster::{World, convergence};
 
 /// Time allowed for replicants to spread evenly over the cores. Rendezvous hashing assigns each
-/// replicant a core, but one that started before all cores had joined may still poll another.
+/// replicant a core, but one that started before all cores had joined may still follow another.
 const REBALANCE_WAIT: Duration = Duration::from_secs(45);
 /// How long the load runs before the measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);

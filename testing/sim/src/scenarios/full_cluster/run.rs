@@ -17,7 +17,7 @@ use quorate_model::retained::QoS;
 
 use crate::cluster::machine::Machine;
 use crate::engine::clock::START_TIME;
-use crate::engine::driver::{Driver, Stepper, TICK};
+use crate::engine::driver::{Driver, Host, Stepper, TICK};
 use crate::engine::event::NO_MACHINE;
 use crate::engine::fault::FaultKind;
 use crate::engine::oracle::Outcome;
@@ -66,6 +66,16 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(plan: FullClusterPlan, record_timeline: bool) -> Self {
+        Self::with_shared_hosts(plan, record_timeline, 1)
+    }
+
+    /// A step of the simulated network takes time in proportion to the cube of its addresses. In a
+    /// large cluster without faults, several replicants can share one.
+    pub(super) fn with_shared_hosts(
+        plan: FullClusterPlan,
+        record_timeline: bool,
+        replicants_per_host: u64,
+    ) -> Self {
         let world = Arc::new(World::new(plan, Vec::new(), record_timeline));
         let plan = &world.plan;
         let rng = Rng::derive(plan.seed, &[204]);
@@ -83,9 +93,12 @@ impl Cluster {
             };
             // Only the feed lag benchmark charges computation to simulated time.
             let cpu = plan.benchmark_rate.map(|_| Arc::default());
-            let machine = Arc::new(Machine::new(id, roles, 1, cpu));
-            Process::install(&mut driver, &world, &machine, (plan.seed, 201), run_node);
-            machines.push(machine);
+            let replicant_index = id.saturating_sub(plan.cores + 1);
+            let host_id = id - replicant_index % replicants_per_host;
+            machines.push(Arc::new(Machine::new(id, roles, 1, cpu).with_host(host_id)));
+        }
+        for hosted in machines.chunk_by(|a, b| a.address() == b.address()) {
+            Process::install(&mut driver, &world, hosted, (plan.seed, 201), run_node);
         }
         let clients = plan.clients.iter().cloned();
         let clients = clients.map(|client| Client::new(client, Arc::clone(&world), &machines));

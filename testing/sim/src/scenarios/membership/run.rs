@@ -33,7 +33,13 @@ pub(super) fn run(plan: &MembershipPlan, record_timeline: bool) -> Outcome {
     let mut machines = Vec::new();
     for id in plan.machines() {
         let machine = Arc::new(Machine::new(id, Roles::Core, SUBNETS, None));
-        Process::install(&mut driver, &world, &machine, (plan.seed, 1), run_node);
+        Process::install(
+            &mut driver,
+            &world,
+            std::slice::from_ref(&machine),
+            (plan.seed, 1),
+            run_node,
+        );
         machines.push(machine);
         // With discovery, all machines form the cluster together. Otherwise machine 1 creates it,
         // and the others join when the plan says so.

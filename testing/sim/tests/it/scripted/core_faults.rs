@@ -127,7 +127,7 @@ fn traffic_survives_quorum_loss() {
     traffic.assert_undisturbed();
 }
 
-/// The core rejoins within its process, while it still holds polls for its previous incarnation.
+/// The core rejoins within its process, while it still serves feeds for its previous incarnation.
 #[test]
 fn traffic_survives_a_core_that_is_marked_down_and_rejoins() {
     let mut plan = plan();
