@@ -215,9 +215,10 @@ impl Reactor {
     }
 
     /// Must follow each turn. During shutdown, tells the other reactors that this one has drained,
-    /// and notes when all have.
+    /// and notes when all have. While a client delays the node's exit, all reactors keep running, so
+    /// that they return the messages of logged groups that were in transit.
     pub(crate) fn track_drain(&mut self) {
-        if self.turn.is_draining() {
+        if self.turn.is_draining() && self.connections.is_empty() {
             drop(self.drain_guard.take());
             if self.shared.mailboxes.are_all_drained() {
                 self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());

@@ -25,7 +25,7 @@ pub struct Metrics {
     /// An operator is moving the clients to other nodes, so new ones are refused.
     pub refuses_new_clients: AtomicBool,
     /// Reactor (event loop) threads that are still running.
-    pub(crate) reactors: AtomicUsize,
+    pub reactors: AtomicUsize,
     pub health: Health,
     pub descriptors: Descriptors,
     pub refusals: Refusals,

@@ -1,5 +1,7 @@
 //! Smoke tests of the broker's basic features and limits over plain TCP.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -209,6 +211,8 @@ fn drain_waits_for_client_to_read_disconnect() {
         config.mqtt.drain_timeout = HumanDuration::new(Duration::from_secs(60));
     });
     let mut client = broker.client(Version::V5, "client");
+    let metrics = Arc::clone(broker.broker().metrics());
+    let reactors = metrics.reactors.load(Ordering::Relaxed);
     // Dropping the broker drains it: it disconnects its clients and waits for them to close.
     let drain_thread = thread::spawn(move || drop(broker));
     let reason = client.receive().as_disconnect().reason;
@@ -218,6 +222,8 @@ fn drain_waits_for_client_to_read_disconnect() {
         !drain_thread.is_finished(),
         "broker did not wait for the client to close"
     );
+    // A reactor that had exited could not return the messages that its groups are still assigned.
+    assert_eq!(metrics.reactors.load(Ordering::Relaxed), reactors);
     drop(client);
     drain_thread.join().unwrap();
 }

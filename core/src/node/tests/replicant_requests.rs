@@ -218,15 +218,21 @@ async fn quiet_entry_is_pushed_only_to_its_proposer() {
     fixture.commit(1, member_up(1)).await;
     let mut feed = fixture.subscribe_to_feed().await;
 
-    let other = core.propose(claim("other")).await.unwrap().revision;
-    let own = fixture.commit(2, claim("own")).await.revision;
-
-    // The core may still be setting up the cluster, with entries that are announced.
-    let update = update_with(&mut feed, other).await;
-    assert!(
-        update.revision >= own || !update.changes.is_empty(),
-        "{update:?}"
-    );
+    // An update can also be due because the core is still setting up the cluster, or lags.
+    for sequence in 2.. {
+        let other = core
+            .propose(claim(&format!("other-{sequence}")))
+            .await
+            .unwrap();
+        let own = fixture
+            .commit(sequence, claim(&format!("own-{sequence}")))
+            .await;
+        let update = update_with(&mut feed, other.revision).await;
+        if update.revision >= own.revision && update.announced < other.revision {
+            break;
+        }
+        assert!(sequence < 100, "{update:?}");
+    }
     fixture.stop().await;
 }
 

@@ -64,10 +64,11 @@ impl Counts {
 pub fn measure(replicants: u64, messages_per_second: u64) -> Result<Cost, String> {
     let mut plan = FullClusterPlan::for_core_load(CORES, replicants, 1);
     plan.benchmark_rate = None;
+    let interval_ms = 1_000 * replicants / messages_per_second;
     for client in &mut plan.clients {
         client.publish_qos = Some(QoS::AtLeastOnce);
         if let Some(publishing) = &mut client.publishing {
-            publishing.interval_ms = 1_000 * replicants / messages_per_second;
+            publishing.interval_ms = interval_ms;
         }
     }
     // The member of a logged group that gets no messages must not keep the shard awake.
@@ -79,17 +80,19 @@ pub fn measure(replicants: u64, messages_per_second: u64) -> Result<Cost, String
         Cluster::with_shared_hosts(plan, false, replicants.div_ceil(MAX_REPLICANT_HOSTS));
     // QUIC would take reordering for loss, and send packets again.
     cluster.driver.set_max_latency(TICK);
-    run(&mut cluster).ok_or_else(|| {
+    // A session's first message makes it follow its reactor's cursor, which takes a command.
+    let warm_up = WARM_UP + 2 * Duration::from_millis(interval_ms);
+    run(&mut cluster, warm_up).ok_or_else(|| {
         let violation = lock(&cluster.world.oracle).violation().cloned();
         let problems = convergence::pending_problems(&cluster.machines);
         violation.map_or_else(|| problems.join("; "), |violation| violation.detail)
     })
 }
 
-fn run(cluster: &mut Cluster) -> Option<Cost> {
+fn run(cluster: &mut Cluster, warm_up: Duration) -> Option<Cost> {
     cluster.wait_for_nodes()?;
     cluster.start_clients();
-    cluster.run_for(WARM_UP)?;
+    cluster.run_for(warm_up)?;
     let messages_before = cluster.history().messages.len();
     let per_busy_second = count_per_second(cluster)?;
     let messages = cluster.history().messages.len() - messages_before;
