@@ -358,6 +358,9 @@ struct Feed<'a> {
     partial: PartialEntry,
     schedule: ReportSchedule,
     first_lease_seq: Option<u64>,
+    /// When the subscription or the last answered heartbeat was sent. The core has read the time of
+    /// every later update since then.
+    last_answered_request: Instant,
 }
 
 impl<'a> Feed<'a> {
@@ -379,9 +382,9 @@ impl<'a> Feed<'a> {
             partial: PartialEntry::default(),
             schedule: ReportSchedule::new(Instant::now(), timeout),
             first_lease_seq: None,
+            last_answered_request: requested_at,
         };
         let update = feed.receive(&response)?;
-        feed.correct_clock(&update, requested_at);
         feed.first_update = Some(update);
         Ok(feed)
     }
@@ -456,7 +459,13 @@ impl<'a> Feed<'a> {
     fn receive(&mut self, response: &[u8]) -> Result<FeedUpdate, Interruption> {
         let mut update = decode_update(response)?;
         if let Some(sent_at) = self.schedule.record_update(&update) {
-            self.correct_clock(&update, sent_at);
+            self.last_answered_request = sent_at;
+        }
+        // Any update can bring a lease, and a node with a lease must know the time.
+        if let Some(cluster_time) = update.cluster_time {
+            self.node
+                .clock
+                .observe(cluster_time, self.last_answered_request);
         }
         // A core obtains a lease only after applying all that was committed before the request.
         // The first sequence number may be shared with an earlier request to another core.
@@ -467,13 +476,6 @@ impl<'a> Feed<'a> {
         }
         self.partial.reassemble(&mut update);
         Ok(update)
-    }
-
-    /// `update` answers what this node has sent at `sent_at`.
-    fn correct_clock(&self, update: &FeedUpdate, sent_at: Instant) {
-        if let Some(cluster_time) = update.cluster_time {
-            self.node.clock.observe(cluster_time, sent_at);
-        }
     }
 }
 

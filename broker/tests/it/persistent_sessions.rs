@@ -320,6 +320,34 @@ fn qos_2_message_is_not_logged_if_the_cluster_refuses_to_retain_it() {
     assert_eq!(topics, ["a", "c"]);
 }
 
+#[test]
+fn log_skips_a_group_that_became_logged_while_a_message_waited() {
+    let broker = broker_with_log();
+    let cluster = &broker.control_plane;
+    let mut member = broker.client(Version::V5, "member");
+    member.subscribe_to("$share/g/t", QoS::AtLeastOnce);
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    cluster.pause_commits();
+    let mut publish = message("t", QoS::AtLeastOnce, b"x");
+    publish.retain = true;
+    publish.packet_id = Some(to_packet_id(1));
+    publisher.send_publish(&publish);
+    member.expect_and_ack("t", b"x");
+
+    cluster.add_remote_node();
+    let filter = TopicFilter::new("$share/g/t").unwrap();
+    cluster.commit_as_remote(Command::AddGroupRoute { filter, user: None });
+    cluster.resume_commits();
+
+    wait_until(|| !cluster.log.messages().is_empty());
+    let logged = cluster.log.messages();
+    let addressees = logged
+        .messages()
+        .flat_map(|logged| logged.addressees.iter());
+    let groups: Vec<&str> = addressees.filter_map(|addressee| addressee.group).collect();
+    assert_eq!(groups, ["$share/g/t"]);
+}
+
 /// The message is addressed to this node because of the other subscriber.
 #[test]
 fn publisher_that_then_subscribes_does_not_get_its_addressed_message() {

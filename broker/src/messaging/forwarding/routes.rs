@@ -42,6 +42,8 @@ pub(crate) struct Routes {
     has_peers: bool,
     /// The filters of the log's matching routes.
     logged_for: LoggedForBuf,
+    /// The groups that read the message from the log. `None` if the lookup had no view.
+    logged_groups: Option<Vec<TopicFilter>>,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
     selection_count: u64,
 }
@@ -134,6 +136,7 @@ impl Routes {
             excluded_groups: Vec::new(),
             has_peers: false,
             logged_for: LoggedForBuf::default(),
+            logged_groups: None,
             selection_count: 0,
         }
     }
@@ -144,6 +147,10 @@ impl Routes {
 
     pub(crate) fn logged_for(&self) -> LoggedFor<'_> {
         self.logged_for.get()
+    }
+
+    pub(crate) const fn take_logged_groups(&mut self) -> Option<Vec<TopicFilter>> {
+        self.logged_groups.take()
     }
 
     /// Lends the destination peers. Return the buffer with `recycle_nodes`.
@@ -164,6 +171,7 @@ impl Routes {
         self.has_peers = false;
         self.nodes.clear();
         self.excluded_groups.clear();
+        self.logged_groups = Some(Vec::new());
         self.logged_for.clear();
     }
 
@@ -219,6 +227,7 @@ impl Routes {
             publisher,
         };
         let is_for_log = router.is_logged_qos(qos);
+        let mut logged_groups = Vec::new();
         // The closure below runs only if there is a view.
         let mut destinations = Destinations {
             is_unknown: true,
@@ -249,6 +258,7 @@ impl Routes {
                         filter, is_logged, ..
                     } if *is_logged && is_for_log => {
                         excluded_groups.extend(router.group_number(filter));
+                        logged_groups.push(filter.clone());
                         continue;
                     }
                     // No peer has members, so local routing alone serves the group.
@@ -283,6 +293,7 @@ impl Routes {
             }
         });
         self.excluded_groups.sort_unstable();
+        self.logged_groups = (!destinations.is_unknown).then_some(logged_groups);
         destinations.peer_count = self.nodes.len();
         destinations
     }
@@ -321,12 +332,19 @@ impl Routes {
 
     /// Repeats the lookup of [`Self::logged_for`] for a message that has waited for its append. If
     /// it has `addressees`, adds the peers that have subscribed meanwhile.
+    ///
+    /// A group that is logged now, but is not among the first lookup's `logged_groups`, has been
+    /// served directly. It is added to the addressees with `NodeId::LOG`, so that the log skips it.
     pub(crate) fn find_again(
         &mut self,
         shared: &Shared,
         topic: &str,
-        mut addressees: Option<&mut AddresseesBuf>,
+        logged_groups: Option<&[TopicFilter]>,
+        addressees: &mut Option<AddresseesBuf>,
     ) -> Destinations {
+        let is_addressed = addressees.is_some();
+        let was_unlogged =
+            |group: &TopicFilter| logged_groups.is_some_and(|logged| !logged.contains(group));
         self.logged_for.clear();
         let mut destinations = Destinations {
             is_unknown: true,
@@ -335,12 +353,22 @@ impl Routes {
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
             for route in view.cached_targets(topic, &mut self.cache, CachedRoute::from_target) {
-                match (route, &mut addressees) {
-                    (CachedRoute::Log(filter), _) => {
+                match route {
+                    CachedRoute::Log(filter) => {
                         destinations.add_log_route(view, filter, &mut self.logged_for);
                     }
-                    (CachedRoute::Node(node), Some(listed)) if !listed.get().contains(*node) => {
-                        listed.push(*node, None);
+                    CachedRoute::Node(node) if is_addressed => {
+                        let listed = addressees.get_or_insert_default();
+                        if !listed.get().contains(*node) {
+                            listed.push(*node, None);
+                        }
+                    }
+                    CachedRoute::Group {
+                        filter, is_logged, ..
+                    } if *is_logged && was_unlogged(filter) => {
+                        addressees
+                            .get_or_insert_default()
+                            .push(NodeId::LOG, Some(filter));
                     }
                     _ => {}
                 }

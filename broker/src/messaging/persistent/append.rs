@@ -21,6 +21,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -66,6 +67,8 @@ pub(crate) struct Append {
     pub(crate) source: AppendSource,
     /// `None` if live subscribers get the message directly.
     pub(crate) addressees: Option<AddresseesBuf>,
+    /// The matching groups that were logged when the message was published, if that is known.
+    pub(crate) logged_groups: Option<Vec<TopicFilter>>,
     /// The revision of the view in which the log's routes or the addressees were found. `None` if
     /// there were none.
     pub(crate) view_revision: Option<Revision>,
@@ -358,12 +361,14 @@ impl AppendHandler<'_> {
             }
             return false;
         };
-        let is_addressed_will = append.is_will_or_event && !addressees.is_empty();
-        if is_addressed_will && let Some(ack_id) = append.ack_id {
+        if append.is_will_or_event
+            && let Some(ack_id) = append.ack_id
+        {
             let nodes = addressees.iter().map(|addressee| addressee.node);
-            self.appender
-                .will_addressees
-                .insert(ack_id, nodes.collect());
+            let nodes: BTreeSet<NodeId> = nodes.filter(|node| node.is_real_node()).collect();
+            if !nodes.is_empty() {
+                self.appender.will_addressees.insert(ack_id, nodes);
+            }
         }
         let source = append.source;
         let stored = StoredMessage {
@@ -442,8 +447,12 @@ impl AppendHandler<'_> {
                     mut append,
                 } => {
                     let routes = forwarder.routes();
-                    let current =
-                        routes.find_again(self.shared, &topic, append.addressees.as_mut());
+                    let current = routes.find_again(
+                        self.shared,
+                        &topic,
+                        append.logged_groups.as_deref(),
+                        &mut append.addressees,
+                    );
                     if current.is_unknown || current.filter_bytes > MAX_FILTER_BYTES {
                         self.write_message(&topic, filters.get(), &append);
                     } else {
@@ -578,6 +587,7 @@ mod tests {
             record: record.to_vec(),
             source,
             addressees: None,
+            logged_groups: None,
             view_revision: None,
             is_will_or_event: false,
             ack_id,

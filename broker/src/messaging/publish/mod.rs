@@ -404,6 +404,7 @@ impl PublishHandler<'_> {
             record: self.encode_record(message, origin, will),
             source,
             addressees: plan.addressees().cloned(),
+            logged_groups: self.forwarder.routes().take_logged_groups(),
             view_revision: plan.log_revision,
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
             ack_id,

@@ -341,7 +341,11 @@ impl GroupDeliveryState {
             || offset < self.committed
             || self.in_flight.contains_key(&offset)
             || self.queue.contains_key(&offset);
-        if !is_known && message.view_revision >= self.since {
+        // The group may have become logged while the message waited for its append.
+        let mut addressees = message.addressees.iter();
+        let is_served_directly =
+            addressees.any(|addressee| addressee.group == Some(self.filter.as_str()));
+        if !is_known && !is_served_directly && message.view_revision >= self.since {
             let preference = match self.placement {
                 Placement::RoundRobin => Preference::Any,
                 Placement::Local => Preference::Node(publisher_node),

@@ -27,6 +27,16 @@ fn seeds_hold_invariants_and_are_deterministic() {
     }
 }
 
+/// In the first, cluster time jumps while all cores are down. In the second, a group becomes logged
+/// while a message waits behind a retained one.
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
+fn seeds_of_past_failures_pass() {
+    for seed in [651_225, 651_866] {
+        assert_seeds_pass(seed..=seed, FullClusterPlan::new);
+    }
+}
+
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn only_hogs_lose_messages_when_the_log_is_full() {
