@@ -3,6 +3,7 @@
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{PasswordHash, Policy, UserName};
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Origin, Sequence, Timestamp};
@@ -29,6 +30,7 @@ pub(crate) fn policy_with(users: &[(&str, PasswordHash)]) -> Policy {
             version: "0.1.0".to_owned(),
             incarnation,
             liveness: Liveness::Up,
+            lease: Lease::default(),
             retiring: false,
         }],
     };

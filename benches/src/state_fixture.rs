@@ -1,5 +1,6 @@
 //! Applies generated routes and other commands directly to a `ClusterState`, without Raft.
 
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::{NodeName, NodeNameError};
 use quorate_model::cluster::{ClusterName, ClusterNameError};
@@ -51,6 +52,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         version: "0.1.0".to_owned(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     })
 }

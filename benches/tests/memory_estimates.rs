@@ -137,6 +137,7 @@ fn estimates_are_close_to_the_real_memory_of_adversarial_rows() {
     assert_estimated(|row, _| {
         let name = format!("{row:06}");
         vec![Command::Retain {
+            publisher: None,
             owner: RetainedOwner::new(Some(&name), row as u64),
             topic: TopicName::new(name).unwrap(),
             message: message(Some(Timestamp::NEVER)),

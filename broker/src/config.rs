@@ -39,7 +39,7 @@ impl BrokerConfig {
             broker: config.broker.clone(),
             listeners: config.listeners.enabled.clone(),
             mqtt: config.mqtt.clone(),
-            timing: config.cluster.timing.values(),
+            timing: config.cluster.timeouts(),
             sessions: config.sessions.clone(),
             auth: config.auth.clone(),
             auth_jwt: config.auth_jwt.clone(),

@@ -94,8 +94,15 @@ impl Shared {
         let log = Arc::new(LogClient::new(&control, &mailboxes, clock));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let policy = Arc::new(LivePolicy::new());
-        let peer_context =
-            PeerContext::new(&control, &mailboxes, &lease, &policy, &log, &metrics, clock);
+        let peer_context = PeerContext::new(
+            &control,
+            &mailboxes,
+            &lease,
+            &policy,
+            &log,
+            &metrics,
+            (clock, config.timing),
+        );
         let strategy = config.mqtt.shared_subscription_strategy;
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {

@@ -30,16 +30,13 @@ pub struct CoreConfig {
     pub node: NodeId,
     /// Must be higher than at the previous start, so that the cluster can reject leftover requests.
     pub incarnation: Incarnation,
-    /// The interval between a leader's heartbeats, and the timeout of each. It must exceed a
-    /// typical disk sync. The election timeout is derived from it.
-    pub heartbeat_interval: Duration,
     /// Default timeout for `Core::propose`.
     pub propose_timeout: Duration,
     /// Default timeout for `Core::read`.
     pub read_timeout: Duration,
     /// Timeout for a membership change, including the time that learners need to catch up.
     pub membership_timeout: Duration,
-    /// Lease durations and related cluster-wide timeouts.
+    /// The heartbeat interval and related cluster-wide timeouts.
     pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
@@ -122,7 +119,6 @@ impl CoreConfig {
         Self {
             node,
             incarnation,
-            heartbeat_interval: Duration::from_millis(100),
             propose_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(10),
             membership_timeout: Duration::from_secs(30),
@@ -158,7 +154,7 @@ impl CoreConfig {
     /// Failover must fit into 1.5 s. It takes up to two leases, two more heartbeat intervals if the
     /// old leader can still send, and the time to vote and to retry the waiting requests.
     pub fn leader_lease(&self) -> Duration {
-        self.heartbeat_interval * LEADER_LEASE_HEARTBEATS
+        self.timing.heartbeat_interval * LEADER_LEASE_HEARTBEATS
     }
 
     /// Checks that the settings are consistent. In particular, every request or entry that a core
@@ -205,10 +201,10 @@ impl CoreConfig {
         let lease = millis(self.leader_lease());
         openraft::Config {
             cluster_name: String::from("quorate"),
-            heartbeat_interval: millis(self.heartbeat_interval),
+            heartbeat_interval: millis(self.timing.heartbeat_interval),
             // An append counts as a heartbeat.
-            heartbeat_min_interval: Some(millis(self.heartbeat_interval / 2)),
-            election_timeout_min: lease - millis(self.heartbeat_interval),
+            heartbeat_min_interval: Some(millis(self.timing.heartbeat_interval / 2)),
+            election_timeout_min: lease - millis(self.timing.heartbeat_interval),
             election_timeout_max: lease,
             enable_pre_vote: Some(true),
             // A restarted leader would campaign at once and without a pre-vote, which could depose
@@ -266,7 +262,7 @@ mod tests {
     fn longest_election_timeout_leaves_time_for_a_failover() {
         let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1));
         let timeout = Duration::from_millis(config.raft_config().election_timeout_max);
-        let until_campaign = 2 * config.heartbeat_interval + config.leader_lease() + timeout;
+        let until_campaign = 2 * config.timing.heartbeat_interval + config.leader_lease() + timeout;
         assert!(until_campaign <= Duration::from_millis(1_200));
     }
 

@@ -25,8 +25,12 @@ const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const LAG_THRESHOLD: Duration = Duration::from_millis(200);
 /// A replica that takes this long to sync a committed entry, or to respond, has a slow disk.
 const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
-/// A replica of the metadata group that lags for this long is stalled.
-const STALL_THRESHOLD: Duration = Duration::from_secs(2);
+/// A replica of the metadata group that lags for this long is stalled, until `STALL_MEMORY` after it
+/// has caught up. Its core renews no lease meanwhile, but the lease outlasts a brief stall.
+const STALL_THRESHOLD: Duration = Duration::from_millis(300);
+const STALL_MEMORY: Duration = Duration::from_millis(400);
+/// A replica of the metadata group that lags for this long is hung.
+const HUNG_THRESHOLD: Duration = Duration::from_secs(10);
 /// A core that has had no contact with the metadata group's majority for this long may be cut off.
 const CUT_OFF_THRESHOLD: Duration = Duration::from_millis(400);
 /// How long one observation of lag counts.
@@ -45,11 +49,11 @@ pub(crate) struct Health(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     is_disk_low: bool,
-    is_stalled: bool,
+    is_hung: bool,
     may_be_cut_off: bool,
     slow_until: Option<Instant>,
     lagging_until: Option<Instant>,
-    leased_until: Option<Instant>,
+    stalled_until: Option<Instant>,
 }
 
 impl Health {
@@ -68,18 +72,6 @@ impl Health {
         self.0.lock().is_disk_low = is_low;
     }
 
-    pub(crate) fn set_lease(&self, deadline: Instant) {
-        self.0.lock().leased_until = Some(deadline);
-    }
-
-    /// The time for which this core may still serve clients.
-    pub(crate) fn lease_left(&self) -> Duration {
-        let deadline = self.0.lock().leased_until;
-        deadline.map_or(Duration::ZERO, |deadline| {
-            deadline.saturating_duration_since(Instant::now())
-        })
-    }
-
     /// Whether any replica on this core trails its group.
     pub(crate) fn is_lagging(&self) -> bool {
         is_future(self.0.lock().lagging_until)
@@ -87,7 +79,11 @@ impl Health {
 
     /// Whether this core has stopped following the cluster state.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.0.lock().is_stalled
+        is_future(self.0.lock().stalled_until)
+    }
+
+    pub(crate) fn is_hung(&self) -> bool {
+        self.0.lock().is_hung
     }
 
     /// Whether this core is cut off from the majority, or the cluster has no leader. The core
@@ -100,6 +96,7 @@ impl Health {
     /// the disk is bad.
     pub(crate) async fn watch(self: Arc<Self>, peers: Peers, group: Arc<Group>) {
         let is_metadata = Arc::ptr_eq(&group, peers.core().replica().group());
+        let timing = group.config.timing;
         let mut receipt = Delay::default();
         let mut sync = Delay::default();
         // Kept across elections, during which openraft reports no synced entry.
@@ -132,7 +129,8 @@ impl Health {
                         let metrics = peers.core().metrics();
                         watches_contact = !is_sole_voter(&metrics);
                         let silence = silence(&metrics, position.leader_silence);
-                        self.0.lock().may_be_cut_off = silence >= CUT_OFF_THRESHOLD;
+                        self.0.lock().may_be_cut_off =
+                            silence >= timing.with_latency(CUT_OFF_THRESHOLD);
                     }
                     let indexes = [position.committed, position.received, position.synced];
                     let is_idle = indexes == [previous_synced; 3];
@@ -152,6 +150,7 @@ impl Health {
                 }
             };
             let now = Instant::now();
+            let lag = lag.saturating_sub(timing.extra_latency());
             self.record(lag, disk_delay, is_metadata, now);
             let leads = group.leader() == Some(group.node());
             if leads && now >= next_handover && self.disk() != DiskState::Ok {
@@ -164,7 +163,10 @@ impl Health {
     fn record(&self, lag: Duration, disk_delay: Duration, is_metadata: bool, now: Instant) {
         let mut state = self.0.lock();
         if is_metadata {
-            state.is_stalled = lag >= STALL_THRESHOLD;
+            state.is_hung = lag >= HUNG_THRESHOLD;
+        }
+        if is_metadata && lag >= STALL_THRESHOLD {
+            state.stalled_until = Some(now + STALL_MEMORY);
         }
         if lag >= LAG_THRESHOLD {
             state.lagging_until = Some(now + LAG_MEMORY);

@@ -27,7 +27,8 @@
 //! - `peers`: calls to other nodes, their addresses and their clocks.
 //! - `health`: detects a slow disk or a lagging replica, and moves leadership off a bad disk.
 //! - `feed`: the stream of state changes that is pushed to replicants.
-//! - `lease`: tracking which nodes are alive and which revision each has applied.
+//! - `lease`: supporting leases, and detecting failed nodes.
+//! - `watermark`: tracking which revision every serving node has applied.
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
 //! - `sessions`: wills and expiry for clients of failed nodes, and session queries.
 //! - `membership`: admission, removal, node certificates and reconciling the Raft voters.
@@ -62,6 +63,7 @@ mod runtime;
 mod samples;
 mod sessions;
 mod state;
+mod watermark;
 
 pub use api::queries::{ClusterReport, QueryError};
 pub use backup::create::BackupStream;

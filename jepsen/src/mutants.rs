@@ -60,7 +60,7 @@ const fn case(
 /// one direction and `member` adds, removes and restarts nodes.
 ///
 /// A node's *view* is its copy of the replicated state. A node is *fenced* (stops serving) when its
-/// lease from the leader expires. With `ForgetBatches`, a node forgets which forwarded messages it
+/// lease expires. With `ForgetBatches`, a node forgets which forwarded messages it
 /// has received, so resent ones are delivered twice. With `SubackAtCommit`, it sends SUBACK before
 /// the other nodes have applied the subscription. With `StalePolicy`, a fenced node accepts
 /// publishes although it may have missed a revocation.

@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::{Candidate, JoinCredential};
+use crate::cluster::lease::Lease;
 use crate::cluster::member::{Liveness, Member, Roles};
 use crate::cluster::node_name::NodeName;
 use crate::cluster::rules::VoterHealth;
@@ -92,6 +93,7 @@ pub(crate) fn member(node: Candidate) -> Member {
         version: node.version,
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }
@@ -193,6 +195,7 @@ pub(crate) fn add_route(text: &str) -> Command {
 
 pub(crate) fn retain(name: &str, message: Message, owner: RetainedOwner) -> Command {
     Command::Retain {
+        publisher: None,
         topic: topic(name),
         message,
         owner,

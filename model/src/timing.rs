@@ -3,20 +3,18 @@
 //! Timeouts that decide replicated state are constants instead, because applying a Raft entry must
 //! not depend on local configuration.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The protocol timeouts of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// How long a node may serve clients, counted from when it requested the renewal.
-    pub lease: Duration,
-    /// How long after the last renewal the leader marks a node down. Must exceed the `lease` of
-    /// every node in the cluster; the difference absorbs clock drift.
-    pub lease_expiry: Duration,
-    /// Interval at which a core renews its own lease and those of its replicants.
-    pub lease_renewal: Duration,
-    /// Upper bound on the time until a silent node is marked down, allowing for a new leader that
-    /// restarts the `lease_expiry` timer.
+    /// The interval between Raft heartbeats, which must exceed the round trip between any two nodes.
+    /// Elections, leases and the timeouts of requests follow from it.
+    pub heartbeat_interval: Duration,
+    /// How long a suspended node must stay silent before the leader marks it down.
+    pub max_suspension: Duration,
+    /// How long a CONNECT or SUBSCRIBE may wait for the cluster before it is refused.
     pub failover_timeout: Duration,
     /// How long the set of discovered cores must stay unchanged before they form a cluster.
     pub bootstrap_settle: Duration,
@@ -39,21 +37,19 @@ pub struct Timing {
 /// A violated constraint between the fields of a [`Timing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TimingError {
-    #[error("lease must be shorter than lease_expiry, or two nodes could serve the same client")]
-    LeaseOutlivesExpiry,
-    #[error("lease must exceed twice lease_renewal, or one lost renewal fences the node")]
-    RenewalTooRare,
-    #[error("failover_timeout must exceed twice lease_expiry: a new leader restarts the timers")]
-    FailoverTooShort,
-    #[error("lease_renewal, certificate_check and file_reload must not be zero")]
+    #[error("heartbeat_interval must be between 100 ms and 1 s")]
+    HeartbeatOutOfRange,
+    #[error("certificate_check and file_reload must not be zero")]
     ZeroInterval,
 }
 
 impl Timing {
+    pub const HEARTBEAT_INTERVALS: RangeInclusive<Duration> =
+        Duration::from_millis(100)..=Duration::from_secs(1);
+
     pub const DEFAULT: Self = Self {
-        lease: Duration::from_millis(5_500),
-        lease_expiry: Duration::from_secs(6),
-        lease_renewal: Duration::from_secs(1),
+        heartbeat_interval: Duration::from_millis(100),
+        max_suspension: Duration::from_secs(8),
         failover_timeout: Duration::from_secs(15),
         bootstrap_settle: Duration::from_secs(5),
         admission_timeout: Duration::from_secs(8),
@@ -73,19 +69,53 @@ impl Timing {
         ..Self::DEFAULT
     };
 
+    /// How long a node may serve clients after it has sent a renewal. With one more `lease_renewal`,
+    /// for a node that can still send, this must fit into the 2 s of a failover.
+    pub fn lease(&self) -> Duration {
+        12 * self.heartbeat_interval
+    }
+
+    pub fn lease_renewal(&self) -> Duration {
+        5 * self.heartbeat_interval
+    }
+
+    /// How long a message waits for an earlier one that a lagging node holds up, before it is
+    /// delivered out of order.
+    pub fn ordering_timeout(&self) -> Duration {
+        self.with_latency(Duration::from_millis(5_500))
+    }
+
+    /// What a `heartbeat_interval` above the default adds to the wait for another node. It covers the
+    /// round trips of a new connection and a relayed commit.
+    pub fn extra_latency(&self) -> Duration {
+        5 * self
+            .heartbeat_interval
+            .saturating_sub(Self::DEFAULT.heartbeat_interval)
+    }
+
+    /// Adapts a timeout that suits the default `heartbeat_interval`.
+    pub fn with_latency(&self, timeout: Duration) -> Duration {
+        timeout + self.extra_latency()
+    }
+
+    /// Sets `heartbeat_interval`, and lengthens the timeouts that must outlast an election.
+    #[must_use]
+    pub fn with_heartbeat_interval(mut self, interval: Duration) -> Self {
+        self.heartbeat_interval = interval;
+        let extra = 3 * self.extra_latency();
+        self.failover_timeout += extra;
+        self.admission_timeout += extra;
+        self.leave_timeout += extra;
+        self.query_timeout += extra;
+        self
+    }
+
     pub fn validate(&self) -> Result<(), TimingError> {
-        let intervals = [self.lease_renewal, self.certificate_check, self.file_reload];
-        if intervals.contains(&Duration::ZERO) {
+        if self.certificate_check.is_zero() || self.file_reload.is_zero() {
             return Err(TimingError::ZeroInterval);
         }
-        if self.lease >= self.lease_expiry {
-            return Err(TimingError::LeaseOutlivesExpiry);
-        }
-        if self.lease <= self.lease_renewal.saturating_mul(2) {
-            return Err(TimingError::RenewalTooRare);
-        }
-        if self.failover_timeout <= self.lease_expiry.saturating_mul(2) {
-            return Err(TimingError::FailoverTooShort);
+        if !Self::HEARTBEAT_INTERVALS.contains(&self.heartbeat_interval) {
+            return Err(TimingError::HeartbeatOutOfRange);
         }
         Ok(())
     }
@@ -128,18 +158,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_are_safe_in_any_mix_of_profiles() {
-        let profiles = TimingProfile::ALL.map(TimingProfile::values);
-        for holder in profiles {
-            for leader in profiles {
-                let mixed = Timing {
-                    lease_expiry: leader.lease_expiry,
-                    lease_renewal: leader.lease_renewal,
-                    ..holder
-                };
-                assert_eq!(mixed.validate(), Ok(()));
-            }
-        }
+    fn longest_heartbeat_interval_gives_a_lease_that_the_cores_accept() {
+        let timing = Timing::DEFAULT.with_heartbeat_interval(*Timing::HEARTBEAT_INTERVALS.end());
+        assert_eq!(timing.validate(), Ok(()));
+        assert!(timing.lease().as_millis() <= crate::cluster::lease::MAX_LEASE_MS.into());
+        assert!(timing.failover_timeout > 2 * timing.lease());
     }
 
     #[test]
@@ -150,16 +173,8 @@ mod tests {
             assert_eq!(timing.validate(), Err(error));
         };
         rejects(
-            |timing| timing.lease = timing.lease_expiry,
-            TimingError::LeaseOutlivesExpiry,
-        );
-        rejects(
-            |timing| timing.lease_renewal = timing.lease / 2,
-            TimingError::RenewalTooRare,
-        );
-        rejects(
-            |timing| timing.failover_timeout = timing.lease_expiry,
-            TimingError::FailoverTooShort,
+            |timing| timing.heartbeat_interval = Duration::ZERO,
+            TimingError::HeartbeatOutOfRange,
         );
         rejects(
             |timing| timing.file_reload = Duration::ZERO,

@@ -41,7 +41,7 @@ pub(crate) async fn watch(node: Arc<LocalNode>) {
     let Some(path) = configured_path(&node.config) else {
         return;
     };
-    let interval = node.config.cluster.timing.values().file_reload;
+    let interval = node.config.cluster.timeouts().file_reload;
     // The content is compared, because a modification time can survive a swap of symbolic links.
     // The cluster is too, because a core that joins another one starts with that cluster's policy.
     let mut handled = None;

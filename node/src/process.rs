@@ -15,6 +15,47 @@ pub(crate) fn build_runtime(mut builder: Builder) -> Result<Runtime, Failure> {
     runtime.map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))
 }
 
+/// The threads of a node, apart from its reactors and disk writers. See `docs/design/overload.md`.
+pub(crate) struct NodeRuntimes {
+    /// Runs Raft, the leases, the feed and the message log.
+    pub(crate) cluster: Runtime,
+    /// Runs the connections that forward messages. `None` unless the node runs Raft.
+    pub(crate) forwarding: Option<Runtime>,
+    pub(crate) admin: Runtime,
+}
+
+impl NodeRuntimes {
+    pub(crate) fn new(runs_raft: bool) -> Result<Self, Failure> {
+        let build = |name: &str, threads: usize| {
+            let mut builder = Builder::new_multi_thread();
+            builder.thread_name(name).worker_threads(threads);
+            build_runtime(builder)
+        };
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let forwarding = if runs_raft {
+            Some(build("forwarding", cpus.div_ceil(2))?)
+        } else {
+            None
+        };
+        Ok(Self {
+            // While one thread applies an entry, another must be free for heartbeats.
+            cluster: build("cluster", cpus.max(2))?,
+            forwarding,
+            admin: build("admin", cpus.div_ceil(4))?,
+        })
+    }
+
+    /// Does not wait for blocking work, such as a read of stdin, which cannot be cancelled.
+    pub(crate) fn shutdown(self) {
+        for runtime in [Some(self.admin), self.forwarding, Some(self.cluster)]
+            .into_iter()
+            .flatten()
+        {
+            runtime.shutdown_background();
+        }
+    }
+}
+
 /// Runs a command on a single-threaded runtime.
 pub(crate) fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     build_runtime(Builder::new_current_thread())?.block_on(command)

@@ -20,9 +20,11 @@ use quorate_model::cluster::member::Roles;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
+    TransportTiming,
 };
 use quorate_wiring::{BrokerObserver, ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -34,7 +36,7 @@ use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
 use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
-use crate::process::Signals;
+use crate::process::{NodeRuntimes, Signals};
 use crate::terminal::{Failure, Output};
 use crate::{access_file, config, logging, mqtt, pki, process};
 
@@ -72,16 +74,22 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     process::tune_allocator();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
-    let runtime = process::build_runtime(tokio::runtime::Builder::new_multi_thread())?;
+    let runtimes = NodeRuntimes::new(config.node.roles.is_core())?;
     let live_config = Arc::new(LiveConfig::new(sources, loaded, set_log_level));
-    let result = runtime.block_on(serve(live_config, args.until_stdin_closes));
-    // Do not wait for blocking work, such as a read of stdin, which cannot be cancelled.
-    runtime.shutdown_background();
+    let result = runtimes
+        .admin
+        .block_on(serve(live_config, &runtimes, args.until_stdin_closes));
+    runtimes.shutdown();
     Ok(result?)
 }
 
-/// Locks the data directory, starts all components and stops them again on exit.
-async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result<(), Problem> {
+/// Locks the data directory, starts all components and stops them again on exit. Runs in the admin
+/// runtime, and so do its tasks unless they name another.
+async fn serve(
+    live_config: Arc<LiveConfig>,
+    runtimes: &NodeRuntimes,
+    until_stdin_closes: bool,
+) -> Result<(), Problem> {
     let config = live_config.get().config.clone();
     let mut signals = Signals::new()?;
     let admin_tls = load_admin_tls(&config)?;
@@ -121,9 +129,16 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
         discovery: discovery.clone(),
         metrics: metrics.clone(),
         peers: peers.clone(),
+        forwarding_threads: runtimes
+            .forwarding
+            .as_ref()
+            .map(|runtime| runtime.handle().clone()),
         live_config: Arc::clone(&live_config),
     };
-    let cluster = start_role(&config, platform, components).await?;
+    let role_config = config.clone();
+    let role = async move { start_role(&role_config, platform, components).await };
+    let started = runtimes.cluster.spawn(role).await;
+    let cluster = started.map_err(|panic| Problem::new(Code::Internal, panic.to_string()))??;
     if let Some(discovery) = &discovery {
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
@@ -143,7 +158,7 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
     tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)));
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
-        tokio::spawn(tls.reload_on_change(config.cluster.timing.values().file_reload));
+        tokio::spawn(tls.reload_on_change(config.cluster.timeouts().file_reload));
     }
     let max_connections = process::admin_connection_limit(process::open_file_limit());
     let unix = serve_unix(
@@ -172,13 +187,13 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
     peers.set_lease(ServingLease::Expired);
     // The operator may choose to keep serving without a lease, at the risk of losing messages.
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
-    tokio::spawn(run_fencing(
+    runtimes.cluster.spawn(run_fencing(
         cluster.clone(),
         peers.clone(),
         serve_when_isolated,
     ));
     let grace = config.cluster.isolation_grace.get();
-    tokio::spawn(evict_clients_when_isolated(
+    runtimes.cluster.spawn(evict_clients_when_isolated(
         cluster.clone(),
         peers.clone(),
         grace,
@@ -190,7 +205,7 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
         metrics,
         wait_for_stop(mqtt_stopping),
     );
-    let mut mqtt = tokio::spawn(mqtt);
+    let mut mqtt = runtimes.cluster.spawn(mqtt);
     let result = tokio::select! {
         () = handle_signals(&mut signals, &local_node) => Ok(()),
         Ok(()) = stdin_eof(), if until_stdin_closes => Ok(()),
@@ -249,6 +264,7 @@ struct Components {
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetricsHandle,
     peers: Peers,
+    forwarding_threads: Option<Handle>,
     live_config: Arc<LiveConfig>,
 }
 
@@ -302,6 +318,7 @@ fn transport_config(config: &Config) -> TransportConfig {
     let dial = config.transport.dial.iter();
     TransportConfig {
         protocols: supported_protocols(),
+        timing: TransportTiming::new(&config.cluster.timeouts()),
         dial_overrides: dial
             .map(|(name, address)| (name.clone(), address.to_string()))
             .collect(),
@@ -333,9 +350,12 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         },
         shards: config.sessions.shard_count(config.cluster.bootstrap_expect),
         shard_replicas: config.sessions.log_replicas,
-        timing: config.cluster.timing.values(),
+        timing: config.cluster.timeouts(),
         transport: transport_config(config),
-        environment: Environment::system(random_seed()),
+        environment: Environment {
+            forwarding_threads: components.forwarding_threads,
+            ..Environment::system(random_seed())
+        },
         forward_handler: Arc::new(peers),
         broker_problems: problems_source(metrics.clone()),
         client_count: Arc::new(move || metrics.client_count()),
@@ -372,7 +392,7 @@ fn replicant_settings(
         replicant_secret: components.replicant_secret,
         token,
         pki: components.pki,
-        timing: config.cluster.timing.values(),
+        timing: config.cluster.timeouts(),
         transport: transport_config(config),
         environment: Environment::system(random_seed()),
         hash_seed: random_seed(),

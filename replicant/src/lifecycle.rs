@@ -4,7 +4,7 @@
 //! ```text
 //! join ──> start transport ──> replicate view ──> register ──> serve clients
 //!   ^                                                ^              |
-//!   |                                                `──────────────┤ lease expired
+//!   |                                                `──────────────┤ marked down
 //!   `───────────────────────────────────────────────────────────────' removed
 //! ```
 //!
@@ -108,6 +108,7 @@ impl Lifecycle {
             self.disconnect().await;
             tracing::warn!("removed from the cluster; trying to join again with a new node ID");
             self.view.clear();
+            self.status.lease().clear();
             if let Err(error) = self.identity.reset() {
                 return error.to_string();
             }
@@ -224,10 +225,12 @@ async fn wait_for_eviction(transport: &Transport) -> MembershipEnd {
 }
 
 async fn monitor_readiness(status: &Status, clock: &ClusterClock) -> Infallible {
+    let mut deadline = status.lease().watch_deadline();
     loop {
+        deadline.mark_unchanged();
         status.update_readiness();
         if status.readiness() != Readiness::Ready {
-            tokio::time::sleep(READINESS_CHECK_INTERVAL).await;
+            let _ = tokio::time::timeout(READINESS_CHECK_INTERVAL, deadline.changed()).await;
             continue;
         }
         tokio::select! {

@@ -10,6 +10,7 @@ use quorate_model::message_log::{
     LogRequest, ShardCommand, ShardReply, TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::timing::Timing;
 use quorate_transport::{
     LogCores, PushedReplies, Service, ShardClient, Transport, replicas_in, subscribe_to_log,
 };
@@ -34,13 +35,14 @@ impl MessageLog {
         view: Arc<View>,
         upstream: Arc<Upstream>,
         status: Arc<Status>,
+        timing: Timing,
     ) -> Self {
         Self {
             identity,
             view,
             upstream,
             status,
-            client: ShardClient::default(),
+            client: ShardClient::new(timing),
         }
     }
 

@@ -18,13 +18,14 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{ClusterClock, PeerDirectory, RefusalLog, Serve, Transport};
+use quorate_transport::{ClusterClock, LeaseHolder, PeerDirectory, RefusalLog, Serve, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::identity::ReplicantIdentity;
 use crate::identity_store::IdentityStore;
 use crate::join::{JoinError, Joiner};
+use crate::lease_host::ReplicantLeaseHost;
 use crate::lifecycle::Lifecycle;
 use crate::log::MessageLog;
 use crate::platform::Platform;
@@ -80,10 +81,11 @@ impl Replicant {
             Arc::clone(&directory),
         ));
         let upstream = Arc::<Upstream>::default();
+        let clock = ClusterClock::new(platform.now());
         let status = Arc::new(Status::new(
             view.clone(),
             upstream.clone(),
-            settings.timing.lease,
+            LeaseHolder::new(settings.timing, clock.clone()),
         ));
         let proposer = Arc::new(Proposer::new(
             identity.clone(),
@@ -96,6 +98,7 @@ impl Replicant {
                 view.clone(),
                 upstream.clone(),
                 status.clone(),
+                settings.timing,
             )),
             joiner: Arc::new(Joiner::new(
                 settings.clone(),
@@ -117,7 +120,7 @@ impl Replicant {
                 status: status.clone(),
             }),
             refusals: Arc::default(),
-            clock: ClusterClock::new(platform.now()),
+            clock,
             settings,
             identity,
             view,
@@ -139,8 +142,17 @@ impl Replicant {
             registration: node.registration.clone(),
             services: node.services.clone(),
         };
+        let lease_host = ReplicantLeaseHost {
+            settings: node.settings.clone(),
+            clock: node.clock.clone(),
+            view: node.view.clone(),
+            upstream: node.upstream.clone(),
+            status: node.status.clone(),
+            proposer: node.proposer.clone(),
+        };
         let runtime = &node.settings.environment.runtime;
         runtime.spawn(Box::pin(lifecycle.run()));
+        runtime.spawn(Box::pin(lease_host.run()));
         Ok(node)
     }
 
@@ -200,6 +212,12 @@ impl Replicant {
     /// call, so `read` must be quick.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         self.view.read(read);
+    }
+
+    /// Reports that the view lacks an entry that another node has applied. This node then checks at
+    /// once whether its core has failed.
+    pub fn report_view_lag(&self) {
+        self.view.report_lag();
     }
 
     /// Waits until every node that serves clients has applied `revision` and its broker has put the
@@ -269,8 +287,11 @@ impl Replicant {
         &self.clock
     }
 
-    /// When the lease expires or expired. `None` until a lease is granted. The node gives up its
-    /// lease, making this `None` again, when it rejoins or reloads its view from a snapshot.
+    pub fn watch_lease_deadline(&self) -> watch::Receiver<Option<Instant>> {
+        self.status.lease().watch_deadline()
+    }
+
+    /// When the lease expires or expired. `None` if this incarnation has had no lease.
     pub fn lease_deadline(&self) -> Option<Instant> {
         self.status.lease().deadline()
     }

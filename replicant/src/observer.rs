@@ -13,8 +13,8 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// Called, also with the view locked, when users, rules or bans may have changed.
     fn access_changed(&self, view: &ClusterView);
 
-    /// Carries out notices. The future completes once they have taken full effect.
-    fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
+    /// Passes notices to the broker, which carries them out before it uses a later lease.
+    fn notices(&self, notices: Vec<Notice>);
 
     /// Registers this node's clients and routes with the cluster again. Called after the node has
     /// restarted or rejoined, or after it has replaced its view with a snapshot and may therefore

@@ -68,7 +68,7 @@ impl Registration {
             let expired = self.identity.origin().incarnation;
             tracing::warn!(old_incarnation = %expired, "lease expired; rejoining with a new incarnation");
             self.status.advance(StageEvent::Unregistered);
-            self.status.lease().revoke();
+            self.status.lease().clear();
             self.status.update_readiness();
             self.start_next_incarnation(transport, expired)?;
         }
@@ -77,7 +77,7 @@ impl Registration {
     pub(crate) async fn deregister(&self) {
         let Origin { node, incarnation } = self.identity.origin();
         self.is_deregistering.store(true, Relaxed);
-        // With a lapsed lease, either no leader is reachable or it is about to mark the node down.
+        // With a lapsed lease, either no leader is reachable or it is about to suspend the node.
         if self.status.stage().is_registered() && !self.status.has_lease_lapsed() {
             let down = vec![Command::MemberDown { node, incarnation }];
             // Best effort: if this fails, the lease simply expires.

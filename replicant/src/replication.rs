@@ -3,7 +3,7 @@
 //!
 //! Along with the changes come *notices*: instructions for this node alone, such as to disconnect a
 //! client that was taken over. A revision is *processed* once its changes are applied and its
-//! notices carried out. The node's reports say how far that is, and request renewals of its lease.
+//! notices passed to the broker. The node's reports say how far that is.
 
 use std::time::Duration;
 
@@ -42,11 +42,7 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_RETRIED_CHUNK: u32 = 100;
 const MAX_CHUNK_ATTEMPTS: u32 = 5;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Short enough to try several cores within one lease.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// An upstream that obtains no lease renewal for this long may be cut off from the leader. The
-/// timeout leaves time to switch cores before the lease expires.
-const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long to wait for the other cores' revisions. Short, because replication pauses meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 const HUNG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -192,13 +188,11 @@ impl Replication<'_> {
             Ok(feed) => feed,
             Err(interruption) => return Some(interruption),
         };
-        // The sequence number of the last request that renewed the lease, and when this node learnt
-        // of the renewal.
-        let mut last_renewal = (self.status.lease().granted_seq(), Instant::now());
+        let mut observed_members = None;
         let mut cut_off_since: Option<Instant> = None;
         loop {
-            // Without reports the lease expires. The node learns of that, and rejoins, only once
-            // the broker has recovered.
+            // A hung node is marked down. It learns of that, and rejoins, only once the broker has
+            // recovered.
             while self.settings.observer.is_broker_hung() {
                 tokio::time::sleep(HUNG_CHECK_INTERVAL).await;
             }
@@ -212,15 +206,12 @@ impl Replication<'_> {
             let is_caught_up = update.revision >= update.core_revision;
             let is_core_lagging = update.is_core_lagging;
             let cut_off_at = update.may_core_be_cut_off.then_some(update.core_revision);
-            if let Err(divergence) = self.process_update(update).await {
+            if let Err(divergence) = self.process_update(update) {
                 self.view.count_divergence();
                 self.invalidate_view();
                 return Some(Interruption::Diverged(divergence));
             }
-            let granted_seq = self.status.lease().granted_seq();
-            if granted_seq != last_renewal.0 {
-                last_renewal = (granted_seq, Instant::now());
-            }
+            self.observe_members(&mut observed_members);
             if self.view.needs_snapshot() {
                 return None;
             }
@@ -228,11 +219,6 @@ impl Replication<'_> {
             // earlier could force another snapshot, after which this node would be as far behind.
             if !is_caught_up {
                 continue;
-            }
-            if last_renewal.1.elapsed() >= RENEWAL_TIMEOUT {
-                return Some(Interruption::UpstreamFailed(String::from(
-                    "no lease renewal through this core; it may be cut off from the leader",
-                )));
             }
             backoff.reset();
             if is_core_lagging
@@ -278,28 +264,30 @@ impl Replication<'_> {
         join_all(probes).await.into_iter().flatten().collect()
     }
 
-    /// Applies the changes in `update` to the view, has the broker carry out the notices, and
-    /// records any lease renewal.
-    async fn process_update(&self, mut update: FeedUpdate) -> Result<(), Divergence> {
+    /// Applies the changes in `update` to the view, and passes its notices to the broker.
+    fn process_update(&self, mut update: FeedUpdate) -> Result<(), Divergence> {
         self.view.apply(&update, self.identity.origin().node)?;
         if !update.notices.is_empty() {
-            // The notices must be carried out before this revision is reported as processed.
             let notices = std::mem::take(&mut update.notices);
-            self.settings.observer.notices(notices).await;
+            self.settings.observer.notices(notices);
         }
-        self.status.lease().record_update(
-            update.granted_seq,
-            update.core_revision,
-            update.revision,
-        );
         self.view.record_processed(&update);
         Ok(())
     }
 
+    /// Shows the members to the lease holder, unless it has `observed` this version of them.
+    fn observe_members(&self, observed: &mut Option<u64>) {
+        let origin = self.identity.origin();
+        self.view.read(|view| {
+            let version = view.members_version();
+            if observed.replace(version) != Some(version) {
+                self.status.lease().observe(view, origin);
+            }
+        });
+    }
+
     /// Downloads a snapshot from `core` and installs it as the view.
     async fn restore_snapshot(&self, core: NodeId) -> Result<(), Interruption> {
-        // The lease holds only for a node that processes every entry, and a snapshot skips some.
-        self.status.lease().revoke();
         let node = self.identity.origin().node;
         let mut restoring = RestoringView::new(self.settings.hash_seed, node);
         let mut chunk = 0;
@@ -321,6 +309,7 @@ impl Replication<'_> {
         }
         let restored = restoring.finish().map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
+        self.status.update_readiness();
         if !self.view.install(restored, node) {
             return Err(Interruption::UpstreamFailed(String::from(
                 "the core's snapshot is older than this node's view",
@@ -332,8 +321,7 @@ impl Replication<'_> {
     async fn fetch_chunk(&self, core: NodeId, chunk: u32) -> Result<FeedResponse, Interruption> {
         let mut attempt = 1;
         loop {
-            let lease_seq = self.status.lease().record_request(Instant::now());
-            let request = FeedRequest::Snapshot { chunk, lease_seq };
+            let request = FeedRequest::Snapshot { chunk };
             let result = call_feed(self.transport, core, &request, MAX_REQUEST_TIMEOUT).await;
             if result.is_ok() || chunk < FIRST_RETRIED_CHUNK || attempt == MAX_CHUNK_ATTEMPTS {
                 return result;
@@ -357,7 +345,6 @@ struct Feed<'a> {
     first_update: Option<FeedUpdate>,
     partial: PartialEntry,
     schedule: ReportSchedule,
-    first_lease_seq: Option<u64>,
     /// When the subscription or the last answered heartbeat was sent. The core has read the time of
     /// every later update since then.
     last_answered_request: Instant,
@@ -380,8 +367,11 @@ impl<'a> Feed<'a> {
             subscription,
             first_update: None,
             partial: PartialEntry::default(),
-            schedule: ReportSchedule::new(Instant::now(), timeout),
-            first_lease_seq: None,
+            schedule: ReportSchedule::new(
+                Instant::now(),
+                timeout,
+                node.settings.timing.extra_latency(),
+            ),
             last_answered_request: requested_at,
         };
         let update = feed.receive(&response)?;
@@ -389,8 +379,8 @@ impl<'a> Feed<'a> {
         Ok(feed)
     }
 
-    /// Waits for an update, and merges those that have arrived behind it. An update with notices
-    /// takes a turn of every reactor, so a busy node would never catch up one by one.
+    /// Waits for an update, and merges those that have arrived behind it. Each update locks the view
+    /// against every reactor, so a busy node would never catch up one by one.
     async fn next_update(&mut self) -> Result<FeedUpdate, Interruption> {
         if let Some(update) = self.first_update.take() {
             return Ok(update);
@@ -414,15 +404,23 @@ impl<'a> Feed<'a> {
             self.send_due_report()?;
             let waiting_since = Instant::now();
             let deadline = self.schedule.deadline(waiting_since);
+            let mut is_urgent = false;
             let response = tokio::select! {
                 biased;
                 response = self.subscription.next() => Some(response.ok_or_else(stream_closed)?),
                 Ok(()) = awaited.changed() => None,
+                () = self.node.view.wait_for_lag_report() => {
+                    is_urgent = true;
+                    None
+                }
                 () = tokio::time::sleep_until(deadline) => None,
             };
             self.schedule.record_wait(waiting_since.elapsed());
             if let Some(response) = response {
                 return Ok(response);
+            }
+            if is_urgent {
+                self.schedule.demand_answer(Instant::now());
             }
             if self.schedule.has_timed_out() {
                 return Err(Interruption::upstream_failed("no answer to a heartbeat"));
@@ -442,12 +440,9 @@ impl<'a> Feed<'a> {
                 cursors: node.upstream.cursors(),
             }),
         };
-        let lease_seq = node.status.lease().record_request(now);
-        self.first_lease_seq.get_or_insert(lease_seq);
         let report = FeedReport {
             processed: progress.processed,
             awaited: progress.awaited,
-            lease_seq,
             heartbeat,
         };
         if !self.subscription.report(report.encode().into()) {
@@ -461,18 +456,10 @@ impl<'a> Feed<'a> {
         if let Some(sent_at) = self.schedule.record_update(&update) {
             self.last_answered_request = sent_at;
         }
-        // Any update can bring a lease, and a node with a lease must know the time.
         if let Some(cluster_time) = update.cluster_time {
             self.node
                 .clock
                 .observe(cluster_time, self.last_answered_request);
-        }
-        // A core obtains a lease only after applying all that was committed before the request.
-        // The first sequence number may be shared with an earlier request to another core.
-        let is_confirmed =
-            self.first_lease_seq.is_some() && update.granted_seq > self.first_lease_seq;
-        if is_confirmed && update.core_revision < update.revision {
-            return Err(Interruption::RolledBack);
         }
         self.partial.reassemble(&mut update);
         Ok(update)

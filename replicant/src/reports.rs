@@ -7,8 +7,10 @@ use quorate_model::ids::Revision;
 use quorate_model::protocol::feed::FeedUpdate;
 use tokio::time::Instant;
 
-/// With the interval between heartbeats, a replicant leaves a failed core within 750 ms.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
+/// With the interval between heartbeats, a replicant leaves a failed core within 900 ms.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(400);
+/// Applies once messages wait for an entry that the core should have pushed.
+const URGENT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The state of the view that a report states.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub(crate) struct ReportSchedule {
     next_heartbeat: Instant,
     unanswered: Option<SentHeartbeat>,
     timeout: Duration,
+    /// Added to `timeout`.
+    extra_latency: Duration,
     reported: Progress,
     /// The latest `FeedUpdate::announced`.
     announced: Revision,
@@ -43,11 +47,12 @@ struct SentHeartbeat {
 
 impl ReportSchedule {
     /// The first heartbeat is due at once, and has `first_timeout`.
-    pub(crate) fn new(now: Instant, first_timeout: Duration) -> Self {
+    pub(crate) fn new(now: Instant, first_timeout: Duration, extra_latency: Duration) -> Self {
         Self {
             next_heartbeat: now,
             unanswered: None,
             timeout: first_timeout,
+            extra_latency,
             reported: Progress::default(),
             announced: Revision::default(),
         }
@@ -65,7 +70,7 @@ impl ReportSchedule {
             self.next_heartbeat = now + heartbeat_delay;
             self.unanswered = Some(SentHeartbeat {
                 sent_at: now,
-                time_left: self.timeout,
+                time_left: self.timeout + self.extra_latency,
             });
             self.reported = progress;
             return Some(ReportKind::Heartbeat);
@@ -76,6 +81,16 @@ impl ReportSchedule {
             return Some(ReportKind::Progress);
         }
         None
+    }
+
+    /// Has the core show within `URGENT_TIMEOUT` that it is alive.
+    pub(crate) fn demand_answer(&mut self, now: Instant) {
+        if let Some(heartbeat) = &mut self.unanswered {
+            heartbeat.time_left = heartbeat.time_left.min(URGENT_TIMEOUT + self.extra_latency);
+        } else {
+            self.next_heartbeat = now;
+            self.timeout = URGENT_TIMEOUT;
+        }
     }
 
     /// Until when to wait for an update.
@@ -109,7 +124,7 @@ impl ReportSchedule {
         }
         // On a slow link, the answer is behind the updates with which this node catches up.
         if update.revision < update.announced {
-            heartbeat.time_left = self.timeout;
+            heartbeat.time_left = self.timeout + self.extra_latency;
         }
         None
     }
@@ -144,7 +159,7 @@ mod tests {
 
     /// A schedule that has sent its first heartbeat at revision 5.
     fn started(now: Instant) -> ReportSchedule {
-        let mut schedule = ReportSchedule::new(now, HEARTBEAT_TIMEOUT);
+        let mut schedule = ReportSchedule::new(now, HEARTBEAT_TIMEOUT, Duration::ZERO);
         assert_eq!(due(&mut schedule, 5, 0, now), Some(ReportKind::Heartbeat));
         schedule
     }

@@ -1,13 +1,11 @@
 //! Owns the replicant's stage and lease, and publishes the readiness that follows from them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use quorate_transport::LeaseHolder;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
 
-use crate::lease::Lease;
 use crate::readiness::{Readiness, ReadinessInputs, Stage, StageEvent};
 use crate::upstream::Upstream;
 use crate::view::View;
@@ -16,18 +14,18 @@ pub(crate) struct Status {
     view: Arc<View>,
     upstream: Arc<Upstream>,
     stage: watch::Sender<Stage>,
-    lease: Mutex<Lease>,
+    lease: LeaseHolder,
     readiness: watch::Sender<Readiness>,
     failure: SetOnce<String>,
 }
 
 impl Status {
-    pub(crate) fn new(view: Arc<View>, upstream: Arc<Upstream>, lease: Duration) -> Self {
+    pub(crate) fn new(view: Arc<View>, upstream: Arc<Upstream>, lease: LeaseHolder) -> Self {
         Self {
             view,
             upstream,
             stage: watch::Sender::new(Stage::Unregistered),
-            lease: Mutex::new(Lease::new(lease)),
+            lease,
             readiness: watch::Sender::new(Readiness::NotJoined),
             failure: SetOnce::new(),
         }
@@ -47,8 +45,8 @@ impl Status {
         let _ = stage.wait_for(|stage| condition(*stage)).await;
     }
 
-    pub(crate) fn lease(&self) -> MutexGuard<'_, Lease> {
-        self.lease.lock()
+    pub(crate) const fn lease(&self) -> &LeaseHolder {
+        &self.lease
     }
 
     /// Whether the node held a lease that was not renewed in time.

@@ -58,6 +58,11 @@ impl Upstream {
         self.transport.lock().take()
     }
 
+    pub(crate) async fn wait_until_disconnected(&self) {
+        // `self` holds the sender, so the channel cannot close.
+        let _ = self.current.subscribe().wait_for(Option::is_none).await;
+    }
+
     pub(crate) fn set_cursor(&self, cursor: ReactorCursor) {
         self.cursors.lock().insert(cursor.reactor, cursor);
     }

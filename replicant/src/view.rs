@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedStart, FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::RestoredView;
@@ -13,7 +15,8 @@ use quorate_model::state::view::ClusterView;
 use quorate_sync::ShardedLock;
 use quorate_transport::PeerDirectory;
 use quorate_transport::admission::PeerHint;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::identity_store::IdentityStore;
 use crate::observer::ViewObserver;
@@ -36,12 +39,15 @@ pub(crate) struct View {
     /// The highest revision whose changes and notices (events for this node, such as a client
     /// takeover) this node has acted on; it is never raised above `applied`.
     processed: AtomicU64,
+    /// When the last update of the feed was processed. `None` while a snapshot is needed.
+    updated_at: Mutex<Option<Instant>>,
     /// The latest revision that the upstream core has reported.
     upstream_revision: AtomicU64,
     /// The visibility watermark: every node that serves clients has applied this revision.
     watermark: watch::Sender<Revision>,
     /// The highest revision that a task has waited for `watermark` to reach.
     awaited: watch::Sender<Revision>,
+    lag_reported: Notify,
     snapshots: AtomicU64,
     divergences: AtomicU64,
 }
@@ -55,9 +61,11 @@ impl View {
             is_invalid: AtomicBool::new(false),
             applied: watch::Sender::default(),
             processed: AtomicU64::new(0),
+            updated_at: Mutex::default(),
             upstream_revision: AtomicU64::new(0),
             watermark: watch::Sender::default(),
             awaited: watch::Sender::default(),
+            lag_reported: Notify::new(),
             snapshots: AtomicU64::new(0),
             divergences: AtomicU64::new(0),
         }
@@ -101,6 +109,22 @@ impl View {
 
     pub(crate) fn invalidate(&self) {
         self.is_invalid.store(true, SeqCst);
+        *self.updated_at.lock() = None;
+    }
+
+    /// Has no effect unless replication is waiting for its core.
+    pub(crate) fn report_lag(&self) {
+        self.lag_reported.notify_waiters();
+    }
+
+    pub(crate) async fn wait_for_lag_report(&self) {
+        self.lag_reported.notified().await;
+    }
+
+    pub(crate) fn was_updated_within(&self, period: Duration) -> bool {
+        self.updated_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < period)
     }
 
     pub(crate) fn needs_snapshot(&self) -> bool {
@@ -156,8 +180,8 @@ impl View {
         self.observer.members_changed(view);
     }
 
-    /// Records the progress in an update that has been applied and whose notices have been carried
-    /// out.
+    /// Records the progress in an update that has been applied and whose notices have been passed
+    /// on.
     pub(crate) fn record_processed(&self, update: &FeedUpdate) {
         assert!(
             update.revision <= self.applied(),
@@ -167,6 +191,7 @@ impl View {
         self.processed.store(update.revision.get(), Relaxed);
         self.upstream_revision
             .store(update.core_revision.get(), Relaxed);
+        *self.updated_at.lock() = Some(Instant::now());
         raise(&self.watermark, update.watermark);
     }
 
@@ -277,9 +302,7 @@ mod tests {
 
         fn access_changed(&self, _: &ClusterView) {}
 
-        fn notices(&self, _: Vec<Notice>) -> BoxFuture<'static, ()> {
-            Box::pin(async {})
-        }
+        fn notices(&self, _: Vec<Notice>) {}
 
         fn resync(&self) -> BoxFuture<'static, ()> {
             Box::pin(async {})

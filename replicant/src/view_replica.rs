@@ -185,7 +185,6 @@ pub(crate) mod tests {
             core_revision: Revision::new(revision),
             watermark: Revision::new(0),
             announced: Revision::new(revision),
-            granted_seq: None,
             answers_heartbeat: false,
         }
     }

@@ -26,6 +26,7 @@ HOST = "127.0.0.1"
 PORT_BLOCK_SIZE = 64
 PORT_BLOCKS = range(20_000, 32_768 - PORT_BLOCK_SIZE, PORT_BLOCK_SIZE)
 LOG_TAIL_LINES = 20
+TERMINATED = "terminated"
 STARTED = time.monotonic()
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -86,6 +87,9 @@ class Node:
         self.url = f"http://{HOST}:{self.admin_port}"
         self.directory = cluster.directory / name
         self.log_file = cluster.directory / f"{name}.log"
+        self.extra_settings = {}
+        # The ports at which this node reaches other nodes, if not their transport ports.
+        self.dial_ports = {}
         self.pid = None
         # Stays None under `quorate dev`, which is then the node's parent.
         self.process = None
@@ -96,12 +100,18 @@ class Node:
             "node.name": self.full_name,
             "transport.bind": f"{HOST}:{self.transport_port}",
             "admin.bind": f"{HOST}:{self.admin_port}",
+            **self.extra_settings,
         }
         if self.mqtt_port:
             settings["listeners.tcp.default.bind"] = f"{HOST}:{self.mqtt_port}"
         if len(cluster.nodes) == 1:
             return settings
-        seeds = [f"{core.full_name}:{core.transport_port}" for core in cluster.cores]
+        for peer, port in self.dial_ports.items():
+            settings[f'transport.dial."{peer.full_name}"'] = f"{HOST}:{port}"
+        seeds = [
+            f"{core.full_name}:{self.dial_ports.get(core, core.transport_port)}"
+            for core in cluster.cores
+        ]
         roles = ["core"] if self.is_core else []
         if self.mqtt_port:
             roles.append("replicant")
@@ -242,6 +252,22 @@ class Cluster:
             node.log_file = node.directory / "node.log"
         self.console_link = re.search(r"http\S+/#key=\S+", summary).group()
 
+    def leader(self):
+        """Waits until all cores are voters, and returns the leader."""
+
+        def has_formed():
+            nonlocal status
+            status = self.cores[0].query("cluster", "status")
+            return status["leader"] and status["quorum"]["voters"] == len(self.cores)
+
+        status = None
+        wait_until("all cores are voters", has_formed)
+        return next(core for core in self.cores if core.full_name == status["leader"])
+
+    def count_log_lines(self, pattern):
+        logs = [node.log_file.read_text(errors="replace") for node in self.nodes]
+        return sum(1 for text in logs for line in text.splitlines() if re.search(pattern, line))
+
     def clients_per_node(self):
         status = self.cores[0].query("cluster", "rebalance", "--status")
         return {node["name"].split("@")[0]: node["clients"] for node in status["nodes"]}
@@ -261,7 +287,7 @@ def local_cluster(binary, cores=3, replicants=2, overrides=(), cores_serve_mqtt=
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: sys.exit("terminated"))
+        signal.signal(number, lambda *_: sys.exit(TERMINATED))
     for name in [name for name in os.environ if name.startswith("QUORATE_")]:
         del os.environ[name]
     with ExitStack() as cleanup:

@@ -40,6 +40,10 @@ def decode_length(data, start):
     raise ValueError("malformed length")
 
 
+def encode_packet(first_byte, body):
+    return bytes([first_byte]) + encode_length(len(body)) + body
+
+
 def prefixed(value):
     data = value.encode() if isinstance(value, str) else value
     return struct.pack("!H", len(data)) + data
@@ -100,7 +104,7 @@ class Client:
         return struct.pack("!H", self.packet_id)
 
     def send(self, first_byte, body):
-        self.socket.sendall(bytes([first_byte]) + encode_length(len(body)) + body)
+        self.socket.sendall(encode_packet(first_byte, body))
 
     def read(self):
         """Reads from the socket once, queues the complete packets, and acknowledges messages."""

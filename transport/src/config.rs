@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quinn::{IdleTimeout, MtuDiscoveryConfig, VarInt};
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::timing::Timing;
 
 use crate::protocol::{PROTOCOLS, ProtocolRange};
 
@@ -71,6 +72,26 @@ pub struct TransportTiming {
     /// If an RPC's connection receives nothing for this long, a new connection is dialled. The peer
     /// may have restarted, and after a partition QUIC's own retransmissions can be seconds apart.
     pub redial_after_silence: Duration,
+    /// Added to the timeout of every call, which its caller chooses for a local network.
+    pub extra_latency: Duration,
+    /// The longest round trip that the cluster's timing allows.
+    pub max_round_trip: Duration,
+}
+
+impl TransportTiming {
+    pub fn new(timing: &Timing) -> Self {
+        Self {
+            idle_timeout: timing.with_latency(Duration::from_secs(4)),
+            keep_alive_interval: Duration::from_secs(1),
+            dial_timeout: timing.with_latency(Duration::from_secs(2)),
+            handshake_timeout: timing.with_latency(Duration::from_secs(5)),
+            max_backoff: Duration::from_secs(1),
+            max_refused_backoff: Duration::from_secs(15),
+            redial_after_silence: timing.with_latency(Duration::from_millis(500)),
+            extra_latency: timing.extra_latency(),
+            max_round_trip: timing.heartbeat_interval * 4 / 5,
+        }
+    }
 }
 
 impl Default for TransportConfig {
@@ -85,15 +106,7 @@ impl Default for TransportConfig {
                 max_handshakes: 128,
                 max_join_connections: 16,
             },
-            timing: TransportTiming {
-                idle_timeout: Duration::from_secs(4),
-                keep_alive_interval: Duration::from_secs(1),
-                dial_timeout: Duration::from_secs(2),
-                handshake_timeout: Duration::from_secs(5),
-                max_backoff: Duration::from_secs(1),
-                max_refused_backoff: Duration::from_secs(15),
-                redial_after_silence: Duration::from_millis(500),
-            },
+            timing: TransportTiming::new(&Timing::DEFAULT),
             enable_mtu_discovery: true,
         }
     }

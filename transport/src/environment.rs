@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::Runtime;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
+use tokio::runtime::Handle;
 
 /// Resolves a `host:port` string to socket addresses.
 pub trait Resolve: Send + Sync + fmt::Debug + 'static {
@@ -31,6 +32,8 @@ impl Resolve for SystemResolver {
 pub struct Environment {
     /// Spawns tasks and provides timers.
     pub runtime: Arc<dyn Runtime>,
+    /// Runs the connections that forward messages. By default, they run with all others.
+    pub forwarding_threads: Option<Handle>,
     /// The clock against which certificate validity is checked.
     pub time: Arc<dyn TimeProvider>,
     pub resolver: Arc<dyn Resolve>,
@@ -47,6 +50,7 @@ impl Environment {
     pub fn system(seed: u64) -> Self {
         Self {
             runtime: Arc::new(quinn::TokioRuntime),
+            forwarding_threads: None,
             time: Arc::new(DefaultTimeProvider),
             resolver: Arc::new(SystemResolver),
             seed,

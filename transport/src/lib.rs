@@ -21,6 +21,7 @@
 //!   find each other to form one.
 //! - `endpoint`: the `Transport` handle, which dials and accepts connections.
 //! - `forward`: the interface through which the broker receives forwarded messages.
+//! - `lease`: renewing a lease, and supporting one.
 //! - `shard_client`: chooses the core for each request to the message log, and retries it.
 
 pub mod admission;
@@ -30,6 +31,7 @@ mod connection;
 mod endpoint;
 mod environment;
 mod forward;
+mod lease;
 mod pki;
 mod protocol;
 mod refusal_log;
@@ -50,6 +52,7 @@ pub use endpoint::Transport;
 pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
+pub use lease::{Fitness, LeaseHolder, LeaseHost, SupportedLease, Supporter, Tally};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };

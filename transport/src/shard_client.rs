@@ -25,6 +25,7 @@ use quorate_model::message_log::{
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
 use quorate_model::state::view::ClusterView;
+use quorate_model::timing::Timing;
 use tokio::time::Instant;
 
 use crate::connection::backoff::Backoff;
@@ -136,6 +137,7 @@ pub fn replicas_in(view: &ClusterView, shard: u8) -> Vec<NodeId> {
 
 #[derive(Default)]
 pub struct ShardClient {
+    timing: Timing,
     routes: Mutex<Routes>,
     /// One for each shard, locked while a write to that shard is in flight.
     sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
@@ -206,6 +208,13 @@ impl Routes {
 }
 
 impl ShardClient {
+    pub fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            ..Self::default()
+        }
+    }
+
     /// Commits `commands` exactly once, retrying until there is an outcome or a permanent refusal.
     /// Concurrent writes to a shard queue. `origin` is called when this one's turn has come.
     pub async fn write(
@@ -304,6 +313,7 @@ impl ShardClient {
         mut replies: PushedReplies,
         timeout: Duration,
     ) -> Result<Served<PushedReplies>, FeedRefusal> {
+        let timeout = self.timing.with_latency(timeout);
         let Ok(reply) = tokio::time::timeout(timeout, replies.next()).await else {
             self.routes.lock().suspect(core, Instant::now());
             return Err(FeedRefusal::unavailable("the core has fallen silent"));
@@ -497,6 +507,7 @@ impl ShardClient {
         attempt: impl Fn(NodeId) -> F,
     ) -> Result<Served<T>, FeedRefusal> {
         let shard = request.shard();
+        let hedge = hedge.map(|hedge| self.timing.with_latency(hedge));
         let mut replicas = cores.replicas(shard);
         let local = cores.local_node().filter(|_| !needs_newest(request));
         self.routes

@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quinn::Runtime;
+use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 /// A set of tasks that are cancelled when the group is stopped or its last clone is dropped.
+/// They run on the tokio runtime in which the group was created, whichever thread spawns them.
 #[derive(Clone)]
 pub struct TaskGroup {
     /// Tasks are not spawned on tokio directly, because the simulator attaches each to its node.
     spawner: Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
+    threads: Handle,
     tracker: TaskTracker,
     stop: Arc<DropGuard>,
 }
@@ -25,9 +28,22 @@ impl TaskGroup {
     pub fn with_spawner(spawner: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static) -> Self {
         Self {
             spawner: Arc::new(spawner),
+            threads: Handle::current(),
             tracker: TaskTracker::new(),
             stop: Arc::new(CancellationToken::new().drop_guard()),
         }
+    }
+
+    /// A handle to the same group that spawns on another runtime.
+    pub(crate) fn on(&self, threads: Handle) -> Self {
+        Self {
+            threads,
+            ..self.clone()
+        }
+    }
+
+    pub const fn threads(&self) -> &Handle {
+        &self.threads
     }
 
     /// Spawns `task`. It is dropped at its next await point once the group is cancelled.
@@ -45,6 +61,7 @@ impl TaskGroup {
 
     /// Spawns a task that is never cancelled. It must return by itself once the group is stopping.
     pub fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.threads.enter();
         (self.spawner)(Box::pin(self.tracker.track_future(task)));
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use quorate_core::{Core, CoreConfig, IoMode, Link, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -42,6 +43,7 @@ fn member(id: u64) -> Member {
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }

@@ -1,7 +1,7 @@
 //! The lease that allows a node to serve MQTT clients. Once it expires, the cluster may hand the
 //! node's clients to other nodes.
 //!
-//! See `docs/design/membership.md` for the protocol and its invariants.
+//! See `docs/design/liveness.md` for the protocol and its invariants.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::state::mailbox::{Mailboxes, ReactorEvent};
 use crate::util::Clock;
+use crate::util::ids::LeasePeriod;
 
 /// How long this node may continue to serve clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub enum ServingLease {
     /// over its clients.
     Expired,
     /// Valid until this instant. The deadline is compared with the clock, so that a process that
-    /// was suspended notices the expiry as soon as it resumes.
+    /// was paused notices the expiry as soon as it resumes.
     Until(Instant),
     /// Never expires. Used when no other node could take over the clients, or when the node is
     /// configured to keep serving while it is isolated.
@@ -41,6 +42,9 @@ impl ServingLease {
 pub(crate) struct Lease {
     /// In monotonic milliseconds; `MonotonicTime::NEVER` while the lease is unlimited.
     expiry_ms: AtomicU64,
+    /// The current [`LeasePeriod`]. A reactor learns it through its mailbox, behind the notices of
+    /// the takeovers since the previous one, and stays fenced until then.
+    period: AtomicU64,
     clock: Clock,
     mailboxes: Arc<Mailboxes>,
 }
@@ -49,6 +53,7 @@ impl Lease {
     pub(crate) fn new(clock: Clock, mailboxes: &Arc<Mailboxes>) -> Self {
         Self {
             expiry_ms: AtomicU64::new(MonotonicTime::NEVER.millis()),
+            period: AtomicU64::new(0),
             clock,
             mailboxes: Arc::clone(mailboxes),
         }
@@ -62,6 +67,9 @@ impl Lease {
             ServingLease::Until(instant) => self.clock.monotonic_at(instant),
             ServingLease::Unlimited => MonotonicTime::NEVER,
         };
+        if !self.is_valid_at(self.clock.now()) {
+            self.period.fetch_add(1, Ordering::SeqCst);
+        }
         let previous_ms = self.expiry_ms.swap(expiry.millis(), Ordering::SeqCst);
         // Read the clock after the swap. If a reactor has stopped serving because the previous
         // expiry had passed, `was_valid` is then certain to be false, so a renewal always tells
@@ -73,8 +81,20 @@ impl Lease {
         // an idle reactor does not check the clock, so it may not have noticed the first expiry.
         let is_newly_expired = !is_valid && previous_ms != expiry.millis();
         if was_valid != is_valid || is_newly_expired {
-            self.mailboxes.broadcast(|| ReactorEvent::LeaseChanged);
+            self.notify_reactors();
         }
+    }
+
+    pub(super) fn notify_reactors(&self) {
+        let period = LeasePeriod(self.period.load(Ordering::SeqCst));
+        self.mailboxes
+            .broadcast(|| ReactorEvent::LeaseChanged(period));
+    }
+
+    /// Whether a reactor that has last been told of `period` may serve its clients.
+    pub(crate) fn allows(&self, period: LeasePeriod, now: MonotonicTime) -> bool {
+        // `set` changes the period before the expiry, so it is read after it.
+        self.is_valid_at(now) && self.period.load(Ordering::SeqCst) == period.0
     }
 
     pub(crate) fn is_valid_at(&self, now: MonotonicTime) -> bool {

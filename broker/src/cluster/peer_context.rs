@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::NodeId;
+use quorate_model::timing::Timing;
 
 use super::{Lease, LivePolicy, LogClient};
 use crate::internode::control_plane::ControlPlane;
@@ -19,6 +20,7 @@ pub(crate) struct PeerContext {
     pub(super) log: Arc<LogClient>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: Clock,
+    pub(super) timing: Timing,
     rejected_frame_warning: LogThrottle,
 }
 
@@ -30,7 +32,7 @@ impl PeerContext {
         policy: &Arc<LivePolicy>,
         log: &Arc<LogClient>,
         metrics: &Arc<Metrics>,
-        clock: Clock,
+        (clock, timing): (Clock, Timing),
     ) -> Self {
         Self {
             control: Arc::clone(control),
@@ -40,6 +42,7 @@ impl PeerContext {
             log: Arc::clone(log),
             metrics: Arc::clone(metrics),
             clock,
+            timing,
             rejected_frame_warning: LogThrottle::default(),
         }
     }

@@ -30,6 +30,9 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// meanwhile, so `read` must be quick.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
 
+    /// Reports that messages wait for the view to reach a revision that another node has applied.
+    fn report_view_lag(&self) {}
+
     /// The clock of all stored deadlines. It is valid whenever this node has had a lease, and may
     /// be read while the view is locked.
     fn cluster_time(&self) -> Timestamp;

@@ -34,7 +34,9 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::clients::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
+use crate::clients::connect::{
+    AdmissionHandler, ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims, WaitingConnections,
+};
 use crate::clients::ingress::{
     AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
 };
@@ -60,7 +62,7 @@ use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
 use crate::util::handler;
-use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
+use crate::util::ids::{ConnectionKey, LeasePeriod, ReactorNumber, SessionHandle, SessionKey};
 
 /// Poll token of the mailbox's waker.
 pub(crate) const WAKER: Token = Token(usize::MAX);
@@ -101,10 +103,13 @@ pub(crate) struct Reactor {
     releases: Releases,
     ownership: Ownership,
     handshakes: Handshakes,
+    waiting: WaitingConnections,
     claims: WaitingClaims,
     acceptor: Acceptor,
     sweep: Sweep,
     shedder: Shedder,
+    /// The latest period of the lease that the mailbox has announced.
+    lease_period: LeasePeriod,
     /// False while a connection's input must be handled regardless of the turn's work budget.
     may_yield: bool,
     /// The connection whose buffered input `handle_input` has taken.
@@ -175,10 +180,12 @@ impl Reactor {
             releases: Releases::default(),
             ownership: Ownership::default(),
             handshakes: Handshakes::default(),
+            waiting: WaitingConnections::new(&config.timing),
             claims: WaitingClaims::default(),
             acceptor: Acceptor::new(listeners, poll.registry())?,
             sweep: Sweep::default(),
             shedder: Shedder::default(),
+            lease_period: LeasePeriod::default(),
             may_yield: true,
             reading: None,
             interrupted: None,
@@ -235,6 +242,7 @@ impl Reactor {
         self.poll(events, timeout)?;
         self.replays.start_turn();
         self.sweep.start_turn();
+        self.waiting.admission.start_turn();
         self.turn.start();
         let yielded = self.connections.take_paused(PauseReason::Yielded);
         self.handle_events(events, yielded);
@@ -250,6 +258,7 @@ impl Reactor {
             self.handle_events(events, Vec::new());
         }
         self.run_expired_timers();
+        self.admit_waiting();
         self.advance_sweep();
         let postponed = mem::take(&mut self.postponed_redispatches);
         self.redispatch(postponed);
@@ -301,6 +310,7 @@ impl Reactor {
         let has_room = |resource| !is_congested(&self.shared, resource, reactor);
         if self.connections.has_pending_input()
             || self.connections.awaited_resources().any(has_room)
+            || self.waiting.admission.has_due_handshakes()
             || self.replays.has_scheduled()
             || self.checkpoints.has_urgent()
             || self.sessions.has_due_announcements()
@@ -348,10 +358,7 @@ impl Reactor {
         let now = self.shared.clock.now();
         self.turn.set_now(now);
         self.turn.set_polled_at(self.shared.clock.precise_now());
-        if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
-            self.set_fenced(true);
-        }
-        self.check_policy_freshness();
+        self.check_lease();
         // Leftover events go first, because unlike connections they have no allowance.
         self.drain_mailbox();
         for key in yielded {
@@ -382,6 +389,11 @@ impl Reactor {
         if self.packet_handler().pause_if_full(key) {
             return false;
         }
+        if self.connections.take_needs_handshake(key)
+            && !self.admission_handler().admit_handshake(key)
+        {
+            return false;
+        }
         let mut buffers = self.connections.take_read_buffers();
         let received = self.connections.read(key, &mut buffers, &mut self.turn);
         let has_input = received.is_some();
@@ -400,8 +412,8 @@ impl Reactor {
     }
 
     fn handle_input(&mut self, key: ConnectionKey, received: Received<'_>) {
-        // The process may have been suspended since the poll, and this input sent much later.
-        self.check_policy_freshness();
+        // The process may have been paused since the poll, and this input sent much later.
+        self.check_lease();
         let bytes = received.bytes();
         let mut consumed = 0;
         let started_at = self.turn.work();
@@ -727,7 +739,11 @@ impl Reactor {
             Effect::Close(key) => self.lifecycle_handler().close(key),
             Effect::Interrupt(key) => self.interrupt(key),
             Effect::Abort(key) => self.lifecycle_handler().abort(key),
-            Effect::Claim(key) => self.claim(key),
+            Effect::Claim(key) => {
+                if self.admission_handler().admit_claim(key) {
+                    self.claim(key);
+                }
+            }
             Effect::ResumeLogReads(session) => {
                 if self.sessions.contains(session) {
                     self.log_reader
@@ -752,6 +768,9 @@ impl Reactor {
             Effect::ResumePublishers => {
                 self.forwarder.forget_congestion();
                 self.unpause(PauseReason::DestinationCongested);
+                for key in self.forwarder.review_links(&self.shared) {
+                    self.resume(key, PauseReason::LinkBusy);
+                }
             }
             Effect::Redispatch(undelivered) => self.redispatch(undelivered),
             // The node's routes and rules may be outdated.
@@ -823,6 +842,7 @@ impl Reactor {
             Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
             Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
             Timer::Session(session, _) => {
+                self.read_if_timed_out(session);
                 if self.sessions.disarm_timer(session, timer) {
                     self.lifecycle_handler().tick(session);
                 }
@@ -840,8 +860,22 @@ impl Reactor {
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
+            Timer::Admission => self.admission_handler().on_timer(),
+            Timer::LeaseLost if self.turn.has_lost_lease() => self.claim_handler().refuse_all(),
+            Timer::LeaseLost => {}
         }
         self.run_effects();
+    }
+
+    /// Reads a connection whose keep-alive seems to have run out. If this node was paused or is
+    /// overloaded, the client's packets are still in the socket.
+    fn read_if_timed_out(&mut self, session: SessionKey) {
+        if let Some(entry) = self.sessions.get(session)
+            && let Some(key) = entry.connection
+            && entry.session.next_timeout() <= self.turn.now()
+        {
+            self.read(key);
+        }
     }
 
     /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
@@ -883,6 +917,8 @@ impl Reactor {
                 .notify_capacity_available(&self.shared.mailboxes);
         }
         self.unhandled_events = batch.events;
+        // The process may have been paused since the poll.
+        self.check_lease();
     }
 
     fn on_mailbox_event(&mut self, event: ReactorEvent) {
@@ -972,9 +1008,10 @@ impl Reactor {
                 let members = self.shared.router.read().members_on(group, reactor);
                 self.disconnect_each(members, DisconnectReason::new(ReasonCode::QuotaExceeded));
             }
-            ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
+            ReactorEvent::Notice(notice) => self.on_notice(notice),
             ReactorEvent::MembersChanged => {
-                self.claim_handler().review_handovers(false);
+                self.forwarder.forget_closed_links(&self.shared);
+                self.claim_handler().review_handovers();
                 self.claim_handler().on_log_changed();
             }
             ReactorEvent::AccessChanged => {
@@ -992,19 +1029,16 @@ impl Reactor {
             }
             ReactorEvent::Resync(guard) => {
                 self.delivery.copies().clear();
-                // These publishes may have missed subscribers on other nodes.
-                for ack_id in self.publishes.take_withheld() {
-                    self.publish_handler().fail(ack_id);
-                    self.run_effects();
-                }
+                self.claim_handler().refuse_all();
                 self.ownership_handler().resync(&guard);
-                self.claim_handler().review_handovers(true);
                 self.claim_handler().on_log_changed();
             }
             // The event may be stale, so check the lease against the current time.
-            ReactorEvent::LeaseChanged => {
-                self.set_fenced(!self.shared.lease.is_valid_at(self.shared.clock.now()));
-                self.check_policy_freshness();
+            ReactorEvent::LeaseChanged(period) => {
+                self.lease_period = self.lease_period.max(period);
+                let now = self.shared.clock.now();
+                self.set_fenced(!self.shared.lease.allows(self.lease_period, now));
+                self.check_policy_freshness(now);
             }
             ReactorEvent::Probe => self.on_probe(),
             ReactorEvent::RedirectClients => {
@@ -1246,8 +1280,22 @@ impl Reactor {
 
     // Sequences that alternate between components and a connection's packets.
 
+    fn admit_waiting(&mut self) {
+        while let Some(key) = self.admission_handler().next_handshake() {
+            self.connections
+                .unpause(key, PauseReason::AwaitingAdmission);
+            self.read(key);
+        }
+        while let Some(key) = self.admission_handler().next_claim() {
+            self.connections
+                .unpause(key, PauseReason::AwaitingAdmission);
+            self.claim(key);
+            self.run_effects();
+        }
+    }
+
     fn claim(&mut self, key: ConnectionKey) {
-        if let Some(previous) = self.claim_handler().admit(key) {
+        if let Some(previous) = self.claim_handler().check(key) {
             // An unread DISCONNECT on the client's previous connection would otherwise be missed,
             // and its will published by mistake.
             self.finish_input(previous, |reactor| {
@@ -1307,18 +1355,27 @@ impl Reactor {
         self.resume_reads(key);
     }
 
+    /// Fences this reactor if the lease has run out. Only a `LeaseChanged` event ends that.
+    #[inline]
+    fn check_lease(&mut self) {
+        let now = self.shared.clock.now();
+        if !self.shared.lease.allows(self.lease_period, now) {
+            self.set_fenced(true);
+        }
+        self.check_policy_freshness(now);
+    }
+
     fn set_fenced(&mut self, is_fenced: bool) {
-        if self.turn.is_fenced() != is_fenced {
-            // Queued packets may have waited for the lease, or may overtake others without it.
-            self.connections.wake_all();
+        if self.turn.is_fenced() == is_fenced {
+            return;
         }
-        self.turn.set_fenced(is_fenced);
+        // Queued packets may have waited for the lease, or may overtake others without it.
+        self.connections.wake_all();
         if is_fenced {
-            return self.claim_handler().refuse_all();
+            let patience = self.shared.config.timing.lease();
+            return self.turn.fence(patience.as_millis() as u64);
         }
-        for ack_id in self.publishes.take_withheld() {
-            self.publish_handler().confirm(ack_id);
-        }
+        self.turn.unfence();
         for event in mem::take(&mut self.withheld_events).into_iter().rev() {
             self.unhandled_events.push_front(event);
         }
@@ -1327,12 +1384,10 @@ impl Reactor {
     /// Holds back publishes while a revocation may have completed without this node: its lease has
     /// expired, and other nodes may be serving.
     #[inline]
-    fn check_policy_freshness(&mut self) {
-        let shared = &self.shared;
-        let awaits_policy = shared.policy.is_in_use() && {
-            let now = shared.clock.now();
-            !shared.lease.is_valid_at(now) && !shared.policy.is_outage_at(now)
-        };
+    fn check_policy_freshness(&mut self, now: MonotonicTime) {
+        let policy = &self.shared.policy;
+        let awaits_policy =
+            self.turn.is_fenced() && policy.is_in_use() && !policy.is_outage_at(now);
         if self.turn.awaits_policy() && !awaits_policy {
             self.connections.wake_all();
         }
@@ -1521,9 +1576,13 @@ impl Reactor {
         handler!(self => HandshakeHandler { shared, turn, connections, sessions, handshakes })
     }
 
+    fn admission_handler(&mut self) -> AdmissionHandler<'_> {
+        handler!(self => AdmissionHandler { shared, turn, connections, waiting })
+    }
+
     fn claim_handler(&mut self) -> ClaimHandler<'_> {
         handler!(self => ClaimHandler {
-            shared, turn, connections, sessions, log_reader, releases, ownership, claims
+            shared, turn, connections, sessions, log_reader, releases, ownership, claims, waiting
         })
     }
 

@@ -87,6 +87,10 @@ impl Iterator for ReactorSet {
     }
 }
 
+/// Numbers the periods in which the node has held a lease without interruption.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LeasePeriod(pub(crate) u64);
+
 #[cfg(test)]
 mod tests {
     use super::*;

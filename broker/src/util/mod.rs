@@ -4,17 +4,20 @@
 //! - `slab`: the table that such identifiers index.
 //! - `clock`: monotonic and wall-clock time.
 //! - `log_throttle`: limits how often a warning is logged.
+//! - `window`: a limit on outstanding work that adapts to its delay.
 
 mod clock;
 pub(crate) mod ids;
 mod log_throttle;
 mod slab;
+mod window;
 
 pub(crate) use clock::{Clock, PreciseTime};
 pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};
 pub(crate) use slab::Slab;
+pub(crate) use window::Window;
 
 /// Builds a handler by borrowing the fields of the same names from `$owner`, which is the reactor
 /// or a handler of a higher layer. `shared` is borrowed immutably and the rest mutably.

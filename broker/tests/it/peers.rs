@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
 use quorate_model::cluster::hints::HintStatus;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::limits::Resource;
@@ -72,6 +73,7 @@ fn two_node_view() -> ClusterView {
             version: String::new(),
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,
+            lease: Lease::default(),
             retiring: false,
         }));
     }
@@ -493,6 +495,7 @@ async fn flood_for_an_unresponsive_node_blocks_no_publisher() {
 /// A command that retains a QoS 0 message on the topic `t`.
 fn retain_command(payload: &[u8]) -> Command {
     Command::Retain {
+        publisher: None,
         topic: TopicName::new("t").unwrap(),
         message: Message {
             qos: QoS::AtMostOnce,

@@ -2,7 +2,7 @@
 
 use quorate_model::cluster::ClusterName;
 use quorate_model::limits::MAX_CORES;
-use quorate_model::timing::TimingProfile;
+use quorate_model::timing::{Timing, TimingProfile};
 
 use super::declare::section;
 use crate::diagnostics::Problem;
@@ -41,10 +41,23 @@ section! {
         #[key(duration().or_off(), default = "off")]
         pub autoclean_cores: Option<HumanDuration>,
 
-        /// What a node does with its clients when it has been unable to renew its lease for 5.5 s,
+        /// Interval between Raft heartbeats, from 100ms to 1s. Keep it at least 1.5 times the longest
+        /// round trip between two nodes; the alarm high_latency shows when it is too short. Failover
+        /// takes up to 20 intervals. Use the same value on all nodes.
+        #[key(string(heartbeat_interval), default = "100ms")]
+        pub heartbeat_interval: HumanDuration,
+
+        /// How long a suspended node may stay silent before it is marked down. A node is suspended
+        /// when its lease runs out, and its clients can then connect elsewhere. Marking it down also
+        /// ends the connections of its other clients and publishes their wills. Use the same value
+        /// on all cores.
+        #[key(duration(), default = "8s")]
+        pub max_suspension: HumanDuration,
+
+        /// What a node does with its clients when it has been unable to renew its lease for 1.2 s,
         /// after which other nodes may take them over. With "fence", it stops acknowledging
-        /// messages and accepting clients until it reaches the leader again. With "serve", it keeps
-        /// serving, and messages that it acknowledges may be lost.
+        /// messages and accepting clients until it reaches a majority of the cores again. With
+        /// "serve", it keeps serving, and messages that it acknowledges may be lost.
         #[key(one_of(Isolation::ALL, Isolation::as_str), default = "fence")]
         pub isolation: Isolation,
 
@@ -82,6 +95,27 @@ keywords! {
         /// Keep serving; acknowledged messages may be lost.
         Serve = "serve",
     }
+}
+
+impl ClusterConfig {
+    /// The timing profile, adjusted by the other keys of this section.
+    pub fn timeouts(&self) -> Timing {
+        let timing = Timing {
+            max_suspension: self.max_suspension.get(),
+            ..self.timing.values()
+        };
+        timing.with_heartbeat_interval(self.heartbeat_interval.get())
+    }
+}
+
+fn heartbeat_interval(text: &str) -> Result<HumanDuration, Problem> {
+    let interval: HumanDuration = text.parse().map_err(to_problem)?;
+    if !Timing::HEARTBEAT_INTERVALS.contains(&interval.get()) {
+        return Err(Problem::new(format!(
+            "{interval} is not between 100ms and 1s"
+        )));
+    }
+    Ok(interval)
 }
 
 fn cluster_name(text: &str) -> Result<ClusterName, Problem> {

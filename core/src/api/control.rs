@@ -12,9 +12,9 @@ use quorate_model::protocol::control::{
 };
 use quorate_model::state::ClusterState;
 use quorate_transport::KnownPeer;
+use quorate_transport::LeaseHolder;
 
 use crate::health::Health;
-use crate::lease::service::LeaseService;
 use crate::local::context::NodeContext;
 use crate::membership::certificates::Certificates;
 use crate::membership::removal::RemovalService;
@@ -23,6 +23,7 @@ use crate::metrics::Role;
 use crate::peers::client::{Peers, not_allowed, unavailable};
 use crate::peers::cluster_time::ClusterTime;
 use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
+use crate::watermark::service::WatermarkService;
 
 /// Timeout for relaying a leave request to the leader. Shorter than the requester's own timeout.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +32,8 @@ pub(crate) struct ControlService {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) peers: Peers,
     pub(crate) log: Arc<LogServer>,
-    pub(crate) leases: Arc<LeaseService>,
+    pub(crate) watermark: Arc<WatermarkService>,
+    pub(crate) lease: Arc<LeaseHolder>,
     pub(crate) removals: Arc<RemovalService>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) health: Arc<Health>,
@@ -59,7 +61,6 @@ impl ControlService {
             ControlRequest::Leave { .. }
             | ControlRequest::ForceLeave { .. }
             | ControlRequest::CheckReplacement { .. }
-            | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. }
             | ControlRequest::LedShards
@@ -116,9 +117,9 @@ impl ControlService {
             ControlRequest::CheckReplacement { node } => {
                 self.removals.check_replacement(node).await
             }
-            ControlRequest::RenewLeases { .. }
-            | ControlRequest::Progress { .. }
-            | ControlRequest::Watermark { .. } => self.leases.serve(request).await,
+            ControlRequest::Progress { .. } | ControlRequest::Watermark { .. } => {
+                self.watermark.serve(request).await
+            }
             ControlRequest::RenewCertificate { held: credentials } => self
                 .certificates
                 .renew_for_replicant(from, &credentials)
@@ -193,7 +194,7 @@ impl ControlService {
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),
             clients: (self.context.settings.client_count)(),
-            lease_left_ms: self.health.lease_left().as_millis() as u64,
+            lease_left_ms: self.lease.time_left().as_millis() as u64,
             may_be_cut_off: self.health.may_be_cut_off(),
             disk: Some(self.health.disk()),
             broker_problems: (self.context.settings.broker_problems)(),

@@ -3,7 +3,7 @@
 //! ```text
 //! applied entries ──> FeedLog (Ring) ──┐
 //!                                      ├──> FeedServer ── updates, snapshot chunks ──> replicant
-//! leader ──> visibility watermark ─────┘         `──> FeedSubscribers: progress, liveness
+//! leader ──> visibility watermark ─────┘         `──> FeedSubscribers: progress
 //! ```
 //!
 //! Revisions are the same on every core, so a replicant that loses its core resumes at the same
@@ -12,7 +12,7 @@
 //! - `log`, `ring`: the in-memory buffer of recent entries.
 //! - `pins`: the entries that replicants still need, which must not be evicted yet.
 //! - `server`: pushes updates, and serves reports, snapshot requests and proposals.
-//! - `subscribers`: the progress and lease of each replicant.
+//! - `subscribers`: the progress of each replicant.
 //! - `cursors`: commits the cursors in the replicants' heartbeats.
 //! - `transfers`: snapshots being sent in chunks.
 
@@ -27,5 +27,5 @@ mod transfers;
 pub(crate) use cursors::ReportedCursors;
 pub(crate) use log::FeedLog;
 pub(crate) use server::FeedServer;
-pub(crate) use subscribers::{FeedSubscribers, LeaseRequests};
+pub(crate) use subscribers::FeedSubscribers;
 pub(crate) use transfers::Transfers;

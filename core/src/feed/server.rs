@@ -28,6 +28,8 @@ use crate::state::core::Core;
 
 /// How often a core that lags or may be cut off says so, so that the replicant can switch soon.
 const LAGGING_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
+/// An update waits for the check of the history, which is repeated until it succeeds.
+const HISTORY_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// With this many routes, encoding a snapshot on the leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
@@ -39,9 +41,9 @@ pub(crate) struct FeedServer {
     pub(crate) cursors: Arc<ReportedCursors>,
     pub(crate) transfers: Transfers,
     pub(crate) watermark: watch::Receiver<Revision>,
-    /// Closes when the lease agent stops, which it does first when the core shuts down. The
+    /// Closes when the watermark agent stops, which it does first when the core shuts down. The
     /// replicants' progress then no longer reaches the leader, so they must switch to another core.
-    pub(crate) lease_agent_running: watch::Receiver<()>,
+    pub(crate) agent_running: watch::Receiver<()>,
     pub(crate) refusals: Arc<RefusalLog>,
     pub(crate) health: Arc<Health>,
     pub(crate) time: Arc<ClusterTime>,
@@ -51,14 +53,10 @@ impl FeedServer {
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let response = match FeedRequest::decode(request) {
             Ok(_) if !self.is_current_member(from) => not_a_member(),
-            Ok(FeedRequest::Snapshot { chunk: 0, .. })
-                if self.should_redirect_snapshot(from.node) =>
-            {
+            Ok(FeedRequest::Snapshot { chunk: 0 }) if self.should_redirect_snapshot(from.node) => {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
-            Ok(FeedRequest::Snapshot { chunk, lease_seq }) => {
-                self.subscribers
-                    .record_request(from.origin(), lease_seq, None);
+            Ok(FeedRequest::Snapshot { chunk }) => {
                 // Keep the entries after the snapshot until the replicant subscribes to them.
                 self.log.renew_pin(from.node);
                 let capture_snapshot = || {
@@ -87,8 +85,8 @@ impl FeedServer {
 
     /// Whether the caller is a member whose incarnation has not been superseded. Authentication
     /// alone does not show this: a removed node may still have a valid certificate, and an old
-    /// incarnation may still have a connection. A stale read is enough, because the leader checks
-    /// membership and incarnation again before it renews a lease.
+    /// incarnation may still have a connection. A stale read is enough, because membership and
+    /// incarnation are checked again when a command is applied.
     fn is_current_member(&self, from: &KnownPeer) -> bool {
         let current = self.core.read_local(|state| {
             // A certificate from an external CA proves only the name, and the handshake cannot
@@ -164,8 +162,7 @@ impl FeedServer {
             return;
         }
         let origin = from.origin();
-        self.subscribers
-            .record_request(origin, report.lease_seq, Some(report.processed));
+        self.subscribers.record_progress(origin, report.processed);
         self.subscribers
             .signal_progress(from.node, &self.log.quiet_revisions());
         self.log.pin(from.node, report.processed);
@@ -236,7 +233,7 @@ struct Pusher {
     announced: watch::Receiver<Revision>,
     proposed: watch::Receiver<Revision>,
     watermark: watch::Receiver<Revision>,
-    lease_agent_running: watch::Receiver<()>,
+    agent_running: watch::Receiver<()>,
 }
 
 impl Pusher {
@@ -258,7 +255,7 @@ impl Pusher {
             announced: server.log.watch_announced(),
             proposed: server.log.watch_proposed_by(replicant.node),
             watermark: server.watermark.clone(),
-            lease_agent_running: server.lease_agent_running.clone(),
+            agent_running: server.agent_running.clone(),
             server,
             replicant,
         }
@@ -271,16 +268,32 @@ impl Pusher {
         } else {
             self.wait_until_due().await;
         }
-        if self.lease_agent_running.has_changed().is_err() {
+        if self.agent_running.has_changed().is_err() {
             return FeedResponse::Refused(FeedRefusal::unavailable("this core is stopping"));
         }
         if !self.server.is_current_member(&self.replicant) {
             return not_a_member();
         }
+        if self.is_ahead_of_cluster().await {
+            return FeedResponse::Resync(ResyncReason::HistoryMismatch);
+        }
         match self.next_update() {
             Ok(update) => FeedResponse::Update(update),
             Err(reason) => FeedResponse::Resync(reason),
         }
+    }
+
+    /// Whether the replicant has applied entries that the cores have since lost. Usually it is only
+    /// ahead of this core, which then catches up.
+    async fn is_ahead_of_cluster(&self) -> bool {
+        let core = &self.server.core;
+        let last_revision = self.server.log.last_revision();
+        if last_revision.is_none_or(|last| self.sent.revision <= last) {
+            return false;
+        }
+        let timeout = core.config().timing.with_latency(HISTORY_CHECK_TIMEOUT);
+        let committed = core.read_with_timeout(timeout, |_| ()).await;
+        committed.is_ok_and(|committed| committed.revision < self.sent.revision)
     }
 
     /// Waits until the replicant needs an update, or the core stops. Other nodes' quiet entries, and
@@ -300,7 +313,7 @@ impl Pusher {
             }
             tokio::select! {
                 biased;
-                _ = self.lease_agent_running.changed() => return,
+                _ = self.agent_running.changed() => return,
                 Ok(()) = self.demand.changed() => {}
                 Ok(()) = self.announced.changed() => {}
                 Ok(()) = self.proposed.changed() => {}
@@ -315,8 +328,6 @@ impl Pusher {
         let heartbeats = self.demand.borrow().heartbeats;
         let answered_heartbeats = self.answered_heartbeats.replace(heartbeats);
         self.sent_watermark = *self.watermark.borrow();
-        // Read before the log, so that `core_revision` covers every entry that the lease depends on.
-        let granted_seq = server.subscribers.granted_seq(self.replicant.origin());
         let range = server.log.read_after(node, self.sent)?;
         if let Some(range) = &range {
             self.sent.advance(range);
@@ -333,7 +344,6 @@ impl Pusher {
             core_revision,
             announced,
             watermark: self.sent_watermark,
-            granted_seq,
             answers_heartbeat: answered_heartbeats.unwrap_or(0) != heartbeats,
             is_core_lagging: server.health.is_lagging(),
             may_core_be_cut_off: server.health.may_be_cut_off(),

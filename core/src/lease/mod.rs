@@ -1,12 +1,13 @@
-//! Leases and the visibility watermark, on the cores.
+//! Leases, on the cores.
 //!
-//! - `agent`: runs on every core; renews leases and reports progress, also for its replicants.
-//! - `service`: the leader's side, which grants leases and expires them.
-//! - `table`: the leader's record of lease deadlines and progress.
+//! - `observer`: tells this core's supporter and its own lease holder of changes to the members.
+//! - `service`: serves renewals and withdrawals.
+//! - `host`: lets a core that serves clients hold a lease itself.
+//! - `detector`: the leader's task that suspends silent nodes, and later marks them down.
 //!
-//! See `docs/design/membership.md` for leases, and `docs/design/subscription-visibility.md` for the
-//! watermark.
+//! See `docs/design/liveness.md` for the protocol and its invariants.
 
-pub(crate) mod agent;
+pub(crate) mod detector;
+pub(crate) mod host;
+pub(crate) mod observer;
 pub(crate) mod service;
-pub(crate) mod table;

@@ -1,5 +1,5 @@
 //! Wires the parts of one incarnation: its Raft groups, transport, RPC services and background
-//! tasks. An `ActiveMember` lasts until the node shuts down, is removed, or loses its lease.
+//! tasks. An `ActiveMember` lasts until the node shuts down, is removed, or is marked down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
+use quorate_model::protocol::lease::LeaseResponse;
 use quorate_model::state::command::Command;
 use quorate_transport::{
-    Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve,
-    ServedSubscription, Service, TaskGroup, Transport, dispatch_forwarded,
+    Backoff, Caller, ForwardHandler, KnownPeer, LeaseHolder, OneWayReceiver, PeerDirectory, Serve,
+    ServedSubscription, Service, Supporter, TaskGroup, Transport, dispatch_forwarded,
 };
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
@@ -23,7 +25,9 @@ use crate::backup::export::ExportService;
 use crate::config::CoreConfig;
 use crate::feed::{FeedLog, FeedServer, FeedSubscribers, ReportedCursors, Transfers};
 use crate::health::Health;
-use crate::lease::agent::LeaseAgent;
+use crate::lease::detector::FailureDetector;
+use crate::lease::host::CoreLeaseHost;
+use crate::lease::observer::LeaseObserver;
 use crate::lease::service::LeaseService;
 use crate::lifecycle::leader_logging;
 use crate::lifecycle::registration::{IncarnationStatus, register_and_monitor};
@@ -51,6 +55,8 @@ use crate::runtime::new_task_group;
 use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
+use crate::watermark::agent::WatermarkAgent;
+use crate::watermark::service::WatermarkService;
 
 /// How long a stopping node waits for each attempt to notify its peers.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +74,7 @@ pub(crate) struct ActiveMember {
     peer_sync: Arc<PeerSync>,
     watermark: watch::Receiver<Revision>,
     announced: watch::Receiver<Revision>,
-    lease_deadline: watch::Receiver<Option<Instant>>,
+    lease: Arc<LeaseHolder>,
     status: watch::Receiver<IncarnationStatus>,
     shard_damage: Arc<SetOnce<Damage>>,
     tasks: TaskGroup,
@@ -118,9 +124,19 @@ impl ActiveMember {
             Arc::clone(&feed_log) as _,
         );
         let peer_sync = Arc::new(peer_sync);
+        let origin = Origin { node, incarnation };
+        let timing = context.settings.timing;
+        let supporter = Arc::new(Mutex::new(Supporter::new(origin, timing.lease())));
+        let lease = Arc::new(LeaseHolder::new(timing, context.cluster_clock.clone()));
+        let lease_observer = LeaseObserver {
+            origin,
+            supporter: Arc::clone(&supporter),
+            holder: Arc::clone(&lease),
+            inner: Arc::clone(&peer_sync) as _,
+        };
         let config = CoreConfig {
             serves_clients: membership.roles.is_replicant(),
-            timing: context.settings.timing,
+            timing,
             ..CoreConfig::new(node, incarnation)
         };
         // A node that is forming or joining a cluster may still have the time of another.
@@ -138,7 +154,7 @@ impl ActiveMember {
             context.platform.io_mode(),
             deferred.link(Service::Raft),
             Arc::clone(&time) as _,
-            Arc::clone(&peer_sync) as _,
+            Arc::new(lease_observer),
         )
         .await?;
 
@@ -146,7 +162,11 @@ impl ActiveMember {
         let shards = Arc::<Shards>::default();
         let health = Arc::<Health>::default();
         let platform = &context.platform;
-        let leases = Arc::new(LeaseService::new(core.clone()));
+        let leases = Arc::new(LeaseService {
+            peers: peers.clone(),
+            supporter,
+        });
+        let watermark_service = Arc::new(WatermarkService::new(core.clone()));
         let removals = Arc::new(RemovalService {
             peers: peers.clone(),
             shards: Arc::clone(&shards),
@@ -164,22 +184,16 @@ impl ActiveMember {
             log: Arc::clone(&log_server),
             context: Arc::clone(context),
             peers: peers.clone(),
-            leases: Arc::clone(&leases),
+            watermark: Arc::clone(&watermark_service),
+            lease: Arc::clone(&lease),
             removals: Arc::clone(&removals),
             certificates: Arc::clone(&certificates),
             health: Arc::clone(&health),
             time: Arc::clone(&time),
         });
         let subscribers = Arc::<FeedSubscribers>::default();
-        let origin = Origin { node, incarnation };
-        let lease_agent = LeaseAgent::new(
-            peers.clone(),
-            Arc::clone(&leases),
-            Arc::clone(&subscribers),
-            membership.roles.is_replicant().then_some(origin),
-            Arc::clone(&context.observer),
-            Arc::clone(&health),
-        );
+        let watermark_agent =
+            WatermarkAgent::new(peers.clone(), watermark_service, Arc::clone(&subscribers));
         let reported_cursors = Arc::<ReportedCursors>::default();
         let feed = FeedServer {
             core: core.clone(),
@@ -187,8 +201,8 @@ impl ActiveMember {
             subscribers,
             cursors: Arc::clone(&reported_cursors),
             transfers: Transfers::default(),
-            watermark: lease_agent.watch_watermark(),
-            lease_agent_running: lease_agent.watch_running(),
+            watermark: watermark_agent.watch_watermark(),
+            agent_running: watermark_agent.watch_running(),
             refusals: Arc::clone(&context.refusals),
             health: Arc::clone(&health),
             time: Arc::clone(&time),
@@ -209,6 +223,7 @@ impl ActiveMember {
             admission: Arc::new(admission),
             control: Arc::clone(&control),
             feed: Arc::new(feed),
+            leases: Arc::clone(&leases),
             forward_handler: Arc::clone(&context.settings.forward_handler),
         });
         let started = context.start_transport(
@@ -244,10 +259,19 @@ impl ActiveMember {
         for peer in &membership.peers {
             tasks.spawn(introduce(peers.clone(), Arc::clone(&directory), peer.node));
         }
-        let watermark = lease_agent.watch_watermark();
-        let lease_deadline = lease_agent.watch_lease_deadline();
-        lease_agent.spawn(&tasks, Arc::clone(&time) as _);
-        tasks.spawn(leases.expire_leases());
+        let watermark = watermark_agent.watch_watermark();
+        watermark_agent.spawn(&tasks);
+        if membership.roles.is_replicant() {
+            let host = CoreLeaseHost {
+                holder: Arc::clone(&lease),
+                service: Arc::clone(&leases),
+                health: Arc::clone(&health),
+                time: Arc::clone(&time),
+                observer: Arc::clone(&context.observer),
+            };
+            tasks.spawn(host.run());
+        }
+        tasks.spawn(FailureDetector::new(leases).run());
         tasks.spawn(reported_cursors.run(core.clone()));
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
@@ -335,7 +359,7 @@ impl ActiveMember {
             peer_sync,
             watermark,
             announced,
-            lease_deadline,
+            lease,
             status,
             shard_damage,
             tasks,
@@ -373,23 +397,25 @@ impl ActiveMember {
     }
 
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
-        *self.lease_deadline.borrow()
+        self.lease.deadline()
     }
 
     pub(crate) fn announced_revision(&self) -> Revision {
         *self.announced.borrow()
     }
 
-    /// Resolves when the status or the sync generation may have changed since this call.
+    /// Resolves when the status, lease or sync generation may have changed since this call.
     pub(crate) fn changed(&self) -> BoxFuture<'static, ()> {
         let mut status = self.status.clone();
         status.mark_unchanged();
         let mut members = self.peer_sync.subscribe();
+        let mut deadline = self.lease.watch_deadline();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 Ok(()) = status.changed() => {}
                 Ok(()) = members.changed() => {}
+                Ok(()) = deadline.changed() => {}
                 // The incarnation has stopped.
                 else => std::future::pending().await,
             }
@@ -447,6 +473,7 @@ impl ActiveMember {
     /// Stops all tasks, Raft groups and the transport, and waits for them to finish.
     pub(crate) async fn shutdown(&self) {
         self.tasks.stop().await;
+        self.lease.clear();
         self.shards.shutdown().await;
         self.core().shutdown().await;
         self.transport.shutdown(SHUTDOWN_TIMEOUT).await;
@@ -504,6 +531,7 @@ struct Services {
     control: Arc<ControlService>,
     exports: Arc<ExportService>,
     feed: Arc<FeedServer>,
+    leases: Arc<LeaseService>,
     forward_handler: Arc<dyn ForwardHandler>,
 }
 
@@ -512,6 +540,13 @@ impl Serve for Services {
         match (caller, service) {
             (Caller::Node(_), Service::Raft | Service::Shard) if self.exports.is_frozen() => {
                 std::future::ready(PeerResponse::Refused(Refusal::Stopped).encode()).boxed()
+            }
+            // A recovery waits for the leases to run out.
+            (Caller::Node(_), Service::Lease) if self.exports.is_frozen() => {
+                std::future::ready(LeaseResponse::Refused.encode().into()).boxed()
+            }
+            (Caller::Node(peer), Service::Lease) => {
+                std::future::ready(self.leases.handle(&peer, &request)).boxed()
             }
             (Caller::Node(_), Service::Export) => {
                 let exports = Arc::clone(&self.exports);

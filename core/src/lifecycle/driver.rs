@@ -140,7 +140,12 @@ impl Lifecycle {
     pub(crate) fn start_incarnation(
         self: &Arc<Self>,
     ) -> BoxFuture<'_, Result<Arc<ActiveMember>, NodeError>> {
-        Box::pin(self.start_incarnation_unboxed())
+        let mut start = Box::pin(self.start_incarnation_unboxed());
+        // The caller may be the admin API, whose threads must not get Raft's tasks and sockets.
+        Box::pin(std::future::poll_fn(move |cx| {
+            let _entered = self.tasks.threads().enter();
+            start.as_mut().poll(cx)
+        }))
     }
 
     async fn start_incarnation_unboxed(self: &Arc<Self>) -> Result<Arc<ActiveMember>, NodeError> {

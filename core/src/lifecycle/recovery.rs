@@ -236,7 +236,12 @@ impl Recovery {
         }
         // A shard with a single voter still commits, so wait until the leases have expired.
         if first_plan.groups[0].has_quorum {
-            tokio::time::sleep(self.context.settings.timing.lease_expiry).await;
+            let longest_lease = active.core().read_local(|state| {
+                let members = state.view().members();
+                members.map(|member| member.lease.duration()).max()
+            });
+            // The factor allows for clock drift, and for renewals that were in flight.
+            tokio::time::sleep(2 * longest_lease.unwrap_or_default()).await;
         }
         // Only now that nothing is committed can the most complete replicas be chosen.
         let frozen = plan(active).await?;

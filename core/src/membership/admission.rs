@@ -38,6 +38,8 @@ use crate::state::core::Core;
 use crate::state::members::core_peers;
 
 const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a core must be unreachable before a node with another key may take its name.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(6);
 
 pub(crate) struct AdmissionService {
     pub(crate) context: Arc<NodeContext>,
@@ -220,7 +222,7 @@ impl AdmissionService {
         let deadline = if holder.key == candidate.key {
             Instant::now()
         } else {
-            Instant::now() + self.core.config().timing.lease_expiry
+            Instant::now() + REPLACEMENT_DELAY
         };
         let request = ControlRequest::CheckReplacement { node: holder.id };
         loop {

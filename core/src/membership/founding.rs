@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member};
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::state::command::Command;
@@ -147,6 +148,7 @@ fn initial_commands(
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
         max_version: settings.transport.protocols.max_cluster_version(),
+        lease: Lease::default(),
         retiring: false,
         incarnation,
         liveness: Liveness::Up,

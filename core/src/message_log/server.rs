@@ -53,10 +53,10 @@ pub(crate) struct LogServer {
 impl LogServer {
     pub(crate) fn new(peers: Peers, shards: Arc<Shards>, health: Arc<Health>) -> Self {
         Self {
+            client: ShardClient::new(peers.core().config().timing),
             peers,
             shards,
             health,
-            client: ShardClient::default(),
         }
     }
 

@@ -96,7 +96,9 @@ impl Shards {
             shard.replica.group().quiescence.record_request();
             shard.replica.leader_term()?;
             let confirmation = shard.replica.confirm_leadership();
-            let confirmation = tokio::time::timeout(CONFIRMATION_TIMEOUT, confirmation);
+            let timing = shard.replica.group().config.timing;
+            let confirmation =
+                tokio::time::timeout(timing.with_latency(CONFIRMATION_TIMEOUT), confirmation);
             confirmation.await.ok()?.ok()?;
             let metrics = shard.replica.metrics();
             Some(ShardLeaderReport {

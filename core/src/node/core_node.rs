@@ -265,8 +265,8 @@ impl CoreNode {
         Some(self.active()?.sync_generation())
     }
 
-    /// Resolves when [`Self::is_up`] or [`Self::sync_generation`] may have changed since this call.
-    /// Never resolves outside a cluster.
+    /// Resolves when [`Self::is_up`], [`Self::lease_deadline`] or [`Self::sync_generation`] may have
+    /// changed since this call. Never resolves outside a cluster.
     pub fn incarnation_changed(&self) -> BoxFuture<'static, ()> {
         match self.active() {
             Some(active) => active.changed(),

@@ -1,6 +1,7 @@
 //! State shared by all tasks of one Raft replica: the openraft handle, calls to the leader and the
 //! shutdown signal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,9 @@ use crate::config::CoreConfig;
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::quiescence::Quiescence;
 use crate::raft::tie_break::TieBreak;
-use crate::raft::types::{Raft, RaftMetrics, ServerMetrics, ServerMetricsWatch, current_leader};
+use crate::raft::types::{
+    Raft, RaftMetrics, ServerMetrics, ServerMetricsWatch, current_leader, leader_term,
+};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
 /// This node's handle to one Raft group.
@@ -113,6 +116,25 @@ impl Group {
             .collect()
     }
 
+    /// The voters in the latest membership that this replica has, unless that is joint.
+    pub(crate) fn stored_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        match metrics.membership_config.get_joint_config().as_slice() {
+            [voters] => Some(voters.iter().copied().map(NodeId::new).collect()),
+            _ => None,
+        }
+    }
+
+    /// Waits until this node leads, which is never if openraft has stopped.
+    pub(crate) async fn wait_for_leadership(&self) {
+        let mut metrics = self.raft.server_metrics();
+        let leads = |metrics: &ServerMetrics| leader_term(metrics).is_some();
+        if metrics.wait_until(leads).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Whether this replica is a voter in the latest membership that it has.
     pub(crate) fn is_voter(&self) -> bool {
         let metrics = self.raft.server_metrics();
@@ -136,7 +158,7 @@ impl Group {
 
     /// Timeout for one call to the leader, after which the caller retries.
     pub(crate) fn call_timeout(&self) -> Duration {
-        self.config.heartbeat_interval * 10
+        self.config.timing.heartbeat_interval * 10
     }
 
     /// Sends an encoded `PeerRequest` to `leader`. Fails early if another leader is elected.
@@ -184,7 +206,7 @@ impl Group {
     /// Whether this node leads, and a quorum has acknowledged one of its last heartbeats. That
     /// takes no round trip, but is not enough for a linearizable read.
     pub(crate) fn is_recently_acknowledged(&self) -> bool {
-        let limit = 2 * self.config.heartbeat_interval;
+        let limit = 2 * self.config.timing.heartbeat_interval;
         let is_recent = self
             .since_quorum_ack()
             .is_some_and(|silence| silence < limit);

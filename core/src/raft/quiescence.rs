@@ -232,7 +232,7 @@ async fn pause_while_idle(group: &Group) {
         let pause_repeatedly = async {
             loop {
                 // Long enough for two heartbeats, because the quorum gate may hold back the first.
-                sleep(group.config.heartbeat_interval * 3 / 2).await;
+                sleep(group.config.timing.heartbeat_interval * 3 / 2).await;
                 let _pause = Pause::start(group);
                 sleep(PAUSE).await;
             }

@@ -125,13 +125,13 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let log_reader = log.reader();
         let sync_latency = log.sync_latency();
         let io = io.start_worker(worker)?;
-        let quorum_gate = QuorumGate::new(config.heartbeat_interval);
+        let quorum_gate = QuorumGate::new(config.timing.heartbeat_interval);
         let tie_break = TieBreak::default();
         let quiescence = Arc::new(Quiescence::new(config.leader_lease()));
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,
-            heartbeat_interval: config.heartbeat_interval,
+            heartbeat_interval: config.timing.heartbeat_interval,
             quorum_gate: quorum_gate.clone(),
             tie_break: tie_break.clone(),
             quiescence: Arc::clone(&quiescence),

@@ -64,7 +64,7 @@ pub(crate) fn leader_term(metrics: &ServerMetrics) -> Option<u64> {
 /// What a Raft group replicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GroupKind {
-    /// The cluster state. Every core reads its own replica, and the leases depend on the leader.
+    /// The cluster state. Every core reads its own replica, and the leader detects failed nodes.
     Metadata,
     /// A shard of the message log. Its leader serves the reads, and is needed only for requests.
     Shard,

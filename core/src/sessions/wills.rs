@@ -77,7 +77,7 @@ fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
             return None;
         }
         let members = state.view().members();
-        let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
+        let serving = members.filter(|member| member.is_serving());
         let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
         serving.get(round % serving.len().max(1)).copied()
     })

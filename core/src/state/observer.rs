@@ -1,9 +1,5 @@
 //! The callback through which other components follow changes to the replicated cluster state.
 
-use std::future::ready;
-
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Applied;
 
@@ -17,11 +13,6 @@ pub trait ApplyObserver: Send + Sync + 'static {
 
     /// Called after the state has been replaced by a snapshot.
     fn restored(&self, state: &ClusterState);
-
-    /// Resolves once the observer has finished acting on every entry applied before this call.
-    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        ready(()).boxed()
-    }
 
     /// Whether this node's broker is hung, so that other nodes should take over its clients.
     fn is_broker_hung(&self) -> bool {

@@ -183,6 +183,7 @@ async fn large_entries_replicate_across_several_appends() {
     })
     .await;
     let retain = |number: usize, size: usize| Command::Retain {
+        publisher: None,
         topic: TopicName::new(format!("topic/{number}")).unwrap(),
         message: Message {
             qos: QoS::AtLeastOnce,

@@ -10,6 +10,7 @@ use quorate_core::{
     Core, CoreConfig, IoMode, Link, LinkError, MemoryNetwork, NoObserver, Role, SystemClock,
 };
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -35,7 +36,7 @@ pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
     config.hash_seed = id;
     // Election timeouts scale with the heartbeat interval. Keep it long, so that a scheduling stall
     // does not depose the leader.
-    config.heartbeat_interval = Duration::from_millis(250);
+    config.timing.heartbeat_interval = Duration::from_millis(250);
     config.propose_timeout = TEST_TIMEOUT;
     config.read_timeout = TEST_TIMEOUT;
     config.membership_timeout = TEST_TIMEOUT;
@@ -123,6 +124,7 @@ fn member(id: u64) -> Member {
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }

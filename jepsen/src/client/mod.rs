@@ -47,6 +47,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// A topic is assumed to have no retained message if none arrives within this time.
 const RETAINED_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Final publishes are staggered like the first connects, but this many times further apart.
+const FINAL_PUBLISH_STRETCH: u64 = 3;
+/// All final publishes are sent within this time, which is half the convergence timeout.
+const FINAL_PUBLISH_WINDOW_MS: u64 = 30_000;
 /// How many superseded connections a client keeps open.
 const MAX_SUPERSEDED_CONNECTIONS: usize = 3;
 
@@ -153,6 +157,11 @@ impl Client {
                 Phase::Finished | Phase::Aborted => return,
                 Phase::FinalPublish if !final_publishes_sent => {
                     final_publishes_sent = true;
+                    // A fleet that published all at once would overload the machine.
+                    self.is_ready.send_replace(false);
+                    let delay_ms =
+                        self.script.start_ms * FINAL_PUBLISH_STRETCH % FINAL_PUBLISH_WINDOW_MS;
+                    sleep(Duration::from_millis(delay_ms)).await;
                     self.send_final_publishes();
                 }
                 Phase::Load | Phase::Healed | Phase::Converged | Phase::FinalPublish => {}

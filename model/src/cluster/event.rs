@@ -73,6 +73,16 @@ pub enum EventKind {
     Upgraded {
         version: u16,
     },
+    /// The node's lease has run out. It keeps its clients, but other nodes may take them over.
+    Suspended {
+        node: NodeId,
+        name: NodeName,
+    },
+    /// A suspended node has acquired a new lease.
+    Resumed {
+        node: NodeId,
+        name: NodeName,
+    },
 }
 
 impl fmt::Display for EventKind {
@@ -100,6 +110,8 @@ impl fmt::Display for EventKind {
             Self::Down {
                 name, incarnation, ..
             } => write!(f, "{name} went down (incarnation {incarnation})"),
+            Self::Suspended { name, .. } => write!(f, "{name} was suspended: its lease ran out"),
+            Self::Resumed { name, .. } => write!(f, "{name} resumed with a new lease"),
             Self::Leaving { name, .. } => write!(f, "{name} is leaving"),
             Self::Removed { name, .. } => write!(f, "{name} was removed"),
             Self::VotersChanged { voters } => {

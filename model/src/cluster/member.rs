@@ -4,6 +4,7 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::cluster::lease::Lease;
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId, Timestamp};
 use crate::limits::{CommandLimit, MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_VERSION_BYTES};
@@ -30,6 +31,8 @@ pub struct Member {
     /// rejected.
     pub incarnation: Incarnation,
     pub liveness: Liveness,
+    /// Matters only while the node is up and has the replicant role.
+    pub lease: Lease,
     /// The node is leaving the cluster; this cannot be undone. A core remains a member and keeps
     /// voting until Raft has removed it from the voters: a group of two could not commit the
     /// removal of a voter that had already gone.
@@ -48,8 +51,7 @@ pub enum Roles {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Liveness {
     Up,
-    /// The node has joined but not yet started, or it has stopped renewing its lease with the
-    /// leader.
+    /// The node has joined but not yet started, or it has stopped, or stayed suspended for too long.
     Down {
         since: Timestamp,
     },
@@ -68,6 +70,16 @@ impl Roles {
 impl Member {
     pub fn is_up(&self) -> bool {
         self.liveness == Liveness::Up
+    }
+
+    /// A suspended node keeps its clients and routes, but no other node waits for it.
+    pub fn is_suspended(&self) -> bool {
+        self.is_up() && self.lease.is_suspended
+    }
+
+    /// Whether the node may be acknowledging the packets of clients.
+    pub fn is_serving(&self) -> bool {
+        self.is_up() && self.roles.is_replicant() && !self.lease.is_suspended
     }
 
     /// Whether this is a core that is not leaving, and so should be or become a Raft voter.

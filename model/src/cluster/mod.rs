@@ -4,6 +4,7 @@
 //! - `token`, `authority`: join tokens and the cluster's certificate authorities.
 //! - `probe`: what the Raft nodes exchange to agree on which of them creates a new cluster.
 //! - `event`: the membership history shown to operators.
+//! - `lease`: the permission to serve clients.
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `log_layout`: which cores store each shard of the message log.
 //! - `alarm`: the disks and shards that have no room for more messages.
@@ -21,6 +22,7 @@ pub mod clock;
 pub mod config;
 pub mod event;
 pub mod hints;
+pub mod lease;
 pub mod log_layout;
 pub mod member;
 pub mod node_name;

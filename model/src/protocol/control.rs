@@ -1,11 +1,11 @@
-//! The control protocol: RPCs between cluster members for membership changes, lease renewal,
+//! The control protocol: RPCs between cluster members for membership changes, the watermark,
 //! certificate renewal and admin queries.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::node_name::NodeName;
 use crate::frame::{self, Format, FrameError};
-use crate::ids::{NodeId, Origin, Revision, Timestamp};
+use crate::ids::{NodeId, Revision, Timestamp};
 
 pub use crate::session::report::{ClientReports, ClientSelector, SessionBacklog, SessionReport};
 
@@ -24,8 +24,6 @@ pub enum ControlRequest {
     /// To the leader: check that the core `node` is unreachable and that every Raft group can do
     /// without it.
     CheckReplacement { node: NodeId },
-    /// To the leader: renew the leases of these incarnations, which have just been heard from.
-    RenewLeases { incarnations: Vec<Origin> },
     /// To the leader: record the revision that each of these nodes has applied and acted on. The
     /// response is the `Watermark`.
     Progress { applied: Vec<(NodeId, Revision)> },
@@ -66,13 +64,6 @@ pub enum ControlResponse {
     /// The core may be replaced.
     Replaceable,
     Refused(ControlRefusal),
-    /// The leader has confirmed its leadership with a quorum and renewed these leases. Requested
-    /// incarnations that are not listed have expired.
-    LeasesRenewed {
-        incarnations: Vec<Origin>,
-        /// The revision that was committed when the leases were renewed.
-        committed: Revision,
-    },
     Watermark(Revision),
     /// New credentials, or `None` if the node's current ones need no renewal.
     Credentials(Option<IssuedCredentials>),

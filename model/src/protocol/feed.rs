@@ -3,7 +3,7 @@
 //! ```text
 //! replicant ── FeedStart ──> core
 //!           <── FeedUpdate ──        at once, for each change, and for each heartbeat
-//!           ── FeedReport ──>        progress, lease renewals and heartbeats
+//!           ── FeedReport ──>        progress and heartbeats
 //! ```
 //!
 //! Snapshots and proposals are ordinary calls. See `docs/design/feed.md`.
@@ -25,30 +25,25 @@ pub const VIEW_LOG_TARGET: &str = "quorate_views";
 
 /// Replicants send their heartbeats at the multiples of this in cluster time, so that a core
 /// handles them all in one wake-up.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 const START: Format = Format::new(*b"QFST", 1);
 const REPORT: Format = Format::new(*b"QFRP", 1);
 const REQUEST: Format = Format::new(*b"QFRQ", 1);
 const RESPONSE: Format = Format::new(*b"QFAN", 1);
 const CHANGES: Format = Format::new(*b"QCHG", 1);
-/// Enough for the cursors of 256 reactors in the most shards.
+/// A report of this size has room for the cursors of 256 reactors in the most shards.
 const MAX_REPORT_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FeedRequest {
     /// Fetches one chunk of a snapshot of the view. Requesting chunk 0 starts a new snapshot.
-    Snapshot {
-        chunk: u32,
-        /// Renews the lease, like `FeedReport::lease_seq`.
-        lease_seq: u64,
-    },
+    Snapshot { chunk: u32 },
     /// An encoded [`Request`](crate::state::command::Request) for the leader.
     Propose { request: Vec<u8> },
 }
 
-/// Subscribes to the feed. It renews no lease, so a node that can send but not receive does not
-/// delay the takeover of its clients.
+/// Subscribes to the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedStart {
     /// The revision of the replicant's view.
@@ -65,16 +60,13 @@ pub struct FeedReport {
     pub processed: Revision,
     /// The core pushes each rise of the watermark until it has reached this revision.
     pub awaited: Revision,
-    /// Asks for a lease. The core echoes it in `FeedUpdate::granted_seq`, so that the replicant can
-    /// count its lease from the time at which it sent this report.
-    pub lease_seq: u64,
     /// The core answers a heartbeat with an update at once. The next heartbeat waits for that.
     pub heartbeat: Option<Heartbeat>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The core commits those that are ahead of the cluster state.
+    /// The latest cursor of each reactor. The core commits those that are ahead of the cluster state.
     pub cursors: Vec<ReactorCursor>,
 }
 
@@ -110,17 +102,13 @@ pub struct FeedUpdate {
     pub partial: Vec<u8>,
     /// Notifications addressed to this replicant only, such as client takeovers.
     pub notices: Vec<Notice>,
-    /// The core's latest revision, which may be ahead of `revision`. It covers everything committed
-    /// before the lease in `granted_seq` was granted, so that lease takes effect only once the
-    /// replicant has caught up to here.
+    /// The core's latest revision, which may be ahead of `revision`.
     pub core_revision: Revision,
     /// The revision of the core's last entry that is not quiet. Clients may wait for the replicant's
     /// progress up to here, so it reports that at once.
     pub announced: Revision,
     /// The visibility watermark: every node that serves clients has applied this revision.
     pub watermark: Revision,
-    /// The latest `lease_seq` for which the leader has renewed this replicant's lease, if any.
-    pub granted_seq: Option<u64>,
     pub answers_heartbeat: bool,
     /// Whether the core trails the majority in some Raft group, so that another core would serve
     /// the replicant sooner.
@@ -128,7 +116,7 @@ pub struct FeedUpdate {
     /// Whether the core has lost contact with the majority, as it also does during an election. The
     /// replicant should switch if another core is ahead of `core_revision`.
     pub may_core_be_cut_off: bool,
-    /// `None` if the core has not learnt the cluster time yet. It obtains no lease until then.
+    /// `None` if the core has not learnt the cluster time yet.
     pub cluster_time: Option<Timestamp>,
 }
 

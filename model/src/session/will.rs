@@ -115,7 +115,7 @@ impl Will {
         Some(self.author.as_ref()?.user.as_ref()?.as_str())
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let author = self.author.as_ref().map_or(0, |author| {
             AUTHOR_OVERHEAD_BYTES + author.user.as_ref().map_or(0, |user| user.as_str().len())
         });

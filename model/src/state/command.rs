@@ -16,6 +16,7 @@ use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::hints::HintStatus;
+use crate::cluster::lease::Suspension;
 use crate::cluster::log_layout::PlacementEvent;
 use crate::cluster::member::Member;
 use crate::cluster::rebalance::RebalanceProgress;
@@ -169,10 +170,15 @@ pub enum Command {
         topic: TopicName,
         #[rkyv(with = AsBox)]
         message: Message,
+        #[rkyv(with = AsBox)]
         owner: RetainedOwner,
+        /// The command is rejected if another node has taken this client over.
+        publisher: Option<ClientId>,
     },
     ClearRetained {
         topic: TopicName,
+        /// As in `Retain`.
+        publisher: Option<ClientId>,
     },
     /// Changes nothing. Once the origin has applied it, its view includes every entry that was
     /// committed before it was proposed.
@@ -256,12 +262,10 @@ pub enum Command {
     Kick {
         client: ClientId,
     },
-    /// Like `MemberDown`, proposed by a leader that found the lease expired when it had applied
-    /// `decided_at`. Rejected if a Raft term has begun since, whose leader may have renewed it.
+    /// Marks a suspended node down, unless it has acquired another lease since `lease`.
     ExpireLease {
         node: NodeId,
-        incarnation: Incarnation,
-        decided_at: Revision,
+        lease: Revision,
     },
 
     /// Claims a client ID and resumes or creates its persistent session. Any other kind of claim
@@ -349,6 +353,12 @@ pub enum Command {
     CommitReportedCursors {
         cursors: Vec<ReactorCursor>,
     },
+    /// Gives the origin a new lease, which ends any suspension.
+    AcquireLease {
+        duration_ms: u32,
+    },
+    /// Records that a node is fenced, so that no other node need wait for it.
+    SuspendLease(Box<Suspension>),
 }
 
 impl Command {

@@ -12,6 +12,7 @@ use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
 use crate::cluster::token::TOKEN_KEY_BYTES;
+use crate::session::client_id::ClientId;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
 
@@ -43,6 +44,7 @@ fn heap_bytes(command: &Command) -> usize {
         } => addresses_bytes(addresses) + version.len(),
         Command::MemberDown { .. }
         | Command::ReportHints { .. }
+        | Command::AcquireLease { .. }
         | Command::ExpireLease { .. }
         | Command::RetireMember { .. }
         | Command::RemoveMember { .. }
@@ -72,9 +74,15 @@ fn heap_bytes(command: &Command) -> usize {
             topic,
             message,
             owner,
-        } => topic.as_str().len() + message.bytes() + owner.user().map_or(0, str::len),
+            publisher,
+        } => {
+            let owner_bytes = size_of_val(owner) + owner.user().map_or(0, str::len);
+            topic.as_str().len() + message.bytes() + owner_bytes + client_bytes(publisher.as_ref())
+        }
         Command::DropSessions { user } => user.as_str().len(),
-        Command::ClearRetained { topic } => topic.as_str().len(),
+        Command::ClearRetained { topic, publisher } => {
+            topic.as_str().len() + client_bytes(publisher.as_ref())
+        }
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
         Command::CreateLog { .. }
@@ -109,6 +117,9 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursors {
             client, checkpoint, ..
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
+        Command::SuspendLease(suspension) => {
+            size_of_val(&**suspension) + size_of_val(suspension.witnesses.as_slice())
+        }
         Command::CommitReportedCursors { cursors } => cursors
             .iter()
             .map(|cursor| size_of_val(cursor) + size_of_val(cursor.offsets.as_slice()))
@@ -141,6 +152,10 @@ fn candidate_bytes(candidate: &Candidate) -> usize {
 fn addresses_bytes(addresses: &[String]) -> usize {
     let address_bytes = |address: &String| size_of::<String>() + SLACK_BYTES + address.len();
     addresses.iter().map(address_bytes).sum()
+}
+
+fn client_bytes(client: Option<&ClientId>) -> usize {
+    client.map_or(0, |client| client.as_str().len())
 }
 
 fn subject_bytes(subject: &BanSubject) -> usize {
@@ -310,7 +325,10 @@ mod tests {
                 serial: 1,
                 renewed: vec![NodeId::new(1); len],
             },
-            Command::ClearRetained { topic: topic(text) },
+            Command::ClearRetained {
+                topic: topic(text),
+                publisher: None,
+            },
             Command::Ban {
                 subject: subject.clone(),
                 ban: Ban {

@@ -87,9 +87,8 @@ pub(super) struct CoreRows {
     pub(super) publish_audit_log: Table<PublishAuditLog>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
-    /// The latest entry without a payload, such as the blank entry with which every leader begins
-    /// its term. All later entries belong to one term. Not covered by the digest.
-    pub(super) term_start: Revision,
+    /// The entry that last changed `voters`. Not covered by the digest.
+    pub(super) voters_changed_at: Revision,
 }
 
 /// A group's position in one shard of the message log.
@@ -361,6 +360,17 @@ impl CoreTables {
     }
 
     fn release_orphan(&mut self, client: &ClientId, view: &ViewTables, time: Timestamp) {
+        self.announce_lost_connection(client, view, time);
+        self.abandon(client, time);
+    }
+
+    /// Queues the `disconnected` event that a failed owner cannot publish, if the client was connected.
+    pub(super) fn announce_lost_connection(
+        &mut self,
+        client: &ClientId,
+        view: &ViewTables,
+        time: Timestamp,
+    ) {
         if let Some(owner) = self.rows.owners.get(client)
             && owner.is_connected
             && view.routes.has_disconnect_subscribers()
@@ -368,7 +378,6 @@ impl CoreTables {
             let (id, will) = node_down_event(client, owner, view, time);
             self.set_taken_will(id, will);
         }
-        self.abandon(client, time);
     }
 
     /// Does one entry's share of the work that `end_incarnation` has left. The order depends only

@@ -241,7 +241,6 @@ impl ClusterState {
     /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
         self.advance(revision, &[]);
-        self.core.rows.term_start = revision;
     }
 
     /// Advances past a Raft membership entry and records an event if the voters changed. The
@@ -263,7 +262,18 @@ impl ClusterState {
             };
             self.core.record_event(revision, event);
         }
+        if self.core.rows.voters != voters {
+            self.core.rows.voters_changed_at = revision;
+        }
         self.core.rows.voters = voters;
+    }
+
+    pub const fn voters(&self) -> &BTreeSet<NodeId> {
+        &self.core.rows.voters
+    }
+
+    pub const fn voters_changed_at(&self) -> Revision {
+        self.core.rows.voters_changed_at
     }
 
     fn advance(&mut self, revision: Revision, entry: &[u8]) {

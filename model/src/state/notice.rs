@@ -10,8 +10,8 @@ use crate::session::will::{Will, WillId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
-    /// Another node now owns the client under `epoch`. The recipient, where the client was offline,
-    /// must drop its copy of the session.
+    /// Another node now owns the client under `epoch`. The recipient must drop its copy of the
+    /// session. The client can be connected there only if the recipient was suspended.
     TakenOver { client: ClientId, epoch: Epoch },
     /// A will is due. The recipient should try to take it, and publish it only if that succeeds.
     WillDue {

@@ -13,6 +13,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         Command::MemberDown { node: target, .. } => *target == node,
         // A replicant's own registration and its clients' state.
         Command::MemberUp { .. }
+        | Command::AcquireLease { .. }
         | Command::ReportHints { .. }
         | Command::AddRoute { .. }
         | Command::AddGroupRoute { .. }
@@ -52,6 +53,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::DropSessions { .. }
         | Command::AdvanceCursors { .. }
         | Command::CommitReportedCursors { .. }
+        | Command::SuspendLease(_)
         | Command::ExpireLease { .. }
         | Command::CreateLog { .. }
         | Command::RaiseAlarm(_)

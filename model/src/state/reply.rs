@@ -147,9 +147,8 @@ pub enum Rejection {
     NoSuchWill,
     #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
-    /// The leader that found the lease expired was replaced before the command became an entry.
-    #[error("the lease expiry is stale: the node may have renewed its lease since")]
-    StaleLeaseExpiry,
+    #[error("the lease, or the support for it, has changed since the decision")]
+    StaleLease,
     #[error("the client ID belongs to another user")]
     UserMismatch,
     #[error("{0}")]

@@ -76,6 +76,9 @@ impl Schema for Members {
             Liveness::Up => None,
             Liveness::Down { since } => Some(since.get()),
         });
+        hasher.write_u64(member.lease.id.get());
+        hasher.write_u64(u64::from(member.lease.duration_ms));
+        hasher.write_u64(u64::from(member.lease.is_suspended));
         hasher.write_u64(u64::from(member.retiring));
     }
 
@@ -475,6 +478,8 @@ fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
         EventKind::AuthorityRemoved { serial } => write_header(9, u64::from(*serial), ""),
         EventKind::Leaving { node, name } => write_header(10, node.get(), name.as_str()),
         EventKind::Upgraded { version } => write_header(11, u64::from(*version), ""),
+        EventKind::Suspended { node, name } => write_header(12, node.get(), name.as_str()),
+        EventKind::Resumed { node, name } => write_header(13, node.get(), name.as_str()),
     }
 }
 
@@ -517,7 +522,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::AuthorityInUse { .. } => 14,
         Rejection::NoSuchWill => 15,
         Rejection::NoSuchClient => 16,
-        Rejection::StaleLeaseExpiry => 17,
+        Rejection::StaleLease => 17,
         Rejection::UserMismatch => 20,
         Rejection::Access(_) => 21,
         Rejection::Admin(_) => 22,

@@ -269,7 +269,10 @@ fn retained_size_is_limited_and_accounted() {
     // The topic and the 10-byte payload, plus overhead. The replaced message no longer counts.
     assert_eq!(size, 512);
     assert_eq!(cluster.state.view().retained_bytes(), size);
-    cluster.run(Command::ClearRetained { topic });
+    cluster.run(Command::ClearRetained {
+        publisher: None,
+        topic,
+    });
     assert_eq!(cluster.state.view().retained_bytes(), 0);
 }
 

@@ -335,6 +335,15 @@ impl ClusterView {
         member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
     }
 
+    /// Whether `origin` is live and not suspended, so that other nodes must wait for it.
+    pub fn is_active(&self, origin: Origin) -> bool {
+        self.is_live(origin) && !self.is_suspended(origin.node)
+    }
+
+    pub fn is_suspended(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(Member::is_suspended)
+    }
+
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.tables.members.iter().map(|(_, member)| member)
     }

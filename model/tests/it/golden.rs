@@ -178,11 +178,13 @@ fn batch() -> Batch {
             epoch: Epoch::new(Revision::new(1)),
         },
         Command::Retain {
+            publisher: None,
             topic,
             message,
             owner: RetainedOwner::new(Some("alice"), 7),
         },
         Command::ClearRetained {
+            publisher: None,
             topic: TopicName::new("other").unwrap(),
         },
         Command::Ban {
@@ -361,7 +363,6 @@ fn feed_v1() {
     let report = FeedReport {
         processed: Revision::new(16),
         awaited: Revision::new(12),
-        lease_seq: 99,
         heartbeat: Some(Heartbeat { cursors }),
     };
     let golden = assert_golden("feed-report.v1.bin", &report.encode());
@@ -380,7 +381,6 @@ fn feed_v1() {
         core_revision: Revision::new(20),
         watermark: Revision::new(15),
         announced: Revision::new(19),
-        granted_seq: Some(98),
         answers_heartbeat: true,
         is_core_lagging: false,
         may_core_be_cut_off: false,

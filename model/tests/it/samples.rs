@@ -1,6 +1,7 @@
 //! Sample values. The golden files contain them, so they must not change.
 
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence};
@@ -17,6 +18,7 @@ pub(crate) fn member(id: u64, roles: Roles) -> Member {
         version: "0.1.0".into(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }

@@ -1,7 +1,7 @@
 //! Reads and changes the policy on behalf of the handlers for users and ACL rules.
 //!
 //! A change is reported as done only once the visibility watermark has passed it. The watermark
-//! waits for a silent node until the leader marks it down, by which time its lease has expired.
+//! waits for a silent node until the leader suspends it, by which time its lease has expired.
 
 use std::time::Duration;
 
@@ -9,10 +9,12 @@ use quorate_admin::api::{AccessSource, Code, Problem, Secret};
 use quorate_auth::password;
 use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{ManagedBy, PasswordHash, Policy};
+use quorate_model::cluster::member::Member;
 use quorate_model::ids::Revision;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
+use quorate_wiring::OUTAGE_VALIDITY;
 
 use super::caller::Caller;
 use super::local_node::LocalNode;
@@ -53,18 +55,28 @@ pub(super) async fn apply(
 }
 
 /// Waits until `revision` holds on every serving node. Returns the names of the members that would
-/// serve clients if they were not down.
+/// serve clients if they were not suspended or down.
 pub(super) async fn confirm(node: &LocalNode, revision: Revision) -> Result<Vec<String>, Problem> {
     let wait = async {
-        // A core that loses its own lease starts a new incarnation, with a new watermark.
+        // A core that is marked down starts a new incarnation, with a new watermark.
         while !node.cluster.wait_until_visible(revision).await {
             tokio::time::sleep(RESTART_POLL_INTERVAL).await;
         }
-        // The watermark can arrive before the entry that marked a node down, hence the quorum read.
-        node.read(|state| down_members(state.view())).await
+        // The watermark can arrive before the entry that suspended a node, hence the quorum read.
+        let (unconfirmed, has_suspended) = node
+            .read(|state| {
+                let has_suspended = state.view().members().any(Member::is_suspended);
+                (fenced_members(state.view()), has_suspended)
+            })
+            .await?;
+        if has_suspended {
+            // That node may still route QoS 0, in the belief that the cores are down.
+            tokio::time::sleep(node.cluster.timing().with_latency(OUTAGE_VALIDITY)).await;
+        }
+        Ok::<_, Problem>(unconfirmed)
     };
     // Allows for repeated elections, but ends before the client's timeout.
-    let limit = node.config.cluster.timing.values().failover_timeout * 5 / 2;
+    let limit = node.config.cluster.timeouts().failover_timeout * 5 / 2;
     match tokio::time::timeout(limit, wait).await {
         Ok(Ok(unconfirmed)) => Ok(unconfirmed),
         Ok(Err(_)) | Err(_) => Err(Problem::new(
@@ -78,10 +90,10 @@ pub(super) async fn confirm(node: &LocalNode, revision: Revision) -> Result<Vec<
     }
 }
 
-fn down_members(view: &ClusterView) -> Vec<String> {
+fn fenced_members(view: &ClusterView) -> Vec<String> {
     let members = view.members();
-    let down = members.filter(|member| member.roles.is_replicant() && !member.is_up());
-    down.map(|member| member.name.to_string()).collect()
+    let fenced = members.filter(|member| member.roles.is_replicant() && !member.is_serving());
+    fenced.map(|member| member.name.to_string()).collect()
 }
 
 /// Runs work that hashes passwords or visits a whole policy, off the async runtime.

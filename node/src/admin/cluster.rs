@@ -314,6 +314,8 @@ const fn event_node(event: &EventKind) -> Option<(NodeId, &NodeName)> {
         EventKind::Admitted { node, name, .. }
         | EventKind::Up { node, name, .. }
         | EventKind::Down { node, name, .. }
+        | EventKind::Suspended { node, name }
+        | EventKind::Resumed { node, name }
         | EventKind::Leaving { node, name }
         | EventKind::Removed { node, name } => Some((*node, name)),
         EventKind::Formed { .. }

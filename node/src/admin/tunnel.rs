@@ -43,7 +43,9 @@ use quorate_transport::{Caller, KnownPeer, Serve, Service, Transport};
 use quorate_wiring::ClusterHandle;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::problems::{no_core, not_in_cluster};
@@ -311,6 +313,8 @@ pub(super) struct TunnelServer {
     /// One entry per running request with a chunked body. The transport limits their number.
     uploads: Arc<Uploads>,
     downloads: Arc<Mutex<Downloads>>,
+    /// Requests arrive on the threads that run Raft, and are handled on these.
+    admin_threads: Handle,
 }
 
 /// Removes an upload when its request ends or is cancelled.
@@ -334,6 +338,7 @@ impl TunnelServer {
             queries,
             uploads: Arc::default(),
             downloads: Arc::default(),
+            admin_threads: Handle::current(),
         }
     }
 
@@ -397,11 +402,18 @@ impl TunnelServer {
 impl Serve for TunnelServer {
     fn serve(&self, caller: Caller, _: Service, message: Bytes) -> BoxFuture<'static, Bytes> {
         let server = self.clone();
-        Box::pin(async move {
+        let handle = async move {
             match caller {
                 Caller::Node(from) => server.handle(from, message).await.unwrap_or_default(),
                 Caller::Unauthenticated(_) => Bytes::new(),
             }
+        };
+        // The set cancels its task if the caller abandons the request.
+        let mut task = JoinSet::new();
+        task.spawn_on(handle, &self.admin_threads);
+        Box::pin(async move {
+            let response = task.join_next().await;
+            response.and_then(Result::ok).unwrap_or_default()
         })
     }
 }

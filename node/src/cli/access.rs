@@ -54,7 +54,7 @@ pub(super) fn note_unconfirmed(nodes: &[String], output: &Output) {
     if !nodes.is_empty() {
         let nodes = nodes.join(", ");
         output.note(&format!(
-            "these nodes are down, and get the change when they rejoin: {nodes}"
+            "these nodes are suspended or down, and get the change when they return: {nodes}"
         ));
     }
 }

@@ -49,7 +49,7 @@ impl Reloader {
             reloader: Arc::clone(self),
             versions: versions(&files),
             files,
-            interval: config.cluster.timing.values().file_reload,
+            interval: config.cluster.timeouts().file_reload,
             requests,
         }
     }

@@ -103,6 +103,12 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
+    fn report_view_lag(&self) {
+        if let ClusterHandle::Replicant(node) = &self.cluster {
+            node.report_view_lag();
+        }
+    }
+
     fn cluster_time(&self) -> Timestamp {
         self.cluster.clock().now()
     }

@@ -19,6 +19,7 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeRepo
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
+use quorate_model::timing::Timing;
 use quorate_replicant::Replicant;
 use quorate_transport::{ClusterClock, Serve, Transport};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,10 +27,10 @@ use tokio::time::{Instant, sleep, timeout};
 /// The most nodes that `diagnose` asks for their status. This many are enough to tell an isolated
 /// node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
-/// Short enough for two probes to finish before an overdue lease expires.
+/// Also the interval between probes.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A lease with less time left is *overdue*: it has missed a renewal.
-const MIN_LEASE_LEFT: Duration = Duration::from_secs(3);
+const MIN_LEASE_LEFT: Duration = Duration::from_millis(400);
 
 const CORE_STAGGER: Duration = Duration::from_millis(300);
 
@@ -77,7 +78,7 @@ pub enum ClusterHandle {
 impl ClusterHandle {
     /// Commits the commands in order and waits until this node has applied them, retrying without a
     /// time limit. Fails if the node has not joined the cluster yet, or if its incarnation ends
-    /// because it stops or loses its lease.
+    /// because it stops or is marked down.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
         let replies = match self {
             Self::Core(node) => {
@@ -230,6 +231,13 @@ impl ClusterHandle {
         }
     }
 
+    pub fn timing(&self) -> &Timing {
+        match self {
+            Self::Core(node) => node.timing(),
+            Self::Replicant(node) => node.timing(),
+        }
+    }
+
     /// The clock of all stored deadlines.
     pub fn clock(&self) -> &ClusterClock {
         match self {
@@ -288,7 +296,8 @@ impl ClusterHandle {
             return Diagnosis::Isolated;
         };
         let probes = others.into_iter().map(|(node, is_core)| async move {
-            let call = timeout(PROBE_TIMEOUT, self.call(node, ControlRequest::Report));
+            let limit = self.timing().with_latency(PROBE_TIMEOUT);
+            let call = timeout(limit, self.call(node, ControlRequest::Report));
             let lease_left = match call.await {
                 Ok(Ok(ControlResponse::Report(report))) => {
                     Some(Duration::from_millis(report.lease_left_ms))
@@ -311,7 +320,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Waits until every node that serves clients has applied `revision` or is marked down. Returns
+    /// Waits until every node that serves clients has applied `revision` or is suspended. Returns
     /// false if this is a core and its incarnation stops first.
     pub async fn wait_until_visible(&self, revision: Revision) -> bool {
         match self {
@@ -358,13 +367,14 @@ mod tests {
 
     #[test]
     fn outage_is_told_from_isolation() {
-        let probe = |is_core, seconds: Option<u64>| Probe {
+        let probe = |is_core, millis: Option<u64>| Probe {
             is_core,
-            lease_left: seconds.map(Duration::from_secs),
+            lease_left: millis.map(Duration::from_millis),
         };
-        let [silent, overdue, serving] = [None, Some(2), Some(4)].map(|left| probe(false, left));
+        let [silent, overdue, serving] =
+            [None, Some(200), Some(800)].map(|left| probe(false, left));
         let [silent_core, fenced_core, serving_core] =
-            [None, Some(0), Some(4)].map(|left| probe(true, left));
+            [None, Some(0), Some(800)].map(|left| probe(true, left));
         for (is_core, probes, expected) in [
             (false, vec![], Outage),
             (false, vec![overdue, fenced_core], Outage),

@@ -20,4 +20,4 @@ mod observer;
 
 pub use control_plane::ClusterControlPlane;
 pub use handle::ClusterHandle;
-pub use observer::{BrokerObserver, evict_clients_when_isolated, run_fencing};
+pub use observer::{BrokerObserver, OUTAGE_VALIDITY, evict_clients_when_isolated, run_fencing};

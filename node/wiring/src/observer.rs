@@ -7,8 +7,7 @@
 use std::mem;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{Peers, ServingLease};
 use quorate_core::ApplyObserver;
@@ -20,28 +19,21 @@ use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant, ViewObserver};
-use quorate_transport::{ClusterClock, sleep_aligned};
+use quorate_transport::sleep_aligned;
 use tokio::time::Instant;
 
 use crate::handle::{ClusterHandle, Diagnosis, PROBE_TIMEOUT};
 
+/// How often a core without a lease checks whether it has become a member, or recovered.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Applies while at least `AMPLE_LEASE` of the lease is left.
-const AMPLE_LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const AMPLE_LEASE: Duration = Duration::from_secs(2);
-
-/// How long a core waits for its broker to resync after a snapshot.
-const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the finding that the cores have failed is relied on. Outlasts a lost probe.
-const OUTAGE_VALIDITY: Duration = Duration::from_millis(2_500);
+pub const OUTAGE_VALIDITY: Duration = Duration::from_millis(2_500);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
 pub struct BrokerObserver {
     peers: Peers,
     last_observed: Mutex<LastObserved>,
-    /// Broker work, triggered by entries applied on a core, that has not been awaited yet.
-    pending: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
 /// The cluster and revision of the newest state that a core has passed to its broker.
@@ -70,7 +62,6 @@ impl BrokerObserver {
         Self {
             peers,
             last_observed: Mutex::default(),
-            pending: Mutex::default(),
         }
     }
 
@@ -102,16 +93,8 @@ impl ApplyObserver for BrokerObserver {
             .filter(|(recipient, _)| Some(*recipient) == local_node);
         let notices: Vec<Notice> = notices.map(|(_, notice)| notice.clone()).collect();
         if !notices.is_empty() {
-            // The broker is notified now; the future only tracks completion and is awaited later.
-            self.pending.lock().push(self.peers.apply_notices(notices));
+            self.peers.apply_notices(notices);
         }
-    }
-
-    /// Resolves once the broker has finished the work for the entries applied so far. The core
-    /// awaits this before it reports its progress to the Raft leader.
-    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        let pending = mem::take(&mut *self.pending.lock());
-        join_all(pending).map(drop).boxed()
     }
 
     fn is_broker_hung(&self) -> bool {
@@ -124,23 +107,6 @@ impl ApplyObserver for BrokerObserver {
         }
         self.peers.members_changed(state.view());
         self.peers.access_changed(state.view());
-        // The entries that the snapshot replaces may have held notices for this node. Those are
-        // lost, so the broker must resync.
-        let resync = self.peers.resync();
-        let local_member = state
-            .view()
-            .local_node()
-            .and_then(|node_id| state.view().member(node_id));
-        // Progress reports wait for the resync only if this core serves clients, which it does if
-        // it also has the replicant role.
-        if local_member.is_some_and(|local_member| local_member.roles.is_replicant()) {
-            let resync = async move {
-                // The resync cannot finish without a Raft leader. Giving up is harmless then,
-                // because without a leader nothing waits for this node's progress reports.
-                let _ = tokio::time::timeout(RESYNC_TIMEOUT, resync).await;
-            };
-            self.pending.lock().push(resync.boxed());
-        }
     }
 }
 
@@ -153,8 +119,8 @@ impl ViewObserver for BrokerObserver {
         self.peers.access_changed(view);
     }
 
-    fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
-        self.peers.apply_notices(notices)
+    fn notices(&self, notices: Vec<Notice>) {
+        self.peers.apply_notices(notices);
     }
 
     fn resync(&self) -> BoxFuture<'static, ()> {
@@ -189,12 +155,11 @@ pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolat
 pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
     let mut isolated_since = None;
     let mut was_outage = false;
-    let mut next_check = Instant::now();
+    let validity = cluster.timing().with_latency(OUTAGE_VALIDITY);
     loop {
-        tokio::time::sleep_until(next_check).await;
+        sleep_aligned(cluster.clock().now(), PROBE_TIMEOUT).await;
         let now = Instant::now();
-        next_check = now + PROBE_TIMEOUT;
-        // Probing starts before the lease expires, so that an outage does not interrupt QoS 0.
+        // Probing starts before the lease expires, so that an outage delays QoS 0 only briefly.
         let is_fenced = peers.is_fenced();
         let needs_diagnosis = is_fenced || cluster.is_lease_overdue();
         let diagnosis = if !needs_diagnosis {
@@ -207,7 +172,7 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
         let is_outage = diagnosis == Some(Diagnosis::Outage);
         // Two probes in a row, so that a node that has just resumed gets the chance to rejoin.
         if mem::replace(&mut was_outage, is_outage) && is_outage {
-            peers.report_outage(now + OUTAGE_VALIDITY);
+            peers.report_outage(now + validity);
         }
         if !is_fenced || diagnosis != Some(Diagnosis::Isolated) {
             isolated_since = None;
@@ -243,16 +208,17 @@ impl Fence {
     /// Keeps the broker's lease up to date, withholding it unless the replicant is ready to serve.
     async fn run_replicant(mut self, replicant: &Replicant) {
         let mut readiness = replicant.watch_readiness();
+        let mut deadline = replicant.watch_lease_deadline();
         loop {
+            // The readiness is read last, so that it is no older than the lease.
+            let lease = *deadline.borrow_and_update();
             let is_ready = *readiness.borrow_and_update() == Readiness::Ready;
-            let lease = replicant.lease_deadline().filter(|_| is_ready);
-            self.set_lease(lease);
-            // Lease renewals are not signalled, so poll for them. The channel closes when the
-            // replicant is dropped.
+            self.set_lease(lease.filter(|_| is_ready));
             tokio::select! {
                 biased;
-                changed = readiness.changed() => if changed.is_err() { return },
-                () = wait_for_renewal(lease, replicant.cluster_clock()) => {}
+                Ok(()) = readiness.changed() => {}
+                Ok(()) = deadline.changed() => {}
+                else => return,
             }
         }
     }
@@ -263,10 +229,11 @@ impl Fence {
         let mut synced_generation = None;
         loop {
             let changed = node.incarnation_changed();
-            let generation = node.sync_generation();
             // The lease counts only once the cluster has registered this run of the node as up.
             let lease = node.lease_deadline().filter(|_| node.is_up());
             let lease = lease.filter(|deadline| Instant::now() < *deadline);
+            // The generation is read last, so that it is no older than the lease.
+            let generation = node.sync_generation();
             if lease.is_some() && synced_generation != generation {
                 self.set_lease(None);
                 // A hung broker would register only some of its clients, and could serve none.
@@ -279,22 +246,9 @@ impl Fence {
                 continue;
             }
             self.set_lease(lease);
-            tokio::select! {
-                biased;
-                () = wait_for_renewal(lease, node.cluster_clock()) => {}
-                // Without a lease there is nothing to take away, and the poll is frequent.
-                () = changed, if lease.is_some() => {}
-            }
+            let next_check = lease.unwrap_or_else(|| Instant::now() + LEASE_CHECK_INTERVAL);
+            let _ = tokio::time::timeout_at(next_check, changed).await;
         }
-    }
-}
-
-/// Sleeps until it is time to check whether `lease` has been renewed.
-async fn wait_for_renewal(lease: Option<Instant>, clock: &ClusterClock) {
-    if lease.is_some_and(|deadline| Instant::now() + AMPLE_LEASE < deadline) {
-        sleep_aligned(clock.now(), AMPLE_LEASE_CHECK_INTERVAL).await;
-    } else {
-        tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
     }
 }
 

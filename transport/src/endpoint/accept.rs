@@ -16,6 +16,7 @@ use crate::config::PEER_WINDOW_BYTES;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::endpoint::connector::Connector;
 use crate::endpoint::peer_link::PeerLinks;
+use crate::endpoint::plane::Plane;
 use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::KnownPeer;
 
@@ -93,18 +94,20 @@ impl Acceptor {
             }
             let handshake = self.handshakes.register(limit);
             let acceptor = Arc::clone(&self);
-            self.connector.tasks.spawn(async move {
+            // quinn drives a connection on the runtime that accepts it.
+            let plane = Plane::of_incoming(&incoming);
+            self.connector.tasks_of(plane).spawn(async move {
                 tokio::select! {
                     biased;
                     () = handshake.abort.notified() => {}
-                    () = acceptor.accept_one(incoming) => {}
+                    () = acceptor.accept_one(incoming, plane) => {}
                 }
             });
         }
     }
 
     /// Completes one handshake and starts serving the connection, or logs why it was refused.
-    async fn accept_one(self: Arc<Self>, incoming: Incoming) {
+    async fn accept_one(self: Arc<Self>, incoming: Incoming, plane: Plane) {
         let address = incoming.remote_address();
         let timeout = self.connector.config.timing.handshake_timeout;
         let accepted = tokio::time::timeout(timeout, async {
@@ -129,8 +132,10 @@ impl Acceptor {
                 quic.set_max_concurrent_bi_streams(streams);
                 quic.set_max_concurrent_uni_streams(streams);
                 let node = peer.node;
-                let connection = self.connector.start_serving(peer, quic);
-                self.links.get_or_create(node).add_connection(connection);
+                let connection = self.connector.start_serving(peer, quic, plane);
+                self.links
+                    .get_or_create(node, plane)
+                    .add_connection(connection);
             }
             Ok(Ok(Accepted::Unauthenticated(quic))) => self.accept_join_connection(quic),
             Ok(Err(error)) => refusals.record_connection(address, &error.to_string()),

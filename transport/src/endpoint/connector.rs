@@ -20,6 +20,7 @@ use crate::connection::directory::PeerDirectory;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
 use crate::connection::{Connection, dial};
+use crate::endpoint::plane::{Plane, forwarding_connection_id};
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError};
 use crate::refusal_log::RefusalLog;
@@ -137,6 +138,13 @@ impl Connector {
         Some(endpoint)
     }
 
+    pub(crate) fn tasks_of(&self, plane: Plane) -> TaskGroup {
+        match (plane, &self.environment.forwarding_threads) {
+            (Plane::Forwarding, Some(threads)) => self.tasks.on(threads.clone()),
+            _ => self.tasks.clone(),
+        }
+    }
+
     pub(crate) fn hello(&self) -> Arc<Hello> {
         Arc::clone(&self.hello.read())
     }
@@ -162,7 +170,11 @@ impl Connector {
     }
 
     /// Makes one attempt to connect to `node`, trying all its addresses.
-    pub(crate) async fn dial(&self, node: NodeId) -> Result<Arc<Connection>, DialFailure> {
+    pub(crate) async fn dial(
+        &self,
+        node: NodeId,
+        plane: Plane,
+    ) -> Result<Arc<Connection>, DialFailure> {
         let Some(entry) = self.directory.entry(node) else {
             return Err(DialFailure {
                 detail: String::from("no known address"),
@@ -173,10 +185,10 @@ impl Connector {
             Some(address) => std::slice::from_ref(address),
             None => &entry.addresses[..],
         };
-        let config = self.client_config();
+        let config = self.client_config(plane);
         let attempt = dial::race_addresses(&self.environment, &self.config, addresses, |address| {
             let connecting = self.connect(config.clone(), address);
-            async move { self.complete_outgoing(connecting, node).await }
+            async move { self.complete_outgoing(connecting, node, plane).await }
         });
         attempt.await.map_err(|(detail, error)| DialFailure {
             detail,
@@ -201,6 +213,7 @@ impl Connector {
         &self,
         connecting: Result<quinn::Connecting, HandshakeError>,
         node: NodeId,
+        plane: Plane,
     ) -> Result<Arc<Connection>, HandshakeError> {
         let quic = connecting?.await?;
         let hello = self.hello();
@@ -216,7 +229,7 @@ impl Connector {
             Err(HandshakeError::Refused(refusal))
         });
         match verified_peer {
-            Ok(peer) => Ok(self.start_serving(peer, quic)),
+            Ok(peer) => Ok(self.start_serving(peer, quic, plane)),
             Err(error) => {
                 close(&quic, CloseCode::Refused, "refused");
                 // Only a core is trusted to say that this node is no longer a member.
@@ -267,7 +280,9 @@ impl Connector {
         &self,
         peer: KnownPeer,
         quic: quinn::Connection,
+        plane: Plane,
     ) -> Arc<Connection> {
+        let tasks = self.tasks_of(plane);
         let limits = &self.config.limits;
         let refusals = Arc::clone(&self.refusals);
         let context = ConnectionContext { quic, refusals };
@@ -280,15 +295,18 @@ impl Connector {
                 max_message_bytes: limits.max_message_bytes,
                 max_one_way_frame_bytes: limits.max_one_way_frame_bytes,
             };
-            self.tasks.spawn(server.run(self.tasks.clone()));
+            tasks.spawn(server.run(tasks.clone()));
         }
-        Arc::new(Connection::new(peer, context, self.tasks.clone(), limits))
+        Arc::new(Connection::new(peer, context, tasks, limits))
     }
 
-    fn client_config(&self) -> quinn::ClientConfig {
+    fn client_config(&self, plane: Plane) -> quinn::ClientConfig {
         let crypto = Arc::clone(&*self.client_tls_config.read());
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(self.config.outgoing_quic_config());
+        if plane == Plane::Forwarding {
+            config.initial_dst_cid_provider(Arc::new(forwarding_connection_id));
+        }
         config
     }
 }

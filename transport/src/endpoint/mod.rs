@@ -9,8 +9,10 @@
 //! accept ── handshake ────────────────────┘       └── incoming streams ── Serve
 //! ```
 //!
+//! - `plane`: gives forwarded messages links of their own.
 //! - `connector`: establishes connections in either direction.
 //! - `peer_link`: all connections to one node, and redialling.
+//! - `round_trips`: whether the network to a node is too slow.
 //! - `accept`: the accept loop, and the limits on unauthenticated diallers.
 //! - `null_socket`: releasing the UDP port at shutdown.
 
@@ -18,6 +20,8 @@ mod accept;
 pub(crate) mod connector;
 mod null_socket;
 mod peer_link;
+mod plane;
+mod round_trips;
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,6 +32,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quinn::Runtime;
 use quorate_model::ids::{Incarnation, NodeId};
+use quorate_model::protocol::control::ControlRequest;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::connection::Connection;
@@ -37,6 +43,7 @@ use crate::endpoint::connector::{Connector, TransportError, TransportParts};
 use crate::endpoint::null_socket::release_port;
 use crate::endpoint::peer_link::PeerLink;
 use crate::endpoint::peer_link::PeerLinks;
+use crate::endpoint::plane::Plane;
 use crate::pki::credentials::Credentials;
 use crate::rpc::close::CloseCode;
 use crate::rpc::link::{Link, LinkError};
@@ -129,7 +136,25 @@ impl Transport {
             .rpcs
             .fetch_add(1, Ordering::Relaxed);
         tracing::trace!(%to, ?service, bytes = request.len(), "sending a request");
-        Ok(self.links.get_or_create(to))
+        Ok(self.links.get_or_create(to, Plane::of_service(service)))
+    }
+
+    /// Returns whether `to` responds on the connection that forwards messages to it. Like any call,
+    /// this replaces a connection that has gone silent.
+    pub async fn probe_forwarding(&self, to: NodeId, timeout: Duration) -> bool {
+        let link = self.links.get_or_create(to, Plane::Forwarding);
+        let service = Service::Control;
+        let request = ControlRequest::Report.encode().into();
+        let send =
+            |connection: Arc<Connection>| async move { connection.call(service, request).await };
+        link.call(&self.connector, service, timeout, send)
+            .await
+            .is_ok()
+    }
+
+    /// The tokio runtime of the connections that forward messages.
+    pub fn forwarding_threads(&self) -> Handle {
+        self.connector.tasks_of(Plane::Forwarding).threads().clone()
     }
 
     /// Opens an ordered one-way stream of frames to a node.
@@ -139,7 +164,7 @@ impl Transport {
         service: Service,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
-        let link = self.links.get_or_create(to);
+        let link = self.links.get_or_create(to, Plane::of_service(service));
         link.open_one_way(&self.connector, service, timeout).await
     }
 
@@ -202,7 +227,7 @@ impl Transport {
 
     /// Closes all connections to a node that was removed from the cluster.
     pub fn disconnect(&self, node: NodeId) {
-        if let Some(link) = self.links.remove(node) {
+        for link in self.links.remove(node) {
             link.close(CloseCode::Refused, "the node was removed from the cluster");
         }
     }
@@ -221,6 +246,13 @@ impl Transport {
     /// The protocol version that was negotiated with `node`. `None` if it is not connected.
     pub fn protocol(&self, node: NodeId) -> Option<u16> {
         self.links.get(node)?.protocol()
+    }
+
+    /// The peer with the longest round trip among those that the cluster's timing does not allow.
+    pub fn excessive_round_trip(&self) -> Option<(NodeId, Duration)> {
+        let links = self.links.all();
+        let excessive = links.iter().filter_map(|link| link.excessive_round_trip());
+        excessive.max_by_key(|(_, round_trip)| *round_trip)
     }
 
     pub fn is_connected(&self, node: NodeId) -> bool {

@@ -1,5 +1,5 @@
-//! The link to one remote node: its open connections, and the task that dials a new one with
-//! backoff.
+//! The link to one remote node in one plane: its open connections, and the task that dials a new
+//! one with backoff.
 //!
 //! Either side may dial, and every QUIC connection carries calls (RPCs) in both directions. A node
 //! that restarts at a new address is therefore reachable by each peer that it has dialled.
@@ -18,6 +18,8 @@ use crate::connection::Connection;
 use crate::connection::backoff::Backoff;
 use crate::connection::directory::PeerDirectory;
 use crate::endpoint::connector::{Connector, DialFailure};
+use crate::endpoint::plane::Plane;
+use crate::endpoint::round_trips::RoundTrips;
 use crate::refusal_log::REFUSAL_WARN_DELAY;
 use crate::rpc::close::CloseCode;
 use crate::rpc::link::LinkError;
@@ -39,7 +41,7 @@ const LINK_PRUNE_THRESHOLD: usize = 1_024;
 /// The links to all nodes that this one has called or been dialled by.
 pub(crate) struct PeerLinks {
     directory: Arc<PeerDirectory>,
-    peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
+    peers: Mutex<BTreeMap<(NodeId, Plane), Arc<PeerLink>>>,
 }
 
 impl PeerLinks {
@@ -48,18 +50,21 @@ impl PeerLinks {
         Self { directory, peers }
     }
 
+    /// The link in the cluster plane.
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        self.peers.lock().get(&node).cloned()
+        self.peers.lock().get(&(node, Plane::Cluster)).cloned()
     }
 
-    pub(crate) fn get_or_create(&self, node: NodeId) -> Arc<PeerLink> {
+    pub(crate) fn get_or_create(&self, node: NodeId, plane: Plane) -> Arc<PeerLink> {
         let mut peers = self.peers.lock();
-        if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&node) {
-            peers.retain(|node, link| link.is_connected() || self.directory.entry(*node).is_some());
+        if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&(node, plane)) {
+            peers.retain(|(node, _), link| {
+                link.is_connected() || self.directory.entry(*node).is_some()
+            });
         }
         let link = peers
-            .entry(node)
-            .or_insert_with(|| Arc::new(PeerLink::new(node)));
+            .entry((node, plane))
+            .or_insert_with(|| Arc::new(PeerLink::new(node, plane)));
         Arc::clone(link)
     }
 
@@ -67,8 +72,12 @@ impl PeerLinks {
         self.peers.lock().values().cloned().collect()
     }
 
-    pub(crate) fn remove(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        self.peers.lock().remove(&node)
+    pub(crate) fn remove(&self, node: NodeId) -> Vec<Arc<PeerLink>> {
+        let mut peers = self.peers.lock();
+        let planes = Plane::ALL.into_iter();
+        planes
+            .filter_map(|plane| peers.remove(&(node, plane)))
+            .collect()
     }
 
     pub(crate) fn clear(&self) {
@@ -79,6 +88,7 @@ impl PeerLinks {
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     node: NodeId,
+    plane: Plane,
     state: Mutex<State>,
     /// Wakes the tasks that wait for `state` to change.
     changed: watch::Sender<()>,
@@ -99,12 +109,14 @@ struct State {
     refused_since: Option<Instant>,
     /// The failure reasons already logged as warnings since the last successful connection.
     warned_reasons: BTreeSet<String>,
+    round_trips: RoundTrips,
 }
 
 impl PeerLink {
-    fn new(node: NodeId) -> Self {
+    fn new(node: NodeId, plane: Plane) -> Self {
         Self {
             node,
+            plane,
             state: Mutex::default(),
             changed: watch::Sender::new(()),
         }
@@ -121,6 +133,7 @@ impl PeerLink {
         send: impl FnOnce(Arc<Connection>) -> F,
     ) -> Result<T, LinkError> {
         let to = self.node;
+        let timeout = timeout + connector.config.timing.extra_latency;
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
         if !service.exists_in(connection.peer.protocol) {
@@ -129,6 +142,7 @@ impl PeerLink {
         let timing = &connector.config.timing;
         // An idle peer may send only keep-alives.
         let max_silence = timing.keep_alive_interval + timing.redial_after_silence;
+        let sent_at = Instant::now();
         let mut call = pin!(send(Arc::clone(&connection)));
         let datagrams_before = connection.datagrams_received();
         loop {
@@ -136,6 +150,12 @@ impl PeerLink {
             match timeout_at(next_check, &mut call).await {
                 Ok(Ok(response)) => {
                     self.close_silent_connections(&connection, max_silence);
+                    // The calls of other services can wait for disks or messages.
+                    let is_prompt =
+                        matches!(service, Service::Lease | Service::Control | Service::Admin);
+                    if is_prompt && self.plane == Plane::Cluster {
+                        self.record_round_trip(sent_at.elapsed(), timing.max_round_trip);
+                    }
                     return Ok(response);
                 }
                 Ok(Err(detail)) => return Err(LinkError::Unreachable { to, detail }),
@@ -162,6 +182,24 @@ impl PeerLink {
         Err(LinkError::timeout(self.node, timeout))
     }
 
+    fn record_round_trip(&self, round_trip: Duration, limit: Duration) {
+        let round_trips = &mut self.state.lock().round_trips;
+        let was_excessive = round_trips.excessive().is_some();
+        round_trips.record(round_trip, limit);
+        if !was_excessive && let Some(shortest) = round_trips.excessive() {
+            let round_trip_ms = shortest.as_millis() as u64;
+            tracing::warn!(
+                node = %self.node, round_trip_ms,
+                "round trip to peer is too long for cluster.heartbeat_interval"
+            );
+        }
+    }
+
+    pub(crate) fn excessive_round_trip(&self) -> Option<(NodeId, Duration)> {
+        let round_trip = self.state.lock().round_trips.excessive()?;
+        self.is_connected().then_some((self.node, round_trip))
+    }
+
     /// Closes the connections that the peer has evidently lost, since it has responded on `live`.
     /// Their streams would otherwise hang until the idle timeout, which a pause can prolong.
     fn close_silent_connections(&self, live: &Arc<Connection>, max_silence: Duration) {
@@ -185,6 +223,7 @@ impl PeerLink {
         service: Service,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
+        let timeout = timeout + connector.config.timing.extra_latency;
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
         let opening = timeout_at(deadline, connection.open_one_way(service));
@@ -263,7 +302,7 @@ impl PeerLink {
         let link = Arc::clone(self);
         let dialer = Arc::clone(connector);
         connector
-            .tasks
+            .tasks_of(self.plane)
             .spawn(async move { link.dial_loop(&dialer, force).await });
         None
     }
@@ -274,7 +313,7 @@ impl PeerLink {
             if !force && self.newest_connection().is_some() {
                 break;
             }
-            let failure = match connector.dial(self.node).await {
+            let failure = match connector.dial(self.node, self.plane).await {
                 Ok(connection) => {
                     self.add_connection(connection);
                     break;

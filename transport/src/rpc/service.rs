@@ -39,6 +39,8 @@ pub enum Service {
     Admin = 10,
     /// Copies of the Raft groups' data, for backup and recovery. Cores only.
     Export = 11,
+    /// Renewals of leases, and withdrawals from them.
+    Lease = 12,
 }
 
 /// The remote side of a connection.
@@ -89,7 +91,7 @@ pub trait Serve: Send + Sync + 'static {
 }
 
 impl Service {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Admission,
         Self::Raft,
         Self::Control,
@@ -101,6 +103,7 @@ impl Service {
         Self::Log,
         Self::Admin,
         Self::Export,
+        Self::Lease,
     ];
 
     /// Whether a peer with this negotiated protocol version offers the service.
@@ -125,7 +128,13 @@ impl Service {
                 peer.roles.is_core()
             }
             (
-                Self::Control | Self::Feed | Self::Messages | Self::Relay | Self::Log | Self::Admin,
+                Self::Control
+                | Self::Feed
+                | Self::Messages
+                | Self::Relay
+                | Self::Log
+                | Self::Admin
+                | Self::Lease,
                 Caller::Node(_),
             ) => true,
         }

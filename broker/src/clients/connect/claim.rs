@@ -7,9 +7,9 @@
 //!
 //! The reactor takes these steps, and runs the effects of each before the next:
 //!
-//! 1. `admit` checks bans and limits. The reactor reads the client's previous connection.
+//! 1. `check` checks bans and limits. The reactor reads the client's previous connection.
 //! 2. `claim` proposes the claim. If the client is connected to another node, the claim is repeated
-//!    after a *handover*: once that node has closed the connection, or has been marked down.
+//!    after a *handover*: once that node has closed the connection, or has been suspended.
 //! 3. `on_reply` closes the previous connection.
 //! 4. `attach` sends the CONNACK.
 //!
@@ -25,12 +25,12 @@ use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
-use quorate_model::timing::Timing;
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
 use super::refusal::Applicant;
+use super::waiting::WaitingConnections;
 use crate::clients::ownership::{
     LifecycleHandler, Ownership, OwnershipHandler, Releases, claim_command, publish_previous_will,
 };
@@ -46,10 +46,6 @@ use crate::state::turn::{Effect, FILTER_WORK, Timer, Turn};
 use crate::telemetry::trace::TraceKind;
 use crate::util::handler;
 use crate::util::ids::{ConnectionKey, SessionKey};
-
-/// How long a CONNECT waits for a handover: long enough for a silent node to be marked down, even
-/// if the leader changes meanwhile.
-const MAX_HANDOVER_WAIT_MS: u64 = Timing::DEFAULT.failover_timeout.as_millis() as u64;
 
 const NO_LEASE: &str = "the node has no lease";
 
@@ -98,6 +94,7 @@ pub(crate) struct ClaimHandler<'a> {
     pub(crate) releases: &'a mut Releases,
     pub(crate) ownership: &'a mut Ownership,
     pub(crate) claims: &'a mut WaitingClaims,
+    pub(crate) waiting: &'a mut WaitingConnections,
 }
 
 impl ClaimHandler<'_> {
@@ -115,7 +112,7 @@ impl ClaimHandler<'_> {
 
     /// Refuses an authenticated client that may not connect. Otherwise returns its previous
     /// connection, if it has one on this reactor.
-    pub(crate) fn admit(&mut self, key: ConnectionKey) -> Option<ConnectionKey> {
+    pub(crate) fn check(&mut self, key: ConnectionKey) -> Option<ConnectionKey> {
         let pending = self.connections.pending_connect(key)?;
         let (reason, detail) = if self.turn.is_fenced() {
             // The node was fenced while the client was authenticating.
@@ -202,6 +199,10 @@ impl ClaimHandler<'_> {
         let Some(pending) = self.connections.take_pending_connect(key) else {
             return;
         };
+        // Admission can let a later CONNECT of the client go first.
+        if self.has_newer_connection(&pending) {
+            return self.close_superseded(key);
+        }
         let local_session = self.sessions.find(&pending.params.client_id);
         let outlives_connection = pending.params.session_expiry_s > 0;
         if local_session.is_none() && outlives_connection && self.is_session_limit_reached(&pending)
@@ -304,6 +305,7 @@ impl ClaimHandler<'_> {
         };
         self.connections.set_phase(key, Phase::Claiming(pending));
         self.ownership.begin_claim(&client);
+        self.waiting.admission.on_claim_proposed(self.turn.now());
         let continuation = Continuation::Claim {
             connection: key,
             client,
@@ -357,6 +359,7 @@ impl ClaimHandler<'_> {
         reply: Option<Reply>,
         revision: Revision,
     ) -> Option<Granted> {
+        self.waiting.admission.on_claim_answered(self.turn.now());
         // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.connections.take_pending_connect(key);
         let (epoch, previous_will, session_grant) = match reply {
@@ -454,7 +457,7 @@ impl ClaimHandler<'_> {
         revision: Revision,
     ) {
         let client = pending.params.client_id.clone();
-        if self.ownership.is_handed_over(&client, revision) || self.is_down(holder) {
+        if self.ownership.is_handed_over(&client, revision) || self.has_failed(holder) {
             let expected_epoch = pending.expected_epoch;
             return self.retry(key, pending, expected_epoch);
         }
@@ -468,7 +471,8 @@ impl ClaimHandler<'_> {
             self.close_superseded(rival);
         }
         if !mem::replace(&mut pending.has_waited, true) {
-            let deadline = self.turn.now().plus_millis(MAX_HANDOVER_WAIT_MS);
+            let timeout_ms = self.shared.config.timing.failover_timeout.as_millis() as u64;
+            let deadline = self.turn.now().plus_millis(timeout_ms);
             pending.deadline = pending.deadline.max(deadline);
             self.turn.set_timer(pending.deadline, Timer::Connect(key));
         }
@@ -476,14 +480,13 @@ impl ClaimHandler<'_> {
         self.connections.set_phase(key, Phase::Claiming(pending));
     }
 
-    fn is_down(&self, origin: Origin) -> bool {
-        let mut is_down = false;
-        self.shared.control.view(&mut |view| {
-            let member = view.member(origin.node);
-            is_down = member
-                .is_none_or(|member| !member.is_up() || member.incarnation != origin.incarnation);
-        });
-        is_down
+    /// Whether the node is suspended or down, and so will not hand over its clients.
+    fn has_failed(&self, origin: Origin) -> bool {
+        let mut has_failed = false;
+        self.shared
+            .control
+            .view(&mut |view| has_failed = !view.is_active(origin));
+        has_failed
     }
 
     /// Repeats the claim that waited for the client's handover, which completed at `revision` and
@@ -500,12 +503,12 @@ impl ClaimHandler<'_> {
         }
     }
 
-    /// Repeats the claims that wait for a node that is now down, or all of them if this node
-    /// `has_missed_notices`.
-    pub(crate) fn review_handovers(&mut self, has_missed_notices: bool) {
+    /// Repeats the claims that wait for a node that has failed.
+    pub(crate) fn review_handovers(&mut self) {
         for (client, (key, holder)) in mem::take(&mut self.claims.for_handover) {
-            if has_missed_notices || self.is_down(holder) {
-                self.resume_claim(key, None);
+            if self.has_failed(holder) {
+                let pending = self.connections.pending_connect(key);
+                self.resume_claim(key, pending.and_then(|pending| pending.expected_epoch));
             } else {
                 self.claims.for_handover.insert(client, (key, holder));
             }
@@ -542,6 +545,10 @@ impl ClaimHandler<'_> {
             if let Some(previous) = &grant.previous_will {
                 self.settle_will(&client, previous, previous.will.delay_s == 0);
             }
+        } else if self.ownership.is_taken_over(&client, epoch) {
+            // This node was suspended before the reply arrived.
+            self.on_unused_grant(client, &grant);
+            self.close_superseded(key);
         } else if self.belongs_to_other_user(&pending) {
             self.on_unused_grant(client, &grant);
             self.refuse_user_mismatch(key, &pending);
@@ -799,7 +806,7 @@ impl ClaimHandler<'_> {
     }
 
     /// Refuses all clients whose claim is in flight, so that they can try another node. Called when
-    /// this node is fenced.
+    /// this node has lost its lease, or may have missed notices about those claims.
     pub(crate) fn refuse_all(&mut self) {
         let is_claiming = |connection: &Connection| matches!(connection.phase, Phase::Claiming(_));
         for key in self.connections.keys_where(is_claiming) {
@@ -863,6 +870,7 @@ mod tests {
             releases: &mut Releases::default(),
             ownership: &mut Ownership::default(),
             claims: &mut WaitingClaims::default(),
+            waiting: &mut WaitingConnections::new(&fixture.shared.config.timing),
         };
         let closed = ConnectionKey {
             slot: 0,

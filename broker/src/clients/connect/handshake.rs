@@ -26,6 +26,7 @@ use quorate_mqtt::version::Version;
 
 use super::client_id;
 use super::refusal::{Applicant, recorded_part};
+use super::waiting::OVERLOADED;
 use crate::messaging::authorization::is_banned;
 use crate::shared::Shared;
 use crate::state::connection::{
@@ -119,8 +120,8 @@ impl HandshakeHandler<'_> {
             // stream could use an alias before another has defined it.
             effective_connect.to_mut().topic_alias_maximum = 0;
         }
-        if self.turn.is_fenced() {
-            // This node's lease may have expired, so it cannot own clients. Another node can.
+        if self.turn.has_lost_lease() {
+            // Another node can serve the client.
             return self.refuse(
                 applicant,
                 ReasonCode::ServerUnavailable,
@@ -403,6 +404,9 @@ impl HandshakeHandler<'_> {
                     reason,
                     "no login within auth.timeout",
                 )
+            }
+            Phase::Claiming(pending) if connection.awaits_admission() => {
+                (pending.deadline, Some(ReasonCode::ServerBusy), OVERLOADED)
             }
             Phase::Claiming(pending) => {
                 let reason = Some(ReasonCode::ServerUnavailable);

@@ -283,6 +283,7 @@ impl AcceptHandler<'_> {
         let sheddable = &shared.metrics.descriptors.sheddable;
         sheddable.fetch_add(1, Ordering::Relaxed);
         let needs_tls_handshake = listener.needs_tls_handshake();
+        connection.needs_handshake = needs_tls_handshake;
         // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
         // cheap to keep here until the client ID in their CONNECT determines their reactor.
         let mut reactor = self.turn.reactor().index();

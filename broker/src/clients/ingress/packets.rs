@@ -202,7 +202,7 @@ impl PacketHandler<'_> {
         if !sequencer.may_delay(frame, self.turn.is_fenced() || self.turn.awaits_policy()) {
             return false;
         }
-        // While the node is fenced, a QoS 0 message may overtake QoS 2 messages that wait only for
+        // While the node is fenced, a QoS 0 message may overtake other messages that wait only for
         // the lease, because MQTT orders messages only within a QoS level.
         let version = self.sessions[session].session.negotiated().version;
         let may_overtake = self.turn.is_fenced()

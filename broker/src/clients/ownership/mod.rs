@@ -63,6 +63,8 @@ struct ClaimsInFlight {
     handover_requested: Option<Epoch>,
     handover_completed: Option<Revision>,
     kicked: Option<Epoch>,
+    /// The epoch of another node that has taken the client.
+    taken_over: Option<Epoch>,
 }
 
 /// A command that was rejected or got no reply. Its guard keeps the resync unfinished.
@@ -104,6 +106,12 @@ impl Ownership {
         }
     }
 
+    /// Whether another node has already replaced the claim that was granted at `epoch`.
+    pub(crate) fn is_taken_over(&self, client: &ClientId, epoch: Epoch) -> bool {
+        let claims = self.claims.get(client);
+        claims.is_some_and(|claims| claims.taken_over > Some(epoch))
+    }
+
     /// Whether the handover that a claim requested at `revision` has already completed.
     pub(crate) fn is_handed_over(&self, client: &ClientId, revision: Revision) -> bool {
         let claims = self.claims.get(client);
@@ -131,6 +139,9 @@ impl OwnershipHandler<'_> {
     /// Handles another node's claim of `client` at `epoch`. The notice is stale if this node's own
     /// claim is at least as new.
     pub(crate) fn on_takeover(&mut self, client: &ClientId, epoch: Epoch) {
+        if let Some(claims) = self.ownership.claims.get_mut(client) {
+            claims.taken_over = claims.taken_over.max(Some(epoch));
+        }
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch < epoch
         {
@@ -501,7 +512,7 @@ impl OwnershipHandler<'_> {
         }
     }
 
-    /// Requests the will again. Another node may have taken it if this one was marked down.
+    /// Requests the will again. Another node may have taken it if this one was suspended.
     pub(crate) fn on_will_failed(&mut self, id: &WillId) {
         if let Some(will) = self.releases.suspend_will(id) {
             self.retry_later(Retry::Will(will));
@@ -563,7 +574,7 @@ impl OwnershipHandler<'_> {
                 Retry::Will(will) => request_will(will, self.turn),
                 Retry::PostponedWill(_) if self.turn.is_fenced() => self.retry_later(retry),
                 Retry::PostponedWill(will) => {
-                    // Another node may have taken the will while this one was marked down.
+                    // Another node may have taken the will while this one was suspended.
                     self.releases.suspend_will(&will.id());
                     request_will(will, self.turn);
                 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::{Fuse, FutureExt};
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{NodeId, Origin};
-use quorate_model::protocol::control::ControlRequest;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
@@ -19,7 +18,7 @@ use tokio::sync::oneshot;
 use super::PeersInner;
 use crate::cluster::PeerContext;
 use crate::internode::peers::{
-    BatchKey, BatchStatus, Frame, LINGER, PeerReceiver, PeerSender, ReceivedBatch, TICK_INTERVAL,
+    BatchKey, BatchStatus, Frame, LINGER, PeerReceiver, PeerSender, ReceivedBatch,
 };
 use crate::state::mailbox::ReactorEvent;
 use crate::telemetry::metrics::RelayGuard;
@@ -50,7 +49,7 @@ async fn watch_for_stalls(inner: &PeersInner, sender: &PeerSender) {
         if sender.is_settled() {
             sender.unsettled.notified().await;
         }
-        tokio::time::sleep(TICK_INTERVAL).await;
+        tokio::time::sleep(tick_interval(inner)).await;
         let (events, report) = sender.tick();
         inner.notify_reactors(events);
         if let Some(status) = report {
@@ -58,6 +57,11 @@ async fn watch_for_stalls(inner: &PeersInner, sender: &PeerSender) {
             inner.notify_reactors(sender.on_reported(is_committed));
         }
     }
+}
+
+fn tick_interval(inner: &PeersInner) -> Duration {
+    let timing = inner.broker().map(|broker| broker.timing);
+    timing.unwrap_or_default().heartbeat_interval
 }
 
 /// Returns whether the report has been committed. Without a quorum, this waits.
@@ -158,10 +162,7 @@ async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
 
 /// Returns whether the node responds to a direct request.
 async fn probe(node: NodeId, transport: &Transport) -> bool {
-    // Ask for the node's status. Only the fact that it answers matters.
-    let request = ControlRequest::Report.encode().into();
-    let response = transport.call(node, Service::Control, request, CONNECT_TIMEOUT);
-    response.await.is_ok()
+    transport.probe_forwarding(node, CONNECT_TIMEOUT).await
 }
 
 /// Sends through `core` until the relay fails or the peer is directly reachable again.

@@ -11,12 +11,12 @@ mod driver;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 use std::{fmt, mem};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use quorate_model::cluster::member::Member;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 
 use quorate_model::state::notice::Notice;
@@ -36,10 +36,6 @@ use crate::internode::peers::{
 };
 use crate::state::mailbox::{Mailboxes, ReactorEvent};
 
-/// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
-/// that is shutting down never handles them.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// A cheaply cloneable handle to the links to other nodes. It is created before the broker and
 /// outlives it.
 #[derive(Clone, Default)]
@@ -57,6 +53,8 @@ pub(super) struct PeersInner {
     senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
     /// Whether `senders` is non-empty, readable without its lock.
     has_peers: AtomicBool,
+    /// Whether any member is suspended.
+    has_suspended: AtomicBool,
     lease: Mutex<ServingLease>,
     /// Counts the links opened so far; it supplies the low half of each link ID.
     link_counter: AtomicU32,
@@ -89,6 +87,10 @@ impl Peers {
         });
         let serving = serving.map(|member| (member.id, member.incarnation));
         *self.inner.members.lock() = serving.collect();
+        let has_suspended = view.members().any(Member::is_suspended);
+        self.inner
+            .has_suspended
+            .store(has_suspended, Ordering::Relaxed);
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
         *self.inner.cores.lock() = other_cores.map(|member| member.id).collect();
@@ -131,24 +133,19 @@ impl Peers {
         }
     }
 
-    /// Passes each notice to that client's reactor. The future completes when all takeovers among
-    /// the notices have been handled, or after a timeout.
-    pub fn apply_notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
+    /// Passes each notice to that client's reactor.
+    pub fn apply_notices(&self, notices: Vec<Notice>) {
         let Some(broker) = self.inner.broker() else {
-            return std::future::ready(()).boxed();
+            return;
         };
-        let (done, all_done) = mpsc::channel(1);
         for notice in notices {
             // A will that this node took would stay with it. The cluster offers it to another.
             if matches!(notice, Notice::WillDue { .. }) && self.is_hung() {
                 continue;
             }
             let mailbox = broker.mailboxes.for_client(notice.client());
-            let done = matches!(notice, Notice::TakenOver { .. }).then(|| done.clone());
-            mailbox.push(ReactorEvent::Notice(notice, done));
+            mailbox.push(ReactorEvent::Notice(notice));
         }
-        drop(done);
-        wait_until_handled(all_done)
     }
 
     /// Enforces the users, rules and bans in `view` from now on. The caller must hold the lock on
@@ -165,7 +162,7 @@ impl Peers {
     pub fn report_outage(&self, until: Instant) {
         if let Some(broker) = self.inner.broker() {
             broker.policy.set_outage(broker.clock.monotonic_at(until));
-            broker.mailboxes.broadcast(|| ReactorEvent::LeaseChanged);
+            broker.lease.notify_reactors();
         }
     }
 
@@ -234,6 +231,10 @@ impl Peers {
     #[inline]
     pub(crate) fn has_peers(&self) -> bool {
         self.inner.has_peers.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_suspended(&self) -> bool {
+        self.inner.has_suspended.load(Ordering::Relaxed)
     }
 
     pub(crate) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
@@ -409,7 +410,7 @@ impl PeersInner {
 
 impl ForwardHandler for Peers {
     fn set_transport(&self, transport: &Transport) {
-        *self.inner.network.write() = Some((transport.clone(), Handle::current()));
+        *self.inner.network.write() = Some((transport.clone(), transport.forwarding_threads()));
         self.reconcile_links();
     }
 
@@ -428,20 +429,6 @@ impl ForwardHandler for Peers {
         }
         driver::receive_loop(Arc::clone(&self.inner), from, stream).boxed()
     }
-}
-
-/// Completes when all senders of the `all_done` channel have been dropped, or after
-/// `NOTICE_TIMEOUT`.
-fn wait_until_handled(mut all_done: mpsc::Receiver<()>) -> BoxFuture<'static, ()> {
-    async move {
-        if tokio::time::timeout(NOTICE_TIMEOUT, all_done.recv())
-            .await
-            .is_err()
-        {
-            tracing::warn!("timed out waiting for the broker to handle client takeovers");
-        }
-    }
-    .boxed()
 }
 
 impl fmt::Debug for Peers {

@@ -13,13 +13,15 @@
 //!
 //! `sender` and `receiver` are the two ends of a link, and `batch` is the wire format. `hints`
 //! decides when the sender stops waiting for an unresponsive peer. `member_counts` is what nodes
-//! tell each other about their groups. They do no I/O: `cluster` opens the links and drives them.
+//! tell each other about their groups, and `window` keeps a link's queue short. They do no I/O:
+//! `cluster` opens the links and drives them.
 
 mod batch;
 mod hints;
 mod member_counts;
 mod receiver;
 mod sender;
+mod window;
 
 pub(crate) use batch::{
     BatchWriter, Frame, MAX_HOPS, Precondition, ReceivedMessage, read_entries, read_entries_while,
@@ -28,6 +30,5 @@ pub(crate) use batch::{
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub use sender::LinkFault;
-pub(crate) use sender::{
-    LINGER, Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch,
-};
+pub(crate) use sender::{LINGER, Load, PeerEvents, PeerSender, Queued, UnackedBatch};
+pub(crate) use window::MIN_BATCH_BYTES;

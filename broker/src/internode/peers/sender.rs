@@ -21,10 +21,12 @@ use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{Incarnation, Origin};
 use quorate_model::topic::filter::TopicFilter;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES, without_qos0};
 use super::hints::{Condition, HintRecord};
 use super::member_counts::MemberCounts;
+use super::window::LinkWindow;
 use crate::util::ids::{PendingAckId, ReactorNumber};
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
@@ -34,10 +36,8 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 const FULL_BYTES: usize = 256 * 1024 * 1024;
 /// While the peer is bypassed, new batches are discarded once this much is buffered.
 const MAX_HINT_BYTES: usize = 64 * 1024 * 1024;
-/// How often `PeerSender::tick` must be called while the link is not settled.
-pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// A lane is stalled after this many ticks without an ack. Counting ticks instead of reading the
-/// clock keeps a node that was itself suspended from blaming its peers.
+/// clock keeps a node that was itself paused from blaming its peers.
 const STALL_TICKS: u8 = 5;
 /// The minimum interval between two writes of batches that may linger.
 pub(crate) const LINGER: Duration = Duration::from_millis(3);
@@ -48,7 +48,11 @@ const MAX_SEND_BYTES: usize = 256 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
     Normal,
-    /// Publishers are paused.
+    /// The window is full, so heavy publishers are paused until this period ends.
+    Busy {
+        period: u64,
+    },
+    /// All publishers are paused.
     Congested,
     /// Congested, and the peer is stalled or not directly reachable: QoS 0 messages are dropped
     /// instead of pausing their publishers.
@@ -72,6 +76,8 @@ pub enum LinkFault {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Queued {
     pub(crate) load: Load,
+    /// The size at which the next batch should be sent.
+    pub(crate) batch_bytes: usize,
     /// The batch's waiters, if the peer is bypassed.
     pub(crate) confirmed: Vec<PendingAckId>,
 }
@@ -141,6 +147,7 @@ struct State {
     /// Whether any lane is stalled.
     is_stalled: bool,
     hint_record: HintRecord,
+    window: LinkWindow,
     /// The incarnation of this node that the buffered batches date from.
     incarnation: Incarnation,
     /// The last lane that `take_frames` served.
@@ -169,6 +176,7 @@ struct Lane {
 #[derive(Debug)]
 struct Batch {
     seq: u64,
+    queued_at: Instant,
     bytes: Bytes,
     /// The publishes that wait for this batch to be acknowledged.
     waiters: Vec<PendingAckId>,
@@ -204,12 +212,17 @@ impl PeerSender {
             return Err(UnackedBatch::new(batch, waiters));
         }
         let is_bypassed = state.is_bypassed();
+        let batch_bytes = state.window.batch_bytes();
         let was_empty = state.bytes == 0;
         if is_bypassed && state.bytes >= MAX_HINT_BYTES {
             state.hint_record.on_overflow();
             let load = state.load();
             let confirmed = waiters;
-            return Ok(Queued { load, confirmed });
+            return Ok(Queued {
+                load,
+                batch_bytes,
+                confirmed,
+            });
         }
         let lane = state.lanes.entry(reactor).or_default();
         lane.last_seq += 1;
@@ -223,10 +236,12 @@ impl PeerSender {
         let size = bytes.len();
         lane.batches.push_back(Batch {
             seq: lane.last_seq,
+            queued_at: Instant::now(),
             bytes,
             waiters,
         });
         state.bytes += size;
+        state.update_window();
         state.is_urgent |= !may_linger;
         let load = state.load();
         let is_due = state.are_batches_due();
@@ -237,7 +252,11 @@ impl PeerSender {
         if was_empty {
             self.unsettled.notify_one();
         }
-        Ok(Queued { load, confirmed })
+        Ok(Queued {
+            load,
+            batch_bytes,
+            confirmed,
+        })
     }
 
     /// Queues an ack for a batch that the peer sent on its own link. `link_id` identifies that
@@ -361,7 +380,8 @@ impl PeerSender {
             // The acks are for an earlier link.
             return events;
         }
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
+        let now = Instant::now();
         state.made_progress = true;
         let previous_load = state.load();
         state.is_unreachable = false;
@@ -380,6 +400,9 @@ impl PeerSender {
                 lane.idle_ticks = 0;
                 // `sent` may be 0 if the ack is for a batch that was sent before a `rewind`.
                 lane.sent = lane.sent.saturating_sub(1);
+                state
+                    .window
+                    .on_ack(batch.bytes.len(), now - batch.queued_at);
                 freed_bytes += batch.bytes.len();
                 if !batch.waiters.is_empty() {
                     let acked = events.acked.entry(reactor).or_default();
@@ -388,6 +411,7 @@ impl PeerSender {
             }
         }
         state.bytes -= freed_bytes;
+        state.update_window();
         state.is_stalled = state.is_stalled && state.has_stalled_lane();
         events.load_changed = state.load() != previous_load;
         events
@@ -406,8 +430,8 @@ impl PeerSender {
         state.bytes == 0 && state.hint_record.is_absent()
     }
 
-    /// Checks for a stall. If a report is returned, the caller must propose it and then call
-    /// `on_reported`.
+    /// Checks for a stall. Must be called once per heartbeat interval while the link is not settled.
+    /// If a report is returned, the caller must propose it and then call `on_reported`.
     pub(crate) fn tick(&self) -> (PeerEvents, Option<HintStatus>) {
         let mut state = self.state.lock();
         let events = state.update(|state| {
@@ -441,6 +465,7 @@ impl PeerSender {
             state.is_closed = true;
             events.load_changed = state.load() != Load::Normal;
             state.bytes = 0;
+            state.update_window();
             for (reactor, lane) in mem::take(&mut state.lanes) {
                 let unacked = lane.batches.into_iter().map(|batch| UnackedBatch {
                     messages: batch.bytes.slice(HEADER_BYTES..),
@@ -457,6 +482,10 @@ impl PeerSender {
     /// Returns whether the peer has acknowledged all batches.
     pub(crate) fn is_empty(&self) -> bool {
         self.state.lock().bytes == 0
+    }
+
+    pub(crate) fn busy_period(&self) -> Option<u64> {
+        self.state.lock().busy_period()
     }
 
     pub(crate) fn set_relayed(&self, is_relayed: bool) {
@@ -482,9 +511,23 @@ impl State {
         self.is_urgent || !self.is_lingering
     }
 
+    const fn update_window(&mut self) {
+        self.window.set_unacknowledged(self.bytes);
+    }
+
+    /// A failed peer is no reason to pace publishers.
+    fn busy_period(&self) -> Option<u64> {
+        self.window
+            .busy_period()
+            .filter(|_| !self.is_stalled && !self.is_unreachable)
+    }
+
     fn load(&self) -> Load {
         match self.bytes {
-            ..CONGESTION_BYTES => Load::Normal,
+            ..CONGESTION_BYTES => match self.busy_period() {
+                Some(period) => Load::Busy { period },
+                None => Load::Normal,
+            },
             _ if self.is_bypassed() => Load::Bypassed,
             FULL_BYTES.. => Load::Full,
             _ if self.is_unreachable || self.is_stalled => Load::CongestedUnreachable,
@@ -858,8 +901,10 @@ mod tests {
         // A large batch is sent on its own.
         assert_eq!(take_batches(&sender), [(0, 1)]);
         assert!(receive_ack(&sender, 0, 1).load_changed);
-        assert!(!receive_ack(&sender, 0, 2).load_changed);
-        assert_eq!([send(), send()], [Ok(Load::Normal), Ok(Load::Congested)]);
+        // The second batch has kept the link busy.
+        assert!(receive_ack(&sender, 0, 2).load_changed);
+        assert!(matches!(send(), Ok(Load::Busy { .. })));
+        assert_eq!(send(), Ok(Load::Congested));
         assert!(sender.mark_unreachable().load_changed);
         assert!(!sender.mark_unreachable().load_changed);
         assert!(receive_ack(&sender, 0, 2).load_changed);

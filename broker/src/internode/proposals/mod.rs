@@ -142,7 +142,7 @@ impl Proposals {
     ) -> usize {
         let bytes = command_bytes(&command);
         let retained_topic = match &command {
-            Command::Retain { topic, .. } | Command::ClearRetained { topic } => {
+            Command::Retain { topic, .. } | Command::ClearRetained { topic, .. } => {
                 self.pending_retains.add(topic);
                 Some(topic.clone())
             }
@@ -406,7 +406,10 @@ mod tests {
     fn retains_stay_pending_until_completed() {
         let proposals = Proposals::default();
         let topic = |name: &str| TopicName::new(name).unwrap();
-        let clear = |name: &str| Command::ClearRetained { topic: topic(name) };
+        let clear = |name: &str| Command::ClearRetained {
+            topic: topic(name),
+            publisher: None,
+        };
         let retain_waiter = |name: &str| Waiter {
             reactor: ReactorNumber::new(0),
             continuation: Continuation::Nothing,

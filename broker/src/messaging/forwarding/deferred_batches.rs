@@ -16,8 +16,8 @@ use crate::internode::peers::{Precondition, ReceivedBatch, split_precondition};
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
 
-/// A batch is deferred for at most one lease. It is unacknowledged meanwhile, so the sender's limit
-/// on unacknowledged batches bounds each queue.
+/// A batch is deferred for at most `Timing::ordering_timeout`. It is unacknowledged meanwhile, so the
+/// sender's limit on unacknowledged batches bounds each queue.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredBatches {
     /// Each peer's batches in order of arrival, with their deadlines. No queue is empty.
@@ -37,10 +37,14 @@ impl DeferredBatches {
         if !self.by_peer.contains_key(&peer) && is_ready(&batch, shared, turn) {
             return Some(batch);
         }
+        let (precondition, _) = split_precondition(&batch.messages);
+        if self.by_peer.is_empty() && matches!(precondition, Some(Precondition::Revision(_))) {
+            shared.control.report_view_lag();
+        }
         self.set_timer(turn);
-        let lease_ms = shared.config.timing.lease.as_millis() as u64;
+        let timeout_ms = shared.config.timing.ordering_timeout().as_millis() as u64;
         let queue = self.by_peer.entry(peer).or_default();
-        queue.push_back((batch, turn.now().plus_millis(lease_ms)));
+        queue.push_back((batch, turn.now().plus_millis(timeout_ms)));
         None
     }
 
@@ -75,13 +79,11 @@ impl DeferredBatches {
     }
 }
 
-/// A fenced node does not wait: its view may never catch up, and QoS 0 messages must still flow.
 fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
-    if turn.is_fenced() {
-        return true;
-    }
     match split_precondition(&batch.messages).0 {
         None => true,
+        // The view may never catch up, and QoS 0 messages must still flow.
+        Some(Precondition::Revision(_)) if turn.is_fenced() => true,
         Some(Precondition::Revision(revision)) => {
             let mut is_ready = true;
             let control = &shared.control;

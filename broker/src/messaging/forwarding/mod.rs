@@ -17,6 +17,7 @@
 //! nodes through the message log, which discards retransmissions.
 
 mod deferred_batches;
+mod link_shares;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,6 +27,7 @@ use std::sync::atomic::Ordering;
 
 pub(crate) use deferred_batches::DeferredBatches;
 use foldhash::fast::RandomState;
+use link_shares::LinkShares;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
@@ -38,22 +40,21 @@ pub(crate) use routes::Destinations;
 use routes::Routes;
 
 use crate::internode::peers::{
-    BatchWriter, Load, MAX_HOPS, Precondition, Queued, ReceivedMessage, UnackedBatch, read_entries,
+    BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Precondition, Queued, ReceivedMessage,
+    UnackedBatch, read_entries,
 };
 use crate::internode::proposals::ForwardedTo;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::shared::Shared;
-use crate::state::connection::Connections;
+use crate::state::connection::{Connections, PauseReason};
 use crate::state::mailbox::ReactorEvent;
 use crate::state::routing::{GroupSelection, RedispatchReason, Router};
 use crate::state::session::{Sessions, Target};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
-use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle, SessionKey};
 use crate::util::{content_hash, handler};
 
-/// A batch of this size is sent without waiting for the end of the turn.
-const BATCH_FLUSH_BYTES: usize = 256 * 1024;
 /// Maximum total length of the group names attached to one copy of a message.
 const MAX_GROUP_NAME_BYTES: usize = 256 * 1024;
 
@@ -68,6 +69,9 @@ pub(crate) struct Forwarder {
     revision_on_publish: HashMap<SessionKey, Revision, RandomState>,
     /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
+    shares: LinkShares,
+    /// The latest `Queued::batch_bytes` of each link.
+    batch_bytes: BTreeMap<NodeId, usize>,
     /// Retained messages committed to the cluster state in this turn, with the peers that each was
     /// forwarded to when it was published. A peer that subscribed between the publish and the
     /// commit is a *late* destination and still needs a copy.
@@ -79,6 +83,8 @@ pub(crate) struct Forwarder {
 struct PeerBatch {
     node: NodeId,
     writer: BatchWriter,
+    /// At this size, the batch is sent without waiting for the end of the turn.
+    full_bytes: usize,
     /// The publishes whose PUBACK or PUBREC waits for the peer to acknowledge this batch.
     ack_ids: Vec<PendingAckId>,
 }
@@ -91,6 +97,8 @@ impl Forwarder {
             required_revision: None,
             revision_on_publish: HashMap::default(),
             congested: Vec::new(),
+            shares: LinkShares::default(),
+            batch_bytes: BTreeMap::new(),
             committed_retains: BTreeMap::new(),
         }
     }
@@ -136,6 +144,28 @@ impl Forwarder {
         self.congested.clear();
     }
 
+    /// Returns the publishers whose links are no longer busy.
+    pub(crate) fn review_links(&mut self, shared: &Shared) -> Vec<ConnectionKey> {
+        self.shares
+            .end_periods(|node| shared.peers.sender(node)?.busy_period())
+    }
+
+    pub(crate) fn forget_closed_links(&mut self, shared: &Shared) {
+        self.batch_bytes
+            .retain(|node, _| shared.peers.sender(*node).is_some());
+    }
+
+    fn record_load(&mut self, node: NodeId, load: Load) {
+        match load {
+            Load::Normal => {}
+            Load::Busy { period } => self.shares.on_busy(node, period),
+            _ => {
+                self.congested.retain(|(other, _)| *other != node);
+                self.congested.push((node, load));
+            }
+        }
+    }
+
     fn batch_mut(&mut self, node: NodeId) -> &mut PeerBatch {
         let batches = &mut self.batches;
         let required_revision = self.required_revision;
@@ -148,6 +178,11 @@ impl Forwarder {
                 writer: required_revision
                     .map(|revision| BatchWriter::after(Precondition::Revision(revision)))
                     .unwrap_or_default(),
+                full_bytes: self
+                    .batch_bytes
+                    .get(&node)
+                    .copied()
+                    .unwrap_or(MIN_BATCH_BYTES),
                 ack_ids: Vec::new(),
             });
             batches.len() - 1
@@ -212,8 +247,28 @@ impl ForwardHandler<'_> {
                 self.sessions
                     .pause_publisher(session, self.connections, self.turn);
             }
+            if self.forwarder.shares.is_busy(*node) {
+                self.charge_share(*node, message, publisher);
+            }
         }
         self.forwarder.routes.recycle_nodes(nodes);
+    }
+
+    fn charge_share(
+        &mut self,
+        node: NodeId,
+        message: &MessageRef<'_>,
+        publisher: Option<SessionKey>,
+    ) {
+        let entry = publisher.and_then(|session| self.sessions.get(session));
+        let Some(key) = entry.and_then(|entry| entry.connection) else {
+            return;
+        };
+        let bytes = message.topic.len() + message.properties.len() + message.payload.len();
+        if self.forwarder.shares.charge(node, key, bytes) {
+            self.connections
+                .pause(key, PauseReason::LinkBusy, self.turn);
+        }
     }
 
     /// Adds the message to the node's batch, as several copies if the group names exceed
@@ -230,7 +285,8 @@ impl ForwardHandler<'_> {
         let mut groups = groups;
         let mut hops = hops;
         loop {
-            if self.forwarder.batch_mut(node).writer.len() >= BATCH_FLUSH_BYTES {
+            let open = self.forwarder.batch_mut(node);
+            if open.writer.len() >= open.full_bytes {
                 self.send_batches();
             }
             let (chunk, remaining) = groups.split_at(groups_per_copy(groups));
@@ -277,6 +333,7 @@ impl ForwardHandler<'_> {
         self.forwarder.batches.push(PeerBatch {
             node,
             writer: BatchWriter::after(precondition),
+            full_bytes: MIN_BATCH_BYTES,
             ack_ids,
         });
         self.send_batches();
@@ -294,12 +351,13 @@ impl ForwardHandler<'_> {
                 None => Err(UnackedBatch::new(writer, ack_ids)),
             };
             match sent {
-                Ok(Queued { load, confirmed }) => {
-                    let congested = &mut self.forwarder.congested;
-                    if load != Load::Normal {
-                        congested.retain(|(other, _)| *other != node);
-                        congested.push((node, load));
-                    }
+                Ok(Queued {
+                    load,
+                    batch_bytes,
+                    confirmed,
+                }) => {
+                    self.forwarder.record_load(node, load);
+                    self.forwarder.batch_bytes.insert(node, batch_bytes);
                     if !confirmed.is_empty() {
                         let mailbox = &self.shared.mailboxes[self.turn.reactor().index()];
                         mailbox.push(ReactorEvent::PeerAcked(confirmed));

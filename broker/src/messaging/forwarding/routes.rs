@@ -3,6 +3,7 @@
 //! A route in the view maps a topic filter to a node or to the message log. For each matching
 //! group, a single node is chosen to get the message.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::mem;
 
@@ -188,7 +189,7 @@ impl Routes {
     pub(crate) fn forwarded_to(&self, command: &Command) -> Option<Box<ForwardedTo>> {
         let (topic, payload_hash) = match command {
             Command::Retain { topic, message, .. } => (topic, Some(content_hash(&message.payload))),
-            Command::ClearRetained { topic } => (topic, None),
+            Command::ClearRetained { topic, .. } => (topic, None),
             _ => return None,
         };
         self.has_peers.then(|| {
@@ -286,7 +287,8 @@ impl Routes {
                     }
                 };
                 let turn = (rotation, *selection_count);
-                if let Some(node) = selector.select(filter, nodes, local_node, members, turn) {
+                let nodes = without_suspended(nodes, has_connected_member, shared, view);
+                if let Some(node) = selector.select(filter, &nodes, local_node, members, turn) {
                     add_node(chosen, node).push(filter.clone());
                     excluded_groups.extend(local_group);
                 }
@@ -379,6 +381,24 @@ impl Routes {
         });
         destinations
     }
+}
+
+/// Removes the suspended nodes from a group's `nodes`, unless it has no other members.
+fn without_suspended<'a>(
+    nodes: &'a [NodeId],
+    has_local_member: bool,
+    shared: &Shared,
+    view: &ClusterView,
+) -> Cow<'a, [NodeId]> {
+    if !shared.peers.has_suspended() {
+        return Cow::Borrowed(nodes);
+    }
+    let mut active = nodes.to_vec();
+    active.retain(|node| !view.is_suspended(*node));
+    if active.is_empty() && !has_local_member {
+        return Cow::Borrowed(nodes);
+    }
+    Cow::Owned(active)
 }
 
 fn add_addressee<'a>(

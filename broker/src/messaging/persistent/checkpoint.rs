@@ -26,7 +26,7 @@ use crate::util::ids::{SessionHandle, SessionKey};
 
 /// How often sessions with new progress are checkpointed. Messages delivered since the last
 /// checkpoint are delivered again if this node fails.
-const CHECKPOINT_INTERVAL_MS: u64 = 2 * HEARTBEAT_INTERVAL.as_millis() as u64;
+const CHECKPOINT_INTERVAL_MS: u64 = HEARTBEAT_INTERVAL.as_millis() as u64;
 /// The shortest period, in which a client that keeps up can acknowledge what it had been sent.
 const MIN_CHECKPOINT_DELAY_MS: u64 = 50;
 /// A period ends this long before a heartbeat of the feed, which carries a replicant's cursors.

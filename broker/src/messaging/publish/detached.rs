@@ -64,7 +64,7 @@ impl PublishHandler<'_> {
             return self.turn.remove_will(due.id());
         }
         let waiter = Waiter::Will(Box::new(due.id()));
-        let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
+        let ack_id = self.publishes.pending_acks.add(waiter, 0);
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_persistent: will.is_persistent,
@@ -139,7 +139,7 @@ impl PublishHandler<'_> {
             return;
         }
         self.publishes.unconfirmed_events += 1;
-        let ack_id = self.publishes.pending_acks.add(Waiter::Event, 0, false);
+        let ack_id = self.publishes.pending_acks.add(Waiter::Event, 0);
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             ..PublishOrigin::default()
@@ -158,7 +158,7 @@ impl PublishHandler<'_> {
             reply,
             is_matched: false,
         };
-        let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
+        let ack_id = self.publishes.pending_acks.add(waiter, 0);
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_request: true,

@@ -31,7 +31,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
@@ -88,12 +88,6 @@ impl Publishes {
             unconfirmed_events: 0,
             undelivered_wills: Vec::new(),
         }
-    }
-
-    /// Returns the publishes received while this node was fenced. The caller must confirm or fail
-    /// each.
-    pub(crate) fn take_withheld(&mut self) -> Vec<PendingAckId> {
-        self.pending_acks.take_withheld()
     }
 }
 
@@ -262,10 +256,13 @@ impl PublishHandler<'_> {
         self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
         let retain = message.meta.retain.then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);
+            let publisher = entry.map(|entry| entry.session.client_id());
+            let publisher = publisher.or_else(|| will?.publisher());
             retained::retain_command(
                 shared,
                 message,
                 retained::owner(entry, will, message.topic),
+                publisher.cloned(),
                 now,
             )
         });
@@ -447,7 +444,7 @@ impl PublishHandler<'_> {
                 .append(message.topic, filters, append);
         }
         match plan.retain_action {
-            // Sends the ack now, unless it waits for peers, the log or the lease.
+            // Sends the ack now, unless it waits for peers or the log.
             RetainAction::NotRequested => self.confirm_locally(publisher),
             // The result of the retain command completes the publish.
             RetainAction::Propose => {}
@@ -527,8 +524,7 @@ impl PublishHandler<'_> {
             || plan.log_revision.is_some()
     }
 
-    /// Defers the ack, if necessary, until the peers and the log have confirmed the message and the
-    /// node is not fenced.
+    /// Defers the ack, if necessary, until the peers and the log have confirmed the message.
     fn expect_confirmations(
         &mut self,
         mut publisher: Publisher,
@@ -537,11 +533,10 @@ impl PublishHandler<'_> {
     ) -> Publisher {
         publisher.is_matched = is_matched;
         let remote_acks = plan.remote_acks();
-        let is_fenced = self.turn.is_fenced();
-        if remote_acks > 0 || is_fenced && plan.live != LiveDelivery::Done {
+        if remote_acks > 0 {
             let pending_acks = &mut self.publishes.pending_acks;
             let waiter = Waiter::Publish(publisher);
-            publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks, is_fenced));
+            publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks));
         }
         publisher
     }
@@ -626,7 +621,9 @@ impl PublishHandler<'_> {
         reply: Option<&Reply>,
     ) {
         match reply {
-            None => self.on_retain_failed(publisher, ReasonCode::ServerBusy),
+            None | Some(Reply::Rejected(Rejection::ClaimLost { .. })) => {
+                self.on_retain_failed(publisher, ReasonCode::ServerBusy);
+            }
             Some(Reply::Rejected(_)) => self.on_not_retained(publisher),
             Some(_) => {
                 if let Some(forwarded_to) = forwarded_to {

@@ -1,6 +1,5 @@
 //! Delays a publisher's PUBACK or PUBREC until the message has been confirmed by this node, by the
-//! peers it was forwarded to and, if persistent sessions need it, by the message log. While the
-//! node is fenced, the acks of new publishes are withheld too.
+//! peers it was forwarded to and, if persistent sessions need it, by the message log.
 
 use crate::util::Slab;
 use crate::util::ids::PendingAckId;
@@ -12,8 +11,6 @@ pub(super) struct PendingAcks<P> {
     entries: Slab<PendingAck<P>>,
     /// Distinguishes reuses of a slot, so that a late confirmation cannot match a newer publish.
     last_generation: u32,
-    /// Publishes received while this node was fenced.
-    withheld: Vec<PendingAckId>,
 }
 
 #[derive(Debug)]
@@ -29,18 +26,12 @@ impl<P> PendingAcks<P> {
         Self {
             entries: Slab::new(),
             last_generation: 0,
-            withheld: Vec::new(),
         }
     }
 
     /// Registers a publish that needs this node's confirmation and `remote_acks` more from peers or
-    /// the message log. If the node is fenced, the end of fencing counts as one more confirmation.
-    pub(super) fn add(
-        &mut self,
-        publisher: P,
-        remote_acks: usize,
-        is_fenced: bool,
-    ) -> PendingAckId {
+    /// the message log.
+    pub(super) fn add(&mut self, publisher: P, remote_acks: usize) -> PendingAckId {
         self.last_generation = self.last_generation.wrapping_add(1);
         let ack_id = PendingAckId {
             index: self.entries.next_index(),
@@ -49,11 +40,8 @@ impl<P> PendingAcks<P> {
         self.entries.insert(PendingAck {
             generation: ack_id.generation,
             publisher,
-            remaining: 1 + remote_acks + usize::from(is_fenced),
+            remaining: 1 + remote_acks,
         });
-        if is_fenced {
-            self.withheld.push(ack_id);
-        }
         ack_id
     }
 
@@ -89,10 +77,6 @@ impl<P> PendingAcks<P> {
         Some(&mut self.find(ack_id)?.publisher)
     }
 
-    pub(super) fn take_withheld(&mut self) -> Vec<PendingAckId> {
-        std::mem::take(&mut self.withheld)
-    }
-
     fn find(&mut self, ack_id: PendingAckId) -> Option<&mut PendingAck<P>> {
         let pending = self.entries.get_mut(ack_id.index)?;
         (pending.generation == ack_id.generation).then_some(pending)
@@ -104,23 +88,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ack_waits_for_this_node_each_destination_and_the_lease() {
+    fn ack_waits_for_this_node_and_each_destination() {
         let mut acks = PendingAcks::new();
-        let id = acks.add("publisher", 1, true);
+        let id = acks.add("publisher", 1);
         // This node, a peer that went down, and the peer that replaced it.
-        for extra in [0, 1, 0] {
+        for extra in [0, 1] {
             assert_eq!(acks.confirm(id, extra), None);
         }
-        assert_eq!(acks.take_withheld(), [id]);
         assert_eq!(acks.confirm(id, 0), Some("publisher"));
     }
 
     #[test]
     fn late_confirmation_does_not_match_a_newer_publish() {
         let mut acks = PendingAcks::new();
-        let old = acks.add("old", 1, false);
+        let old = acks.add("old", 1);
         assert_eq!(acks.remove(old), Some("old"));
-        let new = acks.add("new", 0, false);
+        let new = acks.add("new", 0);
         assert_eq!((new.index, acks.confirm(old, 0)), (old.index, None));
         assert_eq!(acks.confirm(new, 0), Some("new"));
     }

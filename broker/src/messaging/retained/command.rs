@@ -3,6 +3,7 @@
 use quorate_model::access::UserName;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
 use quorate_model::retained::{self, RetainedOwner};
+use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::RETAINED_EXPIRY_GRACE_MS;
 use quorate_model::state::command::Command;
@@ -41,13 +42,14 @@ pub(crate) fn retain_command(
     shared: &Shared,
     message: &MessageRef<'_>,
     owner: RetainedOwner,
+    publisher: Option<ClientId>,
     now: MonotonicTime,
 ) -> Command {
     let Ok(topic) = TopicName::new(message.topic) else {
         panic!("decoder accepted the invalid topic {:?}", message.topic);
     };
     match message.payload {
-        [] => Command::ClearRetained { topic },
+        [] => Command::ClearRetained { topic, publisher },
         payload => Command::Retain {
             topic,
             message: retained::Message {
@@ -57,6 +59,7 @@ pub(crate) fn retain_command(
                 expires: shared.stored_expiry(message.meta.expires, now),
             },
             owner,
+            publisher,
         },
     }
 }
@@ -70,6 +73,7 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmissio
         topic,
         message,
         owner,
+        ..
     } = command
     else {
         return false;
@@ -113,6 +117,7 @@ mod tests {
                 &shared,
                 &message(QoS::AtMostOnce, payload),
                 RetainedOwner::default(),
+                None,
                 now,
             )
         };

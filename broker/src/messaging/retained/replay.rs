@@ -263,9 +263,9 @@ impl ReplayHandler<'_> {
             are_held = hints.is_some_and(|hints| !hints.holders.is_empty());
         });
         let now = self.turn.now();
-        let lease_ms = self.shared.config.timing.lease.as_millis() as u64;
+        let timeout_ms = self.shared.config.timing.ordering_timeout().as_millis() as u64;
         let deadline = self.replays.hint_deadline;
-        let deadline = deadline.unwrap_or_else(|| now.plus_millis(lease_ms));
+        let deadline = deadline.unwrap_or_else(|| now.plus_millis(timeout_ms));
         self.replays.hint_deadline = are_held.then_some(deadline);
         are_held && now < deadline
     }

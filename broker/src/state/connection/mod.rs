@@ -72,6 +72,8 @@ pub(crate) struct Connection {
     has_failed: bool,
     /// The connection is closing, but the client must not see that yet.
     is_close_held: bool,
+    /// The connection uses TLS, and has not asked to start its handshake yet.
+    pub(crate) needs_handshake: bool,
     is_authenticated: bool,
     /// The connection can be closed at once to free its descriptor, because it has not
     /// authenticated or only lingers.
@@ -88,6 +90,10 @@ pub(crate) enum PauseReason {
     NodeFull,
     /// The client publishes faster than a peer or the message log can absorb.
     DestinationCongested,
+    /// The client has used its share of a busy link to a peer.
+    LinkBusy,
+    /// The connection waits to start its TLS handshake or its claim.
+    AwaitingAdmission,
     /// The client waits for its turn at a congested queue, or for the next slice of a large
     /// SUBSCRIBE or UNSUBSCRIBE.
     AwaitingTurn,
@@ -160,6 +166,7 @@ impl Connection {
             is_half_closed: false,
             has_failed: false,
             is_close_held: false,
+            needs_handshake: false,
             is_authenticated: false,
             is_sheddable: true,
             is_address_counted: false,
@@ -222,12 +229,21 @@ impl Connection {
         }
     }
 
-    /// Whether the client closed the connection during its login, and left no packet to handle.
-    fn has_abandoned_login(&self) -> bool {
-        matches!(self.phase, Phase::Authenticating(_))
-            && self.is_half_closed
-            && self.input.is_empty()
-            && self.socket.peek() == Peeked::Eof
+    pub(crate) fn awaits_admission(&self) -> bool {
+        self.pause == Some(PauseReason::AwaitingAdmission)
+    }
+
+    /// Whether the client closed the connection while it waited for admission or for its login, and
+    /// left no packet to handle.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        if !self.is_half_closed || !self.input.is_empty() {
+            return false;
+        }
+        if self.awaits_admission() {
+            // With layers, what is left in the socket is taken for their own messages.
+            return self.layers.is_some() || self.socket.peek() == Peeked::Eof;
+        }
+        matches!(self.phase, Phase::Authenticating(_)) && self.socket.peek() == Peeked::Eof
     }
 
     /// The identity of the client before it has authenticated.

@@ -59,7 +59,7 @@ pub(crate) struct PendingConnect {
     pub(crate) identity: Identity,
     /// The start of the CONNECT's user name, for the record of a refusal. It is unverified.
     pub(crate) user_name: Option<Box<str>>,
-    /// Held while the client waits to be authenticated.
+    /// Held while the client waits to be authenticated or admitted.
     pub(crate) charge: Option<Charge>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
     pub(crate) final_auth_data: Option<Vec<u8>>,

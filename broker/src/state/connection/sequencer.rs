@@ -4,7 +4,7 @@
 //! | packet | waits for |
 //! | --- | --- |
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
-//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2 or under rules, the lease |
+//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; above QoS 0 or under rules, the lease |
 //! | PUBLISH | also the will of the client's previous connection |
 //! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
 //! | SUBSCRIBE | also earlier SUBACKs, while `MAX_SUBSCRIBE_BYTES` await theirs |
@@ -43,8 +43,8 @@ pub(crate) struct PacketQueueBudget(usize);
 /// State outside the connection that packets may have to wait for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Barriers {
-    /// This node's lease may have expired, so another node may own the session. A QoS 2 message
-    /// accepted now could be delivered twice.
+    /// This node's lease may have expired, so another node may own the session. A message routed
+    /// now could also miss a subscription that has been granted without this node.
     pub(crate) is_fenced: bool,
     /// This node's users and rules may be outdated, so no message can be authorised.
     pub(crate) awaits_policy: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Barriers {
 impl Barriers {
     /// Whether the frame is a PUBLISH that this node must not accept for now.
     pub(crate) const fn refuses(self, frame: Frame<'_>) -> bool {
-        self.is_fenced && frame.is_qos2_publish() || self.awaits_policy && frame.is_publish()
+        self.is_fenced && frame.is_reliable_publish() || self.awaits_policy && frame.is_publish()
     }
 }
 
@@ -155,19 +155,16 @@ impl Sequencer {
         }
     }
 
-    /// Whether the queue starts with a QoS 2 PUBLISH, or a QoS 1 PUBLISH that awaits an UNSUBACK,
-    /// and no change has yet to take effect. While the node is fenced, a QoS 0 PUBLISH may overtake
-    /// such a queue, because MQTT orders messages only within a QoS level.
+    /// Whether the queue starts with a QoS 1 or 2 PUBLISH, and no change has yet to take effect.
+    /// While the node is fenced, a QoS 0 PUBLISH may overtake such a queue, because MQTT orders
+    /// messages only within a QoS level.
     pub(crate) fn waits_only_for_lease(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| {
             let front = queue.packets.front().map(QueuedPacket::frame);
             self.pending_changes == self.pending_removals
                 && !self.awaits_will
                 && queue.changes == 0
-                && front.is_some_and(|frame| {
-                    frame.is_qos2_publish()
-                        || frame.is_reliable_publish() && self.pending_removals > 0
-                })
+                && front.is_some_and(|frame| frame.is_reliable_publish())
         })
     }
 

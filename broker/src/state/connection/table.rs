@@ -421,6 +421,9 @@ impl Connections {
             deadline,
         };
         connection.is_close_held = false;
+        connection
+            .pause
+            .take_if(|reason| *reason == PauseReason::AwaitingAdmission);
         connection.sequencer.clear(&mut self.queue_budget);
         connection.input = Vec::new();
         // Protocol layers such as TLS and WebSocket may have closing messages of their own to send.
@@ -567,6 +570,15 @@ impl Connections {
         event.is_readable() || event.is_read_closed() || event.is_error()
     }
 
+    /// Returns true once for a connection that uses TLS, when it is about to be read for the first
+    /// time.
+    #[inline]
+    pub(crate) fn take_needs_handshake(&mut self, key: ConnectionKey) -> bool {
+        let connection = lookup(&mut self.slots, key);
+        let readable = connection.filter(|connection| !connection.is_paused());
+        readable.is_some_and(|connection| mem::take(&mut connection.needs_handshake))
+    }
+
     pub(crate) fn take_readable(&mut self) -> Vec<ConnectionKey> {
         mem::take(&mut self.readable)
     }
@@ -596,7 +608,7 @@ impl Connections {
         // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
         if connection.is_input_blocked() || waits_for_output {
-            if connection.has_abandoned_login() {
+            if connection.is_abandoned() {
                 turn.emit(Effect::Abort(key));
             }
             connection.may_have_unread = true;
@@ -841,7 +853,14 @@ impl Connections {
             match reason {
                 PauseReason::Stalled => self.unblock_failed_socket(key, turn),
                 PauseReason::Yielded => self.yielded.push(key),
-                PauseReason::AwaitingTurn => {}
+                // The read finds out whether the client has already gone.
+                PauseReason::AwaitingAdmission if connection.is_half_closed => {
+                    self.readable.push(key);
+                }
+                // The caller keeps track of these connections.
+                PauseReason::AwaitingAdmission
+                | PauseReason::AwaitingTurn
+                | PauseReason::LinkBusy => {}
                 _ => self.paused.push((key, reason)),
             }
         }
@@ -1040,7 +1059,7 @@ impl Connections {
 
     /// Flushes the packet queue if the connection is stalled and its socket has failed, so that the
     /// input that has already arrived can be read: it may end in a DISCONNECT. A fenced node skips
-    /// this, because flushing would drop the queued QoS 2 messages.
+    /// this, because flushing would drop the queued QoS 1 and 2 messages.
     fn unblock_failed_socket(&mut self, key: ConnectionKey, turn: &Turn) {
         let connection = &mut self.slots[key.slot];
         let is_stalled = connection.pause == Some(PauseReason::Stalled);

@@ -15,14 +15,14 @@ use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::GroupNumber;
 use quorate_mqtt::time::MonotonicTime;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, UnackedBatch};
 use crate::internode::proposals::{ProposalResult, ResyncGuard};
 use crate::state::connection::{Connection, Connections};
 use crate::state::session::{Sessions, Target};
-use crate::util::ids::{ConnectionKey, PendingAckId};
+use crate::util::ids::{ConnectionKey, LeasePeriod, PendingAckId};
 
 #[derive(Debug)]
 pub(crate) enum ReactorEvent {
@@ -93,10 +93,9 @@ pub(crate) enum ReactorEvent {
     /// Congestion has changed on a link to another node or in the queue of writes to a log shard,
     /// so paused publishers may be able to resume.
     BackpressureChanged,
-    /// An event from the cluster about one client. For a takeover, dropping the sender signals that
-    /// it has been handled.
-    Notice(Notice, Option<mpsc::Sender<()>>),
-    /// A node may have gone down, so CONNECTs that wait for it to hand over a client can proceed.
+    /// An event from the cluster about one client.
+    Notice(Notice),
+    /// A node may have failed, so CONNECTs that wait for it to hand over a client can proceed.
     MembersChanged,
     /// A query of the admin API.
     Inspect(Inspection),
@@ -110,7 +109,7 @@ pub(crate) enum ReactorEvent {
     /// example after the node has rejoined. The guard is dropped when that is done.
     Resync(ResyncGuard),
     /// This node's lease may have expired or been renewed.
-    LeaseChanged,
+    LeaseChanged(LeasePeriod),
     /// The monitor checks that the reactor is running, and the memory pressure may have changed.
     Probe,
     /// Disconnect all clients and tell them to use another server.

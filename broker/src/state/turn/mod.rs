@@ -37,7 +37,8 @@ pub(crate) struct Turn {
     now: MonotonicTime,
     /// The same time, for measuring latencies.
     polled_at: PreciseTime,
-    is_fenced: bool,
+    /// Set while the node is fenced, to the time from which it refuses new clients.
+    lease_lost_at: Option<MonotonicTime>,
     awaits_policy: bool,
     is_draining: bool,
     effects: Vec<Effect>,
@@ -61,7 +62,7 @@ impl Turn {
             reactor,
             now,
             polled_at: PreciseTime::default(),
-            is_fenced: false,
+            lease_lost_at: None,
             awaits_policy: false,
             is_draining: false,
             effects: Vec::new(),
@@ -104,11 +105,23 @@ impl Turn {
 
     /// Whether this node's lease may have expired, so that other nodes may own its clients.
     pub(crate) const fn is_fenced(&self) -> bool {
-        self.is_fenced
+        self.lease_lost_at.is_some()
     }
 
-    pub(crate) const fn set_fenced(&mut self, is_fenced: bool) {
-        self.is_fenced = is_fenced;
+    /// Whether the node has been fenced for so long that new clients should not wait for it.
+    pub(crate) fn has_lost_lease(&self) -> bool {
+        self.lease_lost_at.is_some_and(|at| at <= self.now)
+    }
+
+    /// Fences the reactor. The lease counts as lost if it has not returned within `patience_ms`.
+    pub(crate) fn fence(&mut self, patience_ms: u64) {
+        let lost_at = self.now.plus_millis(patience_ms);
+        self.lease_lost_at = Some(lost_at);
+        self.set_timer(lost_at, Timer::LeaseLost);
+    }
+
+    pub(crate) const fn unfence(&mut self) {
+        self.lease_lost_at = None;
     }
 
     /// Whether the cluster may have revoked rights without this node knowing, so that no publish

@@ -17,6 +17,7 @@ use quorate_broker::{
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
@@ -302,7 +303,7 @@ impl LocalControlPlane {
         }
         for (recipient, notice) in &applied.notices {
             if *recipient == NodeId::new(1) {
-                drop(self.peers.apply_notices(vec![notice.clone()]));
+                self.peers.apply_notices(vec![notice.clone()]);
             }
         }
         applied
@@ -337,6 +338,7 @@ fn founder() -> Member {
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }

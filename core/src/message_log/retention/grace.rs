@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::message_log::retention::budget::SETTLING_MS;
 
-/// Ten leases. A new leader starts it again, so that it does not run during an outage.
+/// Outlasts a suspension. A new leader starts it again, so that it does not run during an outage.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Applies instead to the messages that are not among the shard's newest, by size.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(SETTLING_MS);

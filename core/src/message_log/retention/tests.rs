@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use quorate_model::Target;
 use quorate_model::access::UserName;
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness as MemberLiveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
@@ -150,6 +151,7 @@ impl World {
             version: String::from("test"),
             incarnation: ORIGIN.incarnation,
             liveness: MemberLiveness::Up,
+            lease: Lease::default(),
             retiring: false,
         };
         world.commit(Command::Form {

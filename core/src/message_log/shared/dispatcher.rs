@@ -73,7 +73,7 @@ pub(super) trait Source {
     /// `None` if the group is not logged.
     fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor>;
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId>;
-    fn is_live(&self, origin: Origin) -> bool;
+    fn is_active(&self, origin: Origin) -> bool;
 }
 
 /// A group's cursor that is to be committed.
@@ -469,17 +469,17 @@ impl Dispatcher {
         matching.len()
     }
 
-    /// Closes silent sessions, removes the consumers on nodes that are down, and schedules reviews.
+    /// Closes silent sessions, removes the consumers on failed nodes, and schedules reviews.
     /// Must be called periodically, and followed by `step`.
     pub(super) fn tick(&mut self, source: &impl Source) {
         let now = Instant::now();
         self.consumers.retain(|id, consumer| {
-            let is_live = source.is_live(id.origin);
-            if !is_live || consumer.is_open && consumer.last_seen + SESSION_TIMEOUT <= now {
+            let is_active = source.is_active(id.origin);
+            if !is_active || consumer.is_open && consumer.last_seen + SESSION_TIMEOUT <= now {
                 consumer.close();
                 self.to_review.extend(&consumer.groups);
             }
-            is_live
+            is_active
         });
         let expired = self.recovery_deadline.take_if(|deadline| *deadline <= now);
         if expired.is_some() {

@@ -25,7 +25,6 @@ use crate::message_log::Shard;
 use crate::message_log::tail::{MAX_WAIT, idle_deadline};
 use crate::peers::client::Peers;
 use crate::state::core::Core;
-use crate::state::members::is_live;
 
 /// Timeout for a fetch forwarded to the leader. Must exceed `MAX_WAIT`.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(800);
@@ -89,13 +88,14 @@ impl Source for ShardSource<'_> {
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId> {
         self.core.read_local(|state| {
             let view = state.view();
-            let nodes = view.members().map(|member| member.id);
+            let serving = view.members().filter(|member| member.is_serving());
+            let nodes = serving.map(|member| member.id);
             nodes.filter(|node| view.has_route(*node, group)).collect()
         })
     }
 
-    fn is_live(&self, origin: Origin) -> bool {
-        self.core.read_local(|state| is_live(state, origin))
+    fn is_active(&self, origin: Origin) -> bool {
+        self.core.read_local(|state| state.view().is_active(origin))
     }
 }
 
@@ -133,7 +133,11 @@ pub(crate) async fn serve(
 /// Checks with a quorum that this core still leads the shard. Also ensures that a new leader has
 /// applied all the messages that its predecessor may have assigned.
 async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
-    let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, shard.replica.confirm_leadership());
+    let timing = shard.replica.group().config.timing;
+    let confirmed = tokio::time::timeout(
+        timing.with_latency(CONFIRM_TIMEOUT),
+        shard.replica.confirm_leadership(),
+    );
     match confirmed.await {
         Ok(Ok(())) => Ok(()),
         _ => Err(FeedRefusal::unavailable(
@@ -215,7 +219,8 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
     }
     confirm_leadership(shard).await?;
     let end = shard.end_offset();
-    let read = core.read_with_timeout(CONFIRM_TIMEOUT, |_| ()).await;
+    let timeout = core.config().timing.with_latency(CONFIRM_TIMEOUT);
+    let read = core.read_with_timeout(timeout, |_| ()).await;
     let revision = read.map_err(FeedRefusal::unavailable)?.revision;
     let mut current = shard.dispatcher.current.lock().await;
     if !is_started(&current) {

@@ -85,7 +85,7 @@ impl Source for Log {
         self.nodes_up.iter().copied().map(NodeId::new).collect()
     }
 
-    fn is_live(&self, origin: Origin) -> bool {
+    fn is_active(&self, origin: Origin) -> bool {
         self.nodes_up.contains(&origin.node.get())
     }
 }

@@ -17,8 +17,13 @@ async fn core_with_a_hung_broker_is_marked_down_once() {
     wait_until("the core has a lease", has_lease).await;
     let incarnation = node.identity().incarnation;
     machines[2].hang_broker();
-    wait_until("the next incarnation has a lease", || {
-        node.identity().incarnation > incarnation && has_lease()
+    // It keeps in contact, and so is not marked down again.
+    wait_until("the next incarnation is suspended", || {
+        let Some(core) = node.core().filter(|_| node.is_up()) else {
+            return false;
+        };
+        let is_suspended = core.read_local(|state| state.view().is_suspended(core.node()));
+        is_suspended && core.config().incarnation > incarnation
     })
     .await;
     stop_all(nodes).await;

@@ -187,17 +187,15 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicant_cannot_remove_members_or_renew_their_leases() {
+async fn replicant_cannot_remove_members_or_report_their_progress() {
     let fixture = Fixture::start().await;
     let node = fixture.core_id;
     let name = NodeName::new("seed@127.0.0.1").unwrap();
-    let incarnations = Vec::new();
     let applied = vec![(node, Revision::new(9))];
     for request in [
         ControlRequest::Leave { node },
         ControlRequest::Leave { node: REPLICANT },
         ControlRequest::ForceLeave { name },
-        ControlRequest::RenewLeases { incarnations },
         ControlRequest::Progress { applied },
     ] {
         let response = fixture.call(Service::Control, request.encode()).await;
@@ -262,7 +260,6 @@ async fn heartbeat_commits_only_the_cursors_of_its_sender() {
     let report = FeedReport {
         processed: Revision::default(),
         awaited: Revision::default(),
-        lease_seq: 1,
         heartbeat: Some(Heartbeat { cursors }),
     };
     assert!(feed.report(report.encode().into()));

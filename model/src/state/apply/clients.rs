@@ -1,7 +1,7 @@
 //! Command handlers for client ID ownership and wills.
 //!
-//! A client ID moves to another node only once its owner has closed the client's connection or is
-//! down. Until then, a claim waits for a *handover*.
+//! A client ID moves to another node only once its owner has closed the client's connection, or is
+//! suspended or down. Until then, a claim waits for a *handover*.
 //!
 //! Wills are stored with the claim, so that another node can publish them if the owner fails. Such
 //! a will gets a *due* time, when its delay ends. It is then *offered* to a live node, which must
@@ -12,6 +12,7 @@
 use std::mem;
 
 use crate::access::UserName;
+use crate::cluster::member::Member;
 use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId, Origin};
 use crate::limits::MAX_CLAIM_BYTES;
@@ -75,7 +76,7 @@ pub(super) fn request_handover(
     if !rules::may_claim(owner, expected_epoch, tx.revision) {
         return None;
     }
-    let connected = owner.filter(|owner| owner.is_connected && owner.node != requester);
+    let connected = owner.filter(|owner| needs_handover(tx, owner));
     let Some(mut owner) = connected.cloned() else {
         return await_will(tx, client);
     };
@@ -90,13 +91,33 @@ pub(super) fn request_handover(
     Some(Origin { node, incarnation })
 }
 
+/// Whether another node than the sender may be serving the client.
+fn needs_handover(tx: &Transaction<'_>, owner: &Owner) -> bool {
+    owner.is_connected && owner.node != tx.origin.node && tx.view.is_active(owner.origin())
+}
+
+/// Rejects the retained message of a client that another node has taken over. The sender was then
+/// suspended, and its message must not replace those of the client's new connection.
+pub(super) fn check_publisher(
+    tx: &Transaction<'_>,
+    publisher: Option<&ClientId>,
+) -> Result<(), Rejection> {
+    let owner = publisher.and_then(|client| tx.core.owner(client));
+    let has_moved = owner
+        .is_some_and(|owner| owner.node != tx.origin.node && tx.view.is_active(owner.origin()));
+    if has_moved {
+        return Err(claim_lost(owner));
+    }
+    Ok(())
+}
+
 /// Makes a claim wait for a will of the client that another node has taken. Otherwise that will
 /// could follow, and as a retained message replace, the messages of the new connection.
 fn await_will(tx: &mut Transaction<'_>, client: &ClientId) -> Option<Origin> {
     let (id, taken) = tx.core.will_taken_by_other(client, tx.origin)?;
     let id = id.clone();
     let mut taken = taken.clone();
-    let is_abandoned = !is_up(tx, taken.publisher);
+    let is_abandoned = !tx.view.is_active(taken.publisher);
     // Beyond the budget, the will is left to the leader's next offer.
     if is_abandoned && tx.claimed_bytes < MAX_CLAIM_BYTES {
         tx.claimed_bytes += taken.size(client);
@@ -118,7 +139,7 @@ fn add_waiter(waiters: &mut Box<[NodeId]>, node: NodeId) {
     }
 }
 
-/// Tells the `waiters` to claim the client again. A node that goes down notifies none of them:
+/// Tells the `waiters` to claim the client again. A node that fails notifies none of them:
 /// they see that in their view.
 pub(super) fn complete_handover(tx: &mut Transaction<'_>, client: &ClientId, waiters: &[NodeId]) {
     for node in waiters {
@@ -141,10 +162,6 @@ pub(super) fn disconnect(tx: &mut Transaction<'_>, client: &ClientId) -> Box<[No
     let waiters = mem::take(&mut owner.waiters);
     tx.core.set_owner(client, owner);
     waiters
-}
-
-fn is_up(tx: &Transaction<'_>, origin: Origin) -> bool {
-    tx.view.tables.is_up(origin)
 }
 
 /// Grants a claim without a session. The reply carries the previous connection's will, if any.
@@ -206,13 +223,17 @@ pub(super) fn transfer_ownership(
     let epoch = Epoch::new(tx.revision);
     let current_owner = tx.core.owner(client);
     if let Some(previous) = current_owner {
-        assert_replaceable(previous, tx.origin.node, epoch);
+        assert_replaceable(tx, previous, epoch);
     }
     let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     if let Some(previous) = current_owner.filter(|previous| previous.node != tx.origin.node) {
-        let client = client.clone();
-        let notice = Notice::TakenOver { client, epoch };
+        let notice = Notice::TakenOver {
+            client: client.clone(),
+            epoch,
+        };
         tx.notices.push((previous.node, notice));
+        tx.core
+            .announce_lost_connection(client, &tx.view.tables, tx.time);
     }
     let owner = Owner {
         node: tx.origin.node,
@@ -240,12 +261,13 @@ pub(super) fn transfer_ownership(
     (epoch, previous_will)
 }
 
-/// Asserts that a claim by `claimant` at `epoch` cannot leave the client on two nodes at once.
-fn assert_replaceable(previous: &Owner, claimant: NodeId, epoch: Epoch) {
+/// Asserts that the sender's claim at `epoch` cannot leave the client served by two nodes at once.
+fn assert_replaceable(tx: &Transaction<'_>, previous: &Owner, epoch: Epoch) {
     assert_ne!(previous.epoch, epoch, "two owners share an epoch");
     assert!(
-        previous.node == claimant || !previous.is_connected,
-        "node {claimant} took a connected client from {previous:?} without a handover"
+        !needs_handover(tx, previous),
+        "node {} took a connected client from {previous:?} without a handover",
+        tx.origin.node
     );
 }
 
@@ -264,10 +286,10 @@ pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch)
     Ok(Reply::Done)
 }
 
-/// Makes the requesting node the will's publisher, unless another live node is.
+/// Makes the requesting node the will's publisher, unless another active node is.
 pub(super) fn take_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResult {
     let (will, waiters) = match tx.core.rows.taken_wills.get(id).cloned() {
-        Some(taken) if taken.publisher != tx.origin && is_up(tx, taken.publisher) => {
+        Some(taken) if taken.publisher != tx.origin && tx.view.is_active(taken.publisher) => {
             return Err(Rejection::NoSuchWill);
         }
         Some(taken) => (taken.will, taken.waiters),
@@ -320,11 +342,11 @@ fn remove_stored_will(tx: &mut Transaction<'_>, id: &WillId) -> Result<StoredWil
 }
 
 /// Offers a bounded number of wills and schedules them to be offered again. A will whose publisher
-/// is up is offered to that node, which may have lost its reply or failed to publish it. The others
+/// is active is offered to that node, which may have lost its reply or failed to publish it. The others
 /// go to node `to`.
 pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult {
     let member = tx.view.member(to);
-    if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
+    if !member.is_some_and(Member::is_serving) {
         return Err(Rejection::NotAMember { node: to });
     }
     let next_offer = tx.time.plus_millis(WILL_REOFFER_DELAY_MS);
@@ -341,7 +363,7 @@ pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult
             tx.core.set_will(&id.client, stored);
         } else if let Some((id, mut taken)) = tx.core.oldest_overdue_will(tx.time) {
             bytes += taken.size(&id.client);
-            let recipient = if is_up(tx, taken.publisher) {
+            let recipient = if tx.view.is_active(taken.publisher) {
                 taken.publisher.node
             } else {
                 to

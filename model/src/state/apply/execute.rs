@@ -4,7 +4,7 @@
 use crate::session::will::WillId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, alarms, authorities, bans_and_settings, clients, clock, groups, hints,
+    access, admin, alarms, authorities, bans_and_settings, clients, clock, groups, hints, leases,
     membership, placement, quotas, rebalance, routes_and_retained, session_drops, sessions, tokens,
     upgrade,
 };
@@ -57,11 +57,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::MemberDown { node, incarnation } => {
             membership::member_down(tx, *node, *incarnation)
         }
-        Command::ExpireLease {
-            node,
-            incarnation,
-            decided_at,
-        } => membership::expire_lease(tx, *node, *incarnation, *decided_at),
+        Command::AcquireLease { duration_ms } => leases::acquire(tx, *duration_ms),
+        Command::SuspendLease(suspension) => leases::suspend(tx, suspension),
+        Command::ExpireLease { node, lease } => leases::expire(tx, *node, *lease),
         Command::ReportHints { peer, status } => hints::report(tx, *peer, *status),
         Command::RetireMember { node, requested_by } => {
             membership::retire_member(tx, *node, *requested_by)
@@ -101,8 +99,13 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             topic,
             message,
             owner,
-        } => routes_and_retained::retain(tx, topic, message, owner),
-        Command::ClearRetained { topic } => routes_and_retained::clear_retained(tx, topic),
+            publisher,
+        } => clients::check_publisher(tx, publisher.as_ref())
+            .and_then(|()| routes_and_retained::retain(tx, topic, message, owner)),
+        Command::ClearRetained { topic, publisher } => {
+            clients::check_publisher(tx, publisher.as_ref())
+                .and_then(|()| routes_and_retained::clear_retained(tx, topic))
+        }
         Command::Barrier => Ok(Reply::Done),
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
+use crate::cluster::lease::Lease;
 use crate::cluster::member::{Liveness, Member, exceeded_attribute_limit};
 use crate::cluster::{Cluster, ClusterName, rules};
-use crate::ids::{ClusterId, Incarnation, NodeId, Origin, Revision};
+use crate::ids::{ClusterId, Incarnation, NodeId, Origin};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::apply::{hints, tokens, upgrade};
@@ -116,6 +117,7 @@ pub(super) fn add_member(
         max_version: tx.view.cluster_version(),
         incarnation: Incarnation::new(0),
         liveness: Liveness::Down { since: tx.time },
+        lease: Lease::default(),
         retiring: false,
     }));
     tx.record_event(EventKind::Admitted {
@@ -167,7 +169,7 @@ pub(super) fn member_up(
     let has_changed =
         is_new_incarnation || member.addresses != addresses || member.version != version;
     let name = member.name.clone();
-    let member = Member {
+    let mut member = Member {
         addresses: addresses.to_vec(),
         version: version.to_owned(),
         max_version,
@@ -176,6 +178,10 @@ pub(super) fn member_up(
         ..member.clone()
     };
     if is_new_incarnation {
+        member.lease = Lease {
+            id: tx.revision,
+            ..Lease::default()
+        };
         end_incarnation(tx, node);
     }
     tx.emit(Change::MemberSet(member));
@@ -188,21 +194,6 @@ pub(super) fn member_up(
         });
     }
     Ok(Reply::Done)
-}
-
-/// Marks the incarnation down because the leader found that its lease had expired. Fails unless
-/// this entry is in the same Raft term as `decided_at`: a later leader may have renewed the lease.
-pub(super) fn expire_lease(
-    tx: &mut Transaction<'_>,
-    node: NodeId,
-    incarnation: Incarnation,
-    decided_at: Revision,
-) -> CommandResult {
-    if decided_at < tx.core.rows.term_start {
-        Err(Rejection::StaleLeaseExpiry)
-    } else {
-        member_down(tx, node, incarnation)
-    }
 }
 
 pub(in crate::state) fn member_down(

@@ -27,6 +27,7 @@ mod clock;
 pub(crate) mod execute;
 pub(crate) mod groups;
 mod hints;
+mod leases;
 pub(crate) mod membership;
 pub(crate) mod placement;
 mod quotas;

@@ -108,6 +108,10 @@ pub(super) fn claim_session(
     let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
     let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
     tx.core.rows.reactor_cursors.detach(&mut session);
+    // A session that is still connected elsewhere has a suspended owner, and no final checkpoint.
+    if session.expires.is_none() && previous_reader != Some(tx.origin.node) {
+        session.mark_owner_lost(tx.time);
+    }
     if session.user.as_ref() != user {
         session.user = user.cloned();
         session.user_since = tx.revision;

@@ -105,7 +105,7 @@ pub(in crate::state) struct Header {
     /// `None` if the cluster has not been formed yet.
     pub cluster: Option<Cluster>,
     pub voters: Vec<NodeId>,
-    pub term_start: Revision,
+    pub voters_changed_at: Revision,
     pub config: ConfigOverrides,
 }
 
@@ -116,7 +116,7 @@ pub(in crate::state) struct HeaderV1 {
     time: Timestamp,
     cluster: Option<Cluster>,
     voters: Vec<NodeId>,
-    term_start: Revision,
+    voters_changed_at: Revision,
 }
 
 impl From<HeaderV1> for Header {
@@ -127,7 +127,7 @@ impl From<HeaderV1> for Header {
             time: header.time,
             cluster: header.cluster,
             voters: header.voters,
-            term_start: header.term_start,
+            voters_changed_at: header.voters_changed_at,
             config: ConfigOverrides::default(),
         }
     }
@@ -146,7 +146,7 @@ impl Header {
             time: self.time,
             cluster: self.cluster,
             voters: self.voters,
-            term_start: self.term_start,
+            voters_changed_at: self.voters_changed_at,
         })
     }
 }

@@ -122,7 +122,7 @@ impl Restorer {
         self.view.cluster = header.cluster;
         self.view.config = header.config;
         self.core.voters = header.voters.into_iter().collect();
-        self.core.term_start = header.term_start;
+        self.core.voters_changed_at = header.voters_changed_at;
         self.progress = Progress {
             revision: header.revision,
             chain_hash: header.chain_hash,

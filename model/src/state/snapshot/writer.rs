@@ -47,7 +47,7 @@ impl StateSnapshot {
             time: progress.time,
             cluster: view.cluster.clone(),
             voters: core.voters.iter().copied().collect(),
-            term_start: core.term_start,
+            voters_changed_at: core.voters_changed_at,
             config: view.config.clone(),
         };
         let chunks: Box<dyn Iterator<Item = _> + Send + Sync> = match header.into_v1() {

@@ -1,17 +1,9 @@
-//! Tests of membership commands in the cluster state machine: joining, leaving, lease expiry and
-//! the event log.
+//! Tests of membership commands in the cluster state machine: joining, leaving and the
+//! event log.
 
 use super::*;
 use crate::cluster::candidate::JoinCredential;
 use crate::limits::{MAX_CORES, MAX_EVENTS};
-
-fn expire_lease(node: u64, decided_at: Revision) -> Command {
-    Command::ExpireLease {
-        node: NodeId::new(node),
-        incarnation: Incarnation::new(1),
-        decided_at,
-    }
-}
 
 fn voters(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
@@ -262,22 +254,6 @@ fn events_of_one_entry_keep_their_order() {
     ];
     assert_eq!(cluster.event_log(), expected);
     assert_eq!(cluster.snapshot_round_trip().events().count(), 4);
-}
-
-#[test]
-fn lease_expiry_is_valid_for_exactly_the_term_of_its_decision() {
-    let mut cluster = TestCluster::formed();
-    let decided_at = cluster.state.revision();
-    // A new leader begins its term, and may renew the lease.
-    let term_start = decided_at.next();
-    cluster.state.skip(term_start);
-    cluster.state = cluster.snapshot_round_trip();
-    cluster.rejects(expire_lease(2, decided_at), &Rejection::StaleLeaseExpiry);
-    assert!(cluster.member(2).is_up());
-    // A slow commit does not invalidate the new leader's own decision.
-    cluster.time += 60_000;
-    cluster.accepts(expire_lease(2, term_start));
-    assert!(!cluster.member(2).is_up());
 }
 
 #[test]

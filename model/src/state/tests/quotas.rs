@@ -68,6 +68,7 @@ fn neither_a_client_nor_a_principal_can_fill_the_retained_store() {
     let larger = retain_as(fleet, 0, "0/0", 40_000);
     assert!(cluster.run(larger.clone()).into_result().is_err());
     cluster.accepts(Command::ClearRetained {
+        publisher: None,
         topic: topic("0/1"),
     });
     cluster.accepts(larger);

@@ -274,7 +274,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
         4 => (topic(), message(), retained_owner()).prop_map(
-            |(topic, message, owner)| Command::Retain { topic, message, owner }
+            |(topic, message, owner)| Command::Retain { publisher: None, topic, message, owner }
         ),
         1 => quotas().prop_map(Command::SetQuotas),
         1 => (0..3_u8).prop_map(|shards| Command::CreateLog { shards, replication: 2 }),
@@ -282,7 +282,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => alarm().prop_map(Command::ClearAlarm),
         1 => (1..9_u32).prop_map(|rate| Command::StartRebalance { rate }),
         1 => (-2..2_i64).prop_map(|millis| Command::SetClockOffset { millis }),
-        2 => topic().prop_map(|topic| Command::ClearRetained { topic }),
+        2 => topic().prop_map(|topic| Command::ClearRetained { publisher: None, topic }),
         4 => ("[abc]", "[a-z]{0,40}").prop_map(|(key, value)| Command::SetSetting { key, value }),
         1 => "[abc]".prop_map(|key| Command::RemoveSetting { key }),
         2 => (subject(), "[a-z]{0,9}", prop::option::of(1..9_u64)).prop_map(

@@ -28,7 +28,7 @@ impl AccessSource {
 /// A change to users or rules that holds on every serving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Applied {
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }
 

@@ -217,7 +217,7 @@ pub struct RuleCreated {
     pub protects_group: bool,
     /// An earlier rule that decides the same requests, so that the new one never matches.
     pub shadowed_by: Option<RuleInfo>,
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }
 
@@ -243,7 +243,7 @@ pub struct RulesImported {
     pub removed: u64,
     /// Whether the cluster has had no rules before, so that the import made the default deny.
     pub first_rule: bool,
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }
 

@@ -89,7 +89,7 @@ pub enum NodeState {
     Ready,
     /// A replicant whose copy of the cluster state is missing or far behind.
     CatchingUp,
-    /// A replicant whose lease may have expired. It acknowledges nothing until it rejoins.
+    /// A replicant whose lease may have expired. It acknowledges nothing until it has a new one.
     Fenced,
     /// A node that is stopped or did not respond.
     Down,

@@ -53,7 +53,7 @@ pub struct SessionsDropped {
     pub dropped: u64,
     /// False if the cluster is still deleting them. None of them can be resumed meanwhile.
     pub complete: bool,
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }
 

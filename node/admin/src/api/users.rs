@@ -53,7 +53,7 @@ pub struct UserCreated {
     pub id: String,
     /// Whether this is the first user that the cluster has had, which ends anonymous access.
     pub first_user: bool,
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }
 
@@ -97,6 +97,6 @@ pub struct UsersImported {
     pub replaced: u64,
     /// Whether these are the first users that the cluster has had, which ends anonymous access.
     pub first_user: bool,
-    /// Nodes that are down, and get the change when they rejoin.
+    /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
 }

@@ -157,7 +157,10 @@ async fn delete_retained(
             });
         let mut commands: Vec<_> = batch
             .cloned()
-            .map(|topic| Command::ClearRetained { topic })
+            .map(|topic| Command::ClearRetained {
+                publisher: None,
+                topic,
+            })
             .collect();
         let is_first_batch = deleted == 0;
         deleted += commands.len();

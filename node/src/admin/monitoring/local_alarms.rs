@@ -1,5 +1,5 @@
-//! The alarms that a node raises about itself: its clock, its file descriptors and the connections
-//! that it refuses. It sends them with its report.
+//! The alarms that a node raises about itself: its clock, its network, its file descriptors and
+//! the connections that it refuses. It sends them with its report.
 
 use quorate_admin::api::Alarm;
 use quorate_admin::api::Severity::{Critical, Warning};
@@ -59,6 +59,25 @@ pub(super) fn clock(cluster: &ClusterHandle, is_leader: bool) -> Option<Alarm> {
             direction(step_ms)
         ),
         "Check that they are right now. Messages and sessions expire on time.",
+    ))
+}
+
+pub(super) fn latency(cluster: &ClusterHandle) -> Option<Alarm> {
+    let (peer, round_trip) = cluster.transport()?.excessive_round_trip()?;
+    let mut name = None;
+    cluster.view(|view| name = view.member(peer).map(|member| member.name.clone()));
+    let name = name?;
+    let round_trip_ms = round_trip.as_millis();
+    let interval_ms = cluster.timing().heartbeat_interval.as_millis();
+    Some(alarm(
+        "high_latency",
+        Warning,
+        format!(
+            "A round trip to {name} takes {round_trip_ms} ms, too long for heartbeats every \
+             {interval_ms} ms"
+        ),
+        "Check the network and the CPU of both nodes, or set `cluster.heartbeat_interval` to at \
+         least 1.5 times the round trip on all nodes.",
     ))
 }
 

@@ -156,7 +156,10 @@ fn lease_check(node: &LocalNode, deadline: Option<Instant>) -> HealthCheck {
     let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let (ok, detail) = match remaining {
         None => (false, "not acquired since starting or rejoining".to_owned()),
-        Some(left) if left.is_zero() => (false, "expired; no leader has renewed it".to_owned()),
+        Some(left) if left.is_zero() => (
+            false,
+            "expired; no majority of the cores has renewed it".to_owned(),
+        ),
         Some(_) if is_broker_fenced => (false, "acquired, but not yet in use".to_owned()),
         Some(left) => (true, format!("{:.1}s remaining", left.as_secs_f64())),
     };

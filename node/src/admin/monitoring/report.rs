@@ -100,6 +100,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let mut alarms = expiry::local_alarms(node);
     let is_leader = status.leader == Some(status.node);
     alarms.extend(local_alarms::clock(&node.cluster, is_leader));
+    alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     let mut report = Report {
         state: node_state(status.role),

@@ -175,7 +175,7 @@ fn revocation_waits_for_the_lease_of_a_paused_replicant() {
     let removal = core.cli("acl remove 1 --yes");
     removal.expect_success();
     // The lease was last renewed shortly before the pause.
-    assert!(paused_at.elapsed() > Timing::DEFAULT.lease / 2);
+    assert!(paused_at.elapsed() > Timing::DEFAULT.lease() / 2);
     // Only a node that the leader has marked down is named.
     assert_contains(&removal.stderr, &format!("rejoin: {}\n", paused.name));
 

@@ -1,12 +1,12 @@
 //! Checks that clients of healthy nodes stay connected, and that their CONNECT, SUBSCRIBE and
 //! PUBLISH packets are answered within the limits of the availability table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{Limit, ONE_LEASE, Operation, Row, UNAFFECTED};
+use super::limits::{Limit, Operation, Row, UNAFFECTED};
 use super::requests::{self, Request};
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::history::Micros;
@@ -192,35 +192,28 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
     let mut sum: Micros = 0;
     let mut recovered_at: Option<Micros> = None;
     let mut outages = Vec::new();
-    // Indexes of the outages that make the request wait for a lease, and for an election.
-    let mut leases = BTreeSet::new();
-    let mut elections = BTreeSet::new();
     for (index, outage) in tolerance.outages.iter().enumerate() {
         if !outage.overlaps(request.since, until) {
             continue;
         }
         outages.push(index);
+        let mut by_node = BTreeMap::<&Option<String>, Micros>::new();
         for (row, node) in &outage.rows {
             let needs_lease = node
                 .as_deref()
                 .is_some_and(|node| request.needs_lease(node));
             match row.limit(column, needs_lease) {
-                Limit::Within(limit) => sum += limit,
+                Limit::Within(limit) => {
+                    let highest = by_node.entry(node).or_default();
+                    *highest = limit.max(*highest);
+                }
                 Limit::Waits { after } if outage.span.start + after <= until => {
                     recovered_at = recovered_at.max(Some(outage.span.end));
                 }
                 Limit::Waits { .. } | Limit::Unaffected => {}
             }
-            if *row == Row::Replicant && needs_lease {
-                leases.insert(index);
-            } else if matches!(row, Row::Core | Row::PlannedStop) {
-                elections.insert(index);
-            }
         }
-    }
-    // A new leader restarts the timer of every lease.
-    if !leases.is_empty() {
-        sum += ONE_LEASE * elections.difference(&leases).count() as Micros;
+        sum += by_node.values().sum::<Micros>();
     }
     let wait = recovered_at.map_or(0, |at| at - request.since);
     Allowance {
@@ -275,15 +268,15 @@ mod tests {
             (&[("rep2", Crash)], "plain", 1_000),
             (&[("rep2", Crash)], "connect", 1_000),
             (&[("rep2", Crash)], "subscribe 0", 1_000),
-            (&[("rep2", Crash)], "subscribe 1", 8_000),
-            (&[("rep2", Unreachable)], "takeover", 8_000),
+            (&[("rep2", Crash)], "subscribe 1", 2_000),
+            (&[("rep2", Unreachable)], "takeover", 2_000),
             (&[("rep3", Unreachable)], "takeover", 1_000),
             (&[("core1", Crash)], "plain", 250),
             (&[("core1", SlowDisk)], "plain", 250),
             (&[("core1", SlowDisk)], "stored", 1_500),
             (&[("core1", Crash)], "subscribe 1", 1_500),
             (&[("rep2", Crash), ("core1", Crash)], "plain", 2_500),
-            (&[("rep2", Crash), ("core1", Crash)], "takeover", 17_500),
+            (&[("rep2", Crash), ("core1", Crash)], "takeover", 3_500),
         ];
         for (faults, request, limit_ms) in cases {
             assert!(
@@ -304,7 +297,7 @@ mod tests {
         assert!(!is_late(&[("rep2", Delay)], "plain", 20_000));
         assert!(!is_late(majority, "stored", 20_000));
         // The leases have not expired yet.
-        assert!(is_late(majority, "plain", 1_000));
+        assert!(is_late(majority, "plain", 400));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! The limits of overlapping faults add up, and each failed node counts as one fault. A node with
-//! both roles counts as a replicant and as a core.
+//! both roles has the higher of the limits for a replicant and for a core.
 
 use std::fmt;
 
@@ -14,14 +14,11 @@ use crate::history::Micros;
 /// The limit for an operation that no fault affects. It is the strictest limit in the table.
 pub(super) const UNAFFECTED: Micros = SECOND / 4;
 const ELECTION: Micros = 3 * SECOND / 2;
-/// How long after its last renewal a node is marked down.
-pub(super) const LEASE_EXPIRY: Micros = 6 * SECOND;
-/// The wait for an unreachable node to be marked down. Its last renewal may reach the leader a
-/// second late, the leader checks leases twice a second, and the decision must be committed.
-pub const ONE_LEASE: Micros = LEASE_EXPIRY + 2 * SECOND;
-/// How much of its lease a node certainly has left when the cores lose their majority: 5.5 s, less
-/// the renewal interval, a relayed renewal and an election.
-const REMAINING_LEASE: Micros = 2 * SECOND;
+/// The wait for a failed node to be suspended.
+pub const FAILOVER: Micros = 2 * SECOND;
+/// How much of its lease a node certainly has left when the cores lose their majority: 1.2 s, less
+/// the longest interval between renewals.
+const REMAINING_LEASE: Micros = SECOND / 2;
 
 /// A column of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -60,11 +57,11 @@ pub(super) enum Limit {
 
 impl Row {
     /// `needs_lease` tells whether it is unsafe to complete the operation until the failed node has
-    /// been marked down.
+    /// been suspended.
     pub(super) const fn limit(self, operation: Operation, needs_lease: bool) -> Limit {
         match (self, operation) {
             (Self::PlannedStop, _) => Limit::Within(SECOND / 4),
-            (Self::Replicant, _) if needs_lease => Limit::Within(ONE_LEASE),
+            (Self::Replicant, _) if needs_lease => Limit::Within(FAILOVER),
             (Self::Replicant, _) => Limit::Within(SECOND),
             (Self::Core, Operation::Publish) => Limit::Unaffected,
             (Self::Core, _) => Limit::Within(ELECTION),

@@ -39,7 +39,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 pub use self::availability::{Stall, stalls};
-pub use self::limits::{ONE_LEASE, Operation};
+pub use self::limits::{FAILOVER, Operation};
 pub use self::tolerance::Tolerance;
 use crate::history::{Micros, ReceivedMessage};
 use crate::indexed::{IndexedHistory, SentMessage, Session};

@@ -50,7 +50,7 @@ impl<'a> Request<'a> {
         self.until.saturating_sub(self.since)
     }
 
-    /// Whether the request must wait for `node` to be marked down if that node is unreachable.
+    /// Whether the request must wait for `node` to be suspended if that node is unreachable.
     pub(super) fn needs_lease(&self, node: &str) -> bool {
         self.needs_all_nodes || self.owners.contains(&node)
     }

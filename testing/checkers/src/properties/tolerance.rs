@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::SECOND;
-use super::limits::{LEASE_EXPIRY, Row};
+use super::limits::Row;
 use crate::history::{FaultEffect, Micros};
 use crate::indexed::{Connection, Fault, IndexedHistory};
 
 /// Time in which a healthy cluster delivers an accepted message, or commits a DISCONNECT.
 const DRAIN: Micros = SECOND;
 /// Time in which a node restarts, or reconnects and learns that it was marked down.
-const RECOVERY: Micros = LEASE_EXPIRY;
-/// Low enough that an operation fails if it waits for a lease although its limit is one election.
+const RECOVERY: Micros = 6 * SECOND;
+/// Low enough that an operation fails if it waits for a node to be marked down.
 const NOISE: Micros = 3 * SECOND;
 /// All clients may connect at once, and they share the CPUs with the nodes.
 const NOISE_PER_CLIENT: Micros = 1_000;

@@ -4,7 +4,7 @@
 //! subscription. A QoS 0 delivery is required between healthy nodes, whatever the state of the
 //! cores.
 
-use super::limits::{ONE_LEASE, Row};
+use super::limits::{FAILOVER, Row};
 use super::{CheckResult, Tolerance, missing_deliveries};
 use crate::history::Micros;
 use crate::indexed::{Connection, IndexedHistory, SentMessage, Session, Subscription};
@@ -16,7 +16,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
         }
         // A node that lacks the route for longer is fenced. `acknowledged delivery` has the rest.
         sent.acknowledged_at
-            .filter(|_| sent.sent_at < subscription.since + ONE_LEASE)
+            .filter(|_| sent.sent_at < subscription.since + FAILOVER)
     })
 }
 

@@ -27,6 +27,7 @@ pub fn environment() -> Environment {
     }
     Environment {
         runtime: Arc::new(QuicRuntime),
+        forwarding_threads: None,
         time: Arc::new(SimTime),
         resolver: Arc::new(LiteralResolver),
         // `seed` drives retry jitter, and `quic_seed` quinn's own random choices.

@@ -2,11 +2,12 @@
 
 use quorate_sim::scenarios::full_cluster::cost::{self, Cost};
 
-/// Two heartbeats every 100 ms in the metadata group, the renewals of leases with their reads, the
-/// cluster time, and the rare heartbeats of the quiescent shard.
-const IDLE_CORE_RPCS: f64 = 42.0;
-/// The heartbeats of the feed, and the checks for a new certificate.
-const IDLE_REPLICANT_RPCS: f64 = 4.5;
+/// Two heartbeats every 100 ms in the metadata group, the cluster time, and the rare heartbeats of the
+/// quiescent shard.
+const IDLE_CORE_RPCS: f64 = 30.0;
+/// Twice a second, a heartbeat of the feed and a renewal with each of the three cores. Also the checks
+/// for a new certificate.
+const IDLE_REPLICANT_RPCS: f64 = 8.5;
 /// The keep-alives for the one logged group.
 const IDLE_GROUP_RPCS: f64 = 2.0;
 

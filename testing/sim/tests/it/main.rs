@@ -4,13 +4,14 @@
 //! - `mutants` expects them to detect deliberate bugs.
 //! - `scripted` tests one situation each, independently of how a seed becomes a plan. `script`
 //!   drives a full cluster for them.
-//! - `bootstrap` simulates the bootstrap state machine without the engine.
+//! - `bootstrap` and `leases` each simulate one protocol, without the engine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bootstrap;
 mod cost;
 mod full_cluster_seeds;
+mod leases;
 mod membership_seeds;
 mod mutants;
 mod raft_seeds;

@@ -22,9 +22,10 @@ use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 use quorate_sim::scenarios::membership::plan::{DiscoveryPlan, MembershipPlan};
 use quorate_sim::scenarios::raft::plan::Plan;
 
-use self::Detector::{Bootstrap, FullCluster, Membership, Raft};
+use self::Detector::{Bootstrap, FullCluster, Leases, Membership, Raft};
 use crate::assert_passes;
 use crate::bootstrap::{self, BootstrapPlan, SINGLE_CLUSTER};
+use crate::leases::{self, FENCED_FIRST};
 
 const MUTANT_VARIABLE: &str = "QUORATE_MUTANT";
 /// Tells the child process which entry of `CASES` to search for.
@@ -62,6 +63,23 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("NoSettleDelay", Bootstrap, &[SINGLE_CLUSTER]),
     ("ReplicantsCounted", Bootstrap, &[SINGLE_CLUSTER]),
     ("PromisesToAll", Membership, &[SINGLE_CLUSTER]),
+    ("MinorityLease", Leases, &[FENCED_FIRST]),
+    ("LeaseFromNewestRenewal", Leases, &[FENCED_FIRST]),
+    ("MixedVoters", Leases, &[FENCED_FIRST]),
+    ("NoDriftMargin", Leases, &[FENCED_FIRST]),
+    ("EarlyWithdrawal", Leases, &[FENCED_FIRST]),
+    ("RenewAfterWithdrawal", Leases, &[FENCED_FIRST]),
+    ("RenewEndedLease", Leases, &[FENCED_FIRST]),
+    ("ForgetPromises", Leases, &[FENCED_FIRST]),
+    ("RenewBeforeRegistration", Leases, &[FENCED_FIRST]),
+    ("RenewDuringVoterChange", Leases, &[FENCED_FIRST]),
+    ("NoWaitAfterVoterChange", Leases, &[FENCED_FIRST]),
+    ("MinoritySuspension", Leases, &[FENCED_FIRST]),
+    ("StaleWitness", Leases, &[FENCED_FIRST]),
+    ("SuspendAcrossVoterChange", Leases, &[FENCED_FIRST]),
+    ("SuspendNewerLease", Leases, &[FENCED_FIRST]),
+    ("ExpireWithoutSuspension", Leases, &[FENCED_FIRST]),
+    ("LoseTakeoverNotice", FullCluster, &["single owner"]),
     ("AckBeforePeerAck", FullCluster, &[ACKED]),
     ("ClaimWithoutCompare", FullCluster, &["single owner"]),
     ("FeedOffByOne", FullCluster, &["view consistency"]),
@@ -117,6 +135,8 @@ enum Detector {
     Bootstrap,
     /// Complete cores that bootstrap a cluster.
     Membership,
+    /// The lease protocol alone.
+    Leases,
     FullCluster,
 }
 
@@ -126,6 +146,7 @@ impl Detector {
             Raft => 1..=100,
             Bootstrap => 0..=bootstrap::SEEDS - 1,
             Membership => 1..=100,
+            Leases => 0..=20_000,
             FullCluster => 1..=40,
         }
     }
@@ -140,6 +161,7 @@ impl Detector {
                 return violation.filter(|(invariant, _)| *invariant == SINGLE_CLUSTER);
             }
             Membership => runner::run(&rival_founders_plan(seed)),
+            Leases => return leases::run(seed).err().map(|detail| (FENCED_FIRST, detail)),
             FullCluster => runner::run(&full_cluster_plan(seed, mutant)),
         };
         // A stall proves little, so the search continues past it.
@@ -195,6 +217,11 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             plan.load_ms = 11_000;
             plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
         }
+        // The replicant returns before it is marked down.
+        "LoseTakeoverNotice" => {
+            plan.load_ms = 7_000;
+            plan.faults = vec![fault(1_000, 5_000, FaultKind::Pause(vec![replicant]))];
+        }
         // Messages that the isolated replicant acknowledged but could not forward die with it.
         "AckBeforePeerAck" => {
             plan.load_ms = 6_000;
@@ -227,8 +254,8 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
         }
         // The replicant stays down for long enough that it should be marked down.
         "NoLeaseExpiry" => {
-            plan.load_ms = 12_000;
-            plan.faults = vec![fault(1_000, 11_000, FaultKind::Kill(vec![replicant]))];
+            plan.load_ms = 15_000;
+            plan.faults = vec![fault(1_000, 14_000, FaultKind::Kill(vec![replicant]))];
         }
         "EvictWrongConsumer" => plan = FullClusterPlan::backlog(seed),
         _ => {}

@@ -107,6 +107,7 @@ pub struct MemberStatus {
     pub machine: u64,
     pub incarnation: u64,
     pub is_up: bool,
+    pub is_suspended: bool,
 }
 
 impl MemberStatus {
@@ -115,6 +116,7 @@ impl MemberStatus {
             machine: machine_id(member),
             incarnation: member.incarnation.get(),
             is_up: member.is_up(),
+            is_suspended: member.is_suspended(),
         }
     }
 }

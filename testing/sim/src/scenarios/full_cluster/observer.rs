@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use quorate_broker::Peers;
 use quorate_core::ApplyObserver;
 use quorate_model::stable_hash::stable_hash;
@@ -67,10 +66,6 @@ impl ApplyObserver for Observer {
             _ => None,
         });
         self.report(state, members.collect());
-    }
-
-    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        self.broker_observer.wait_until_processed()
     }
 
     fn restored(&self, state: &ClusterState) {

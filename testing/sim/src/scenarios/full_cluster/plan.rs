@@ -10,12 +10,13 @@ use std::time::Duration;
 use quorate_checkers::rng::Rng;
 use quorate_conf::SharedStrategy;
 use quorate_model::retained::QoS;
+use quorate_model::timing::Timing;
 
 use crate::engine::fault::{Fault, FaultKind};
 use crate::engine::scenario::SnapshotPolicy;
 
-/// Maximum fault duration. A node is marked down when it has not renewed its lease for 6 s, so some
-/// faults last beyond that point.
+/// With the default, no fault of a random plan would last until a node is marked down.
+const SHORT_SUSPENSION: Duration = Duration::from_secs(4);
 const MAX_FAULT_MS: u64 = 9_000;
 /// Maximum wall clock jump in either direction. Certificate validation needs any two nodes to agree
 /// to within a day.
@@ -55,6 +56,7 @@ pub struct FullClusterPlan {
     /// The value of `cluster.isolation_grace`. If `None`, a fenced node does not probe the others,
     /// so it neither redirects its clients nor detects an outage of the cores.
     pub isolation_grace: Option<Duration>,
+    pub timing: Timing,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
     pub snapshots: SnapshotPolicy,
@@ -182,6 +184,9 @@ impl FullClusterPlan {
             load_ms,
             ..Self::idle(cores, replicants)
         };
+        if seed % 11 < 7 {
+            plan.timing.max_suspension = SHORT_SUSPENSION;
+        }
         plan.plan_clients(&mut rng);
         plan.plan_offline_client(&mut Rng::derive(seed, &[206]));
         let fault_rng = &mut Rng::derive(seed, &[203]);
@@ -240,6 +245,7 @@ impl FullClusterPlan {
             reactors: 1,
             shared_strategy: SharedStrategy::RoundRobin,
             isolation_grace: None,
+            timing: Timing::DEFAULT,
             max_sync_ms: 1,
             snapshots: SnapshotPolicy::default(),
             load_ms: 0,
@@ -435,7 +441,7 @@ impl FullClusterPlan {
             },
             _ => FaultKind::Kill(vec![core, core % self.cores + 1]),
         };
-        // Long enough to exceed every limit but the lease, and for a planned stop to complete.
+        // Long enough to exceed every limit, and for a planned stop to complete.
         let from_ms = rng.between(1_000, 3_000);
         let to_ms = from_ms + rng.between(4_000, MAX_FAULT_MS);
         self.load_ms = to_ms + 2_000;

@@ -19,7 +19,7 @@ pub struct Record {
     pub failures: Failures,
 }
 
-/// A node *fails* when it crashes, is marked down or gets a new incarnation.
+/// A node *fails* when it crashes, is suspended or marked down, or gets a new incarnation.
 #[derive(Debug, Default)]
 pub struct Failures {
     /// By node name.
@@ -85,9 +85,9 @@ impl Failures {
         for member in members {
             let latest = self.incarnations.entry(member.machine).or_default();
             let is_superseded = *latest < member.incarnation;
-            let is_down = *latest == member.incarnation && !member.is_up;
+            let is_fenced = *latest == member.incarnation && (!member.is_up || member.is_suspended);
             // Incarnation 0 is a member that was admitted but has not come up yet.
-            let has_failed = *latest > 0 && (is_superseded || is_down);
+            let has_failed = *latest > 0 && (is_superseded || is_fenced);
             *latest = member.incarnation.max(*latest);
             if has_failed {
                 self.add(member.machine, at);

@@ -29,9 +29,8 @@ use crate::scenarios::full_cluster::plan::{ClientPlan, FullClusterPlan, Subscrip
 use crate::scenarios::full_cluster::process::run_node;
 use crate::scenarios::full_cluster::{Process, World, convergence};
 
-/// Allows for several delays in a row: a failed node is marked down only when its 6 s lease
-/// expires, a new leader restarts every lease, and a client is blocked for as long as its broker
-/// waits for another node.
+/// Allows for several delays in a row: a failed node is marked down only after a suspension, which a
+/// new leader times anew, and a client is blocked for as long as its broker waits for another node.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between convergence checks and between samples of node state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -173,6 +172,7 @@ impl Cluster {
             failures,
             faults: self.driver.fault_periods(),
             cores: plan.cores,
+            max_suspension: plan.timing.max_suspension.as_micros() as Micros,
             session_expiries: expiries.collect(),
             retained_check_at: self.retained_check_at,
             true_time: Timestamp::new((START_TIME + self.elapsed()).as_millis() as u64),

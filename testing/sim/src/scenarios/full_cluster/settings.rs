@@ -9,7 +9,6 @@ use quorate_checkers::rng::Rng;
 use quorate_conf::{ByteSize, Listener};
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
-use quorate_model::timing::Timing;
 use quorate_replicant::ReplicantSettings;
 use quorate_transport::CookieKey;
 use quorate_wiring::BrokerObserver;
@@ -41,6 +40,7 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
             1 => BootstrapMode::SingleNode,
             _ => BootstrapMode::Manual,
         },
+        timing: process.world.plan.timing,
         shards: process.world.plan.shards,
         forward_handler: Arc::new(peers.clone()),
         adjust_config: Box::new(move |config| {
@@ -69,7 +69,7 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         replicant_secret: Some(REPLICANT_SECRET.clone()),
         token: None,
         pki: None,
-        timing: Timing::DEFAULT,
+        timing: process.world.plan.timing,
         transport: transport(),
         environment: environment(),
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
@@ -85,6 +85,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
         // A stepped broker binds no socket, so the address is unused.
         listeners: vec![Listener::default()],
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        timing: process.world.plan.timing,
         ..BrokerConfig::default()
     };
     if process.world.plan.unloads_sessions {

@@ -17,6 +17,7 @@ use quorate_checkers::linearizable::claims::NodeIncarnation;
 use quorate_checkers::rng::Rng;
 use quorate_core::{CompactionConfig, Core, CoreConfig, IoMode, Role};
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -359,6 +360,7 @@ fn founding_member(node: u64) -> Member {
         version: "sim".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        lease: Lease::default(),
         retiring: false,
     }
 }

@@ -287,11 +287,13 @@ fn to_command(action: Action, process: NodeIncarnation, world: &World) -> Comman
             key: object_names::setting_key(number),
         },
         Action::Write(Object::Retained(number), Some(value)) => Command::Retain {
+            publisher: None,
             topic: object_names::topic(number),
             message: object_names::message(value),
             owner: RetainedOwner::default(),
         },
         Action::Write(Object::Retained(number), None) => Command::ClearRetained {
+            publisher: None,
             topic: object_names::topic(number),
         },
         Action::Write(Object::Route(number, _), Some(_)) => Command::AddRoute {

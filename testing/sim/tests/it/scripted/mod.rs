@@ -11,6 +11,7 @@ mod partitions;
 mod quiescence;
 mod sessions;
 mod shared_subscriptions;
+mod suspension;
 mod visibility;
 
 use quorate_model::retained::QoS;

@@ -13,7 +13,7 @@ use super::{qos1, send_numbers, with_clean_traffic};
 use crate::script::{Script, cluster, run, run_with_traffic};
 
 /// Connects a client whose will has its client ID as the topic.
-fn connect_with_will(sim: &Script, machine: u64, mut connect: Connect<'_>) -> Client {
+pub(super) fn connect_with_will(sim: &Script, machine: u64, mut connect: Connect<'_>) -> Client {
     connect.will = Some(LastWill {
         topic: connect.client_id,
         payload: b"gone",
@@ -50,16 +50,6 @@ fn planned_stop_publishes_each_will_once() {
     });
 }
 
-#[test]
-fn takeover_from_a_paused_node_waits_until_it_is_marked_down() {
-    run(cluster(1, 2), |sim| {
-        let _old_connection = sim.connect(3, "device");
-        sim.pause(3);
-        let _new_connection = sim.connect(2, "device");
-        assert!(!sim.member_seen_by(1, 3).is_up);
-    });
-}
-
 /// The node's clients can reconnect elsewhere, and each of their wills is published once.
 #[test]
 fn traffic_survives_a_replicant_crash() {
@@ -86,7 +76,7 @@ fn traffic_survives_a_replicant_crash() {
         let mut wills = [(); 2].map(|()| watcher.receive_and_ack().as_publish().topic.to_owned());
         wills.sort_unstable();
         assert_eq!(wills, ["will/returns", "will/stays away"]);
-        // The takeover has waited until the node was marked down, which also removed its routes.
+        // The second will has waited until the node was marked down, which also removed its routes.
         let mut publisher = sim.connect(2, "publisher");
         let reason = publisher.publish_for_reason(&qos1("to/victim", b"?"));
         assert_eq!(reason, ReasonCode::NoMatchingSubscribers);

@@ -68,6 +68,32 @@ fn waiting_subscribe_delays_no_other_publisher() {
     });
 }
 
+/// In turn, each core stops feeding its replicants, which then get a batch that they must defer.
+#[test]
+fn deferred_batch_makes_a_replicant_leave_its_failed_core_at_once() {
+    run(cluster(3, 3), |sim| {
+        let mut subscribers = [5, 6].map(|node| sim.subscribed(node, &format!("s{node}"), "news"));
+        let mut publisher = sim.connect(4, "publisher");
+        let mut pipelining = sim.connect(4, "pipelining");
+        for core in 1..=3 {
+            let partition = sim.inject(FaultKind::Partition(vec![(core, 5), (core, 6)]));
+            send_subscribe(&mut pipelining, &format!("response/{core}"));
+            pipelining.send_publish(&message("news", QoS::AtMostOnce, b"request"));
+            sim.sleep(300);
+            sim.within(UNAFFECTED_MS, || {
+                publisher.publish(&qos1("news", b"prompt"))
+            });
+            pipelining.expect_response(SUBACK, 1);
+            for subscriber in &mut subscribers {
+                subscriber.receive();
+                subscriber.receive();
+            }
+            sim.heal(partition);
+            sim.sleep(1_100);
+        }
+    });
+}
+
 /// Once a node that serves clients is up, every SUBACK in the cluster waits for it.
 #[test]
 fn restarted_core_catches_up_before_it_is_marked_up() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_checkers::history::Micros;
-use quorate_checkers::properties::ONE_LEASE;
+use quorate_checkers::properties::FAILOVER;
 
 use super::history::impact;
 use super::{FullClusterPlan, Invariant, RunSummary};
@@ -13,12 +13,11 @@ use crate::engine::event::HostEvent;
 use crate::engine::fault::FaultKind;
 use crate::scenarios::full_cluster::event::{AppliedState, Event, Observation};
 
-/// Maximum time from a crash until the node's routes are removed.
-const MAX_DETECTION_TIME: Micros = ONE_LEASE;
-/// The shortest outage after which a node may be marked down. This is the 6 s lease minus up to 2 s
-/// for reconnecting, because a node redials a core only after a request on the lost connection has
-/// failed.
-const MIN_OUTAGE: Micros = 4_000_000;
+/// How long a node may take to reach the cores again after an outage. It redials a core only after a
+/// request on the lost connection has failed.
+const RECONNECT_TIME: Micros = 2_000_000;
+/// The shortest time from the start of an outage until the node is suspended.
+const MIN_SUSPENSION_DELAY: Micros = 500_000;
 
 #[derive(Debug, Default)]
 pub(super) struct FailureDetection {
@@ -26,9 +25,9 @@ pub(super) struct FailureDetection {
     incarnations: BTreeMap<u64, u64>,
     /// When each `(machine, incarnation)` crashed.
     crashed_at: BTreeMap<(u64, u64), Micros>,
-    /// Routes seen more than `MAX_DETECTION_TIME` after their node crashed, as `(time, observing
-    /// core, crashed machine)`.
-    stale_routes: Vec<(Micros, u64, u64)>,
+    /// Routes seen after their node crashed, as `(time, time of the crash, observing core, crashed
+    /// machine)`.
+    stale_routes: Vec<(Micros, Micros, u64, u64)>,
     /// When each `(machine, incarnation)` was marked down.
     marked_down_at: BTreeMap<(u64, u64), Micros>,
 }
@@ -43,11 +42,9 @@ impl Invariant<FullClusterPlan> for FailureDetection {
             }
             Observation::RouteOwners { incarnations } => {
                 for owner in incarnations {
-                    let crashed_at = self.crashed_at.get(owner);
-                    if crashed_at
-                        .is_some_and(|crashed_at| event.at > crashed_at + MAX_DETECTION_TIME)
-                    {
-                        self.stale_routes.push((event.at, event.machine, owner.0));
+                    if let Some(crashed_at) = self.crashed_at.get(owner) {
+                        self.stale_routes
+                            .push((event.at, *crashed_at, event.machine, owner.0));
                     }
                 }
             }
@@ -71,22 +68,25 @@ impl Invariant<FullClusterPlan> for FailureDetection {
     }
 
     fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
+        let detection_time = FAILOVER + summary.max_suspension;
+        let min_outage = MIN_SUSPENSION_DELAY + summary.max_suspension - RECONNECT_TIME;
         let core_faults = summary
             .faults
             .iter()
             .filter(|(_, kind)| affects_cores(kind, summary.cores));
         let grace_periods: Vec<Range<Micros>> = core_faults
-            .map(|(period, _)| period.start..period.end + MAX_DETECTION_TIME)
+            .map(|(period, _)| period.start..period.end + detection_time)
             .collect();
-        for (at, core, machine) in &self.stale_routes {
+        for (at, crashed_at, core, machine) in &self.stale_routes {
             // Stale routes are excused during and just after a fault on a core: the fault can cause
-            // an election, and a new leader grants every node a full lease.
-            if grace_periods.iter().all(|period| !period.contains(at)) {
+            // an election, and a new leader counts the silence anew.
+            let is_overdue = *at > crashed_at + detection_time;
+            if is_overdue && grace_periods.iter().all(|period| !period.contains(at)) {
                 return Err(format!(
                     "core {core} still has routes of machine {machine} at {:.3} s, more than {} s \
                      after that incarnation crashed",
                     *at as f64 / 1e6,
-                    MAX_DETECTION_TIME / 1_000_000,
+                    detection_time / 1_000_000,
                 ));
             }
         }
@@ -97,9 +97,9 @@ impl Invariant<FullClusterPlan> for FailureDetection {
             let has_stopped = faults.any(|(period, kind)| {
                 *kind == (FaultKind::Stop { node: *machine }) && period.contains(at)
             });
-            let interval = at.saturating_sub(MAX_DETECTION_TIME)..*at;
+            let interval = at.saturating_sub(detection_time)..*at;
             let outage = disrupted_time(summary, *machine, interval);
-            if !has_stopped && outage < MIN_OUTAGE {
+            if !has_stopped && outage < min_outage {
                 return Err(format!(
                     "machine {machine} (incarnation {incarnation}) was marked down at {:.3} s, \
                      after only {:.3} s of faults",

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checkers::history::{FaultEffect, Micros, Phase};
 use quorate_checkers::indexed::{Fault, RetainedRead};
-use quorate_checkers::properties::{ONE_LEASE, Tolerance};
+use quorate_checkers::properties::{FAILOVER, Tolerance};
 
 use super::{EXPIRY_MARGIN, RunSummary};
 use crate::engine::driver::TICK;
@@ -45,11 +45,11 @@ impl RunSummary {
             let (machines, effect) = impact(kind);
             let nodes = machines.into_iter().map(node_name).collect();
             add(kind.to_string(), nodes, effect);
-            // A degraded network has cut a node off if the cluster marks that node down.
+            // A degraded network has cut a node off if the cluster suspends that node.
             for (node, times) in &self.failures.times {
-                let window = span.start..span.end + ONE_LEASE;
+                let window = span.start..span.end + FAILOVER + self.max_suspension;
                 if effect == FaultEffect::Delay && times.iter().any(|at| window.contains(at)) {
-                    let description = format!("{node} marked down");
+                    let description = format!("{node} suspended");
                     add(description, vec![node.clone()], FaultEffect::Unreachable);
                 }
             }

@@ -58,6 +58,8 @@ pub struct RunSummary {
     pub faults: Vec<(Range<Micros>, FaultKind)>,
     /// Number of cores. They are machines `1..=cores`.
     pub cores: u64,
+    /// The value of `cluster.max_suspension`.
+    pub max_suspension: Micros,
     /// When a new client was started for each broker to read back the retained messages.
     pub retained_check_at: Option<Micros>,
     /// The true time at the end of the run, unaffected by clock jumps.
@@ -467,13 +469,13 @@ fn log_trimming(summary: &RunSummary) -> Result<(), String> {
 /// which cores read each other's clocks.
 const MAX_AHEAD_MS: u64 = 1_000;
 
-/// Clock jumps alone never get a node marked down, and cluster time does not run ahead as long as
+/// Clock jumps alone never get a node suspended, and cluster time does not run ahead as long as
 /// only a minority of the cores jumps forwards. Otherwise join tokens and retained messages would
 /// expire early.
 fn clock_skew(summary: &RunSummary) -> Result<(), String> {
     let failed = summary.failures.times.keys().collect::<Vec<_>>();
     if summary.disruptions().next().is_none() && !failed.is_empty() {
-        return Err(format!("nodes {failed:?} were marked down without a fault"));
+        return Err(format!("nodes {failed:?} were suspended without a fault"));
     }
     let is_forward_core_jump = |kind: &FaultKind| match kind {
         FaultKind::ClockJump { node, by_ms } => *node <= summary.cores && *by_ms > 0,

@@ -1,35 +1,17 @@
-//! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
-//! each has caught up with the cluster state.
-//!
-//! The reports of a replicant ask for lease renewals and state the node's progress, and its core
-//! passes both on to the leader:
-//!
-//! ```text
-//! replicant ─ report ─> its core ── renewals, progress ──> leader
-//!     ^                    ^                                 |
-//!     `────────────────────┴─────── lease, watermark ────────'
-//! ```
-//!
-//! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
-//! and the leader from when the request arrived, so the node's lease always ends first.
-//!
-//! The visibility watermark is the lowest revision that any serving node has reported as processed.
+//! The leader's record of how far each node that serves clients has caught up with the cluster
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::cluster::member::Member;
-use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
+use quorate_model::ids::{Incarnation, NodeId, Revision};
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-#[derive(Debug)]
-pub(crate) struct LeaseTable {
-    /// How long a lease lasts after its last renewal.
-    expiry: Duration,
+#[derive(Debug, Default)]
+pub(super) struct ProgressTable {
     term_state: Mutex<TermState>,
     watermark: watch::Sender<Revision>,
 }
@@ -40,11 +22,6 @@ struct TermState {
     term: u64,
     /// The version of the member table that `by_revision` was built from.
     members_version: Option<u64>,
-    /// When each node's lease expires, and the incarnation that holds the lease.
-    deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
-    /// The incarnations that this leader has proposed to mark down. The proposal may commit at any
-    /// time during the term, so their leases are never renewed.
-    revoked: BTreeMap<NodeId, Incarnation>,
     /// The latest revision that each node has reported, and the node's incarnation at the time.
     processed: BTreeMap<NodeId, (Incarnation, Revision)>,
     /// The processed revisions of the nodes that serve clients, lowest first. Each equals the
@@ -52,59 +29,7 @@ struct TermState {
     by_revision: BTreeSet<(Revision, NodeId)>,
 }
 
-impl LeaseTable {
-    pub(crate) fn new(expiry: Duration) -> Self {
-        Self {
-            expiry,
-            term_state: Mutex::default(),
-            watermark: watch::Sender::new(Revision::default()),
-        }
-    }
-
-    /// Renews leases and returns the renewed incarnations. An expired lease is not renewed, because
-    /// its node may be about to be marked down.
-    pub(crate) fn renew(&self, term: u64, mut origins: Vec<Origin>) -> Vec<Origin> {
-        let Some(mut term_state) = self.lock_term(term) else {
-            return Vec::new();
-        };
-        // Read under the lock, so that it is no earlier than a check that found a lease expired.
-        let now = Instant::now();
-        origins.retain(|origin| {
-            let existing = term_state.deadlines.get(&origin.node);
-            let is_expired = existing.is_some_and(|(incarnation, deadline)| {
-                *incarnation == origin.incarnation && *deadline <= now
-            });
-            if !is_expired {
-                let lease = (origin.incarnation, now + self.expiry);
-                term_state.deadlines.insert(origin.node, lease);
-            }
-            !is_expired
-        });
-        origins
-    }
-
-    /// Makes the expiry of these leases final for the rest of `term`.
-    pub(crate) fn revoke(&self, term: u64, expired: &[Origin]) {
-        let Some(mut term_state) = self.lock_term(term) else {
-            return;
-        };
-        for origin in expired {
-            term_state.revoked.insert(origin.node, origin.incarnation);
-        }
-    }
-
-    /// Gives every node a fresh, full-length lease, unless its lease was revoked. Called when this
-    /// leader was cut off or stalled and may have missed renewals.
-    pub(crate) fn reset_deadlines(&self, term: u64) {
-        let Some(mut term_state) = self.lock_term(term) else {
-            return;
-        };
-        let TermState {
-            deadlines, revoked, ..
-        } = &mut *term_state;
-        deadlines.retain(|node, (incarnation, _)| revoked.get(node) == Some(&*incarnation));
-    }
-
+impl ProgressTable {
     /// Records the revision that each reporting node has processed, and raises the watermark if
     /// possible.
     pub(crate) fn record_progress(
@@ -125,44 +50,6 @@ impl LeaseTable {
         self.publish_watermark(&term_state, state);
     }
 
-    /// Updates the table to match the members in `state`, raises the watermark if possible, and
-    /// returns the serving nodes whose leases have expired. A node that has no deadline yet,
-    /// because it or the leader is new, gets a fresh, full-length lease.
-    pub(crate) fn expired(&self, term: u64, state: &ClusterState) -> Vec<Origin> {
-        let now = Instant::now();
-        let Some(mut term_state) = self.lock_term(term) else {
-            return Vec::new();
-        };
-        let serving: BTreeMap<NodeId, Incarnation> = state
-            .view()
-            .members()
-            .filter(|member| serves_clients(member))
-            .map(|member| (member.id, member.incarnation))
-            .collect();
-        term_state
-            .deadlines
-            .retain(|node, _| serving.contains_key(node));
-        term_state
-            .revoked
-            .retain(|node, _| serving.contains_key(node));
-        term_state.sync_members(state.view());
-        self.publish_watermark(&term_state, state);
-        let mut expired = Vec::new();
-        for (node, incarnation) in serving {
-            let lease = term_state.deadlines.entry(node);
-            let (leased_incarnation, deadline) = lease.or_insert((incarnation, now + self.expiry));
-            // A new incarnation does not inherit the previous one's deadline.
-            if *leased_incarnation < incarnation {
-                *leased_incarnation = incarnation;
-                *deadline = now + self.expiry;
-            }
-            if *deadline <= now {
-                expired.push(Origin { node, incarnation });
-            }
-        }
-        expired
-    }
-
     pub(crate) fn watermark(&self) -> watch::Receiver<Revision> {
         self.watermark.subscribe()
     }
@@ -176,7 +63,7 @@ impl LeaseTable {
     }
 
     /// Locks the state for `term`, and resets it if that term is new. Returns `None` for a late
-    /// call from an earlier term, which must not erase the revocations of the current one.
+    /// call from an earlier term, which must not erase the progress of the current one.
     fn lock_term(&self, term: u64) -> Option<MutexGuard<'_, TermState>> {
         let mut term_state = self.term_state.lock();
         if term < term_state.term {
@@ -199,10 +86,6 @@ pub(crate) fn raise_watermark(watermark: &watch::Sender<Revision>, revision: Rev
         *current = revision.max(*current);
         advanced
     });
-}
-
-fn serves_clients(member: &Member) -> bool {
-    member.is_up() && member.roles.is_replicant()
 }
 
 impl TermState {
@@ -238,7 +121,7 @@ impl TermState {
             return;
         }
         self.members_version = Some(view.members_version());
-        let serving = view.members().filter(|member| serves_clients(member));
+        let serving = view.members().filter(|member| member.is_serving());
         let serving = serving.map(|member| member.id);
         self.by_revision = serving
             .map(|node| (self.processed_by(node), node))
@@ -258,11 +141,11 @@ impl TermState {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::cluster::lease::Lease;
     use quorate_model::cluster::member::{Liveness, Roles};
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Timestamp;
     use quorate_model::state::change::Change;
-    use tokio::time::advance;
 
     use super::*;
 
@@ -277,6 +160,7 @@ mod tests {
             version: String::new(),
             incarnation: Incarnation::new(1),
             liveness: Liveness::Up,
+            lease: Lease::default(),
             retiring: false,
         }
     }
@@ -286,51 +170,6 @@ mod tests {
         nodes
             .map(|(node, revision)| (NodeId::new(*node), Revision::new(*revision)))
             .collect()
-    }
-
-    const EXPIRY: Duration = Duration::from_secs(6);
-    const ORIGIN: Origin = Origin {
-        node: NodeId::new(1),
-        incarnation: Incarnation::new(3),
-    };
-
-    #[tokio::test(start_paused = true)]
-    async fn expired_lease_is_not_renewed_until_reset_or_new_term() {
-        let leases = LeaseTable::new(EXPIRY);
-        let next = Origin {
-            incarnation: ORIGIN.incarnation.next(),
-            ..ORIGIN
-        };
-        assert_eq!(leases.renew(1, vec![ORIGIN]), [ORIGIN]);
-        advance(EXPIRY).await;
-        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
-        leases.reset_deadlines(1);
-        assert_eq!(leases.renew(1, vec![ORIGIN]), [ORIGIN]);
-        advance(EXPIRY).await;
-        assert_eq!(leases.renew(1, vec![ORIGIN, next]), [next]);
-        // A new leader does not know when the lease was last renewed.
-        assert_eq!(leases.renew(2, vec![ORIGIN]), [ORIGIN]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn revoked_lease_is_not_renewed_after_a_reset() {
-        let leases = LeaseTable::new(EXPIRY);
-        leases.renew(1, vec![ORIGIN]);
-        advance(EXPIRY).await;
-        leases.revoke(1, &[ORIGIN]);
-        leases.reset_deadlines(1);
-        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
-        assert_eq!(leases.renew(2, vec![ORIGIN]), [ORIGIN]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn late_call_from_an_earlier_term_keeps_the_revocations() {
-        let leases = LeaseTable::new(EXPIRY);
-        leases.renew(2, vec![ORIGIN]);
-        advance(EXPIRY).await;
-        leases.revoke(2, &[ORIGIN]);
-        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
-        assert_eq!(leases.renew(2, vec![ORIGIN]), []);
     }
 
     #[test]
@@ -366,6 +205,12 @@ mod tests {
         newcomer.liveness = Liveness::Down { since };
         view.apply_change(&Change::MemberSet(newcomer));
         assert_eq!(lowest(&view, &[(4, 15)]), Some(20));
+        view.apply_change(&Change::MemberSet(member(4, Roles::Replicant)));
+        assert_eq!(lowest(&view, &[]), Some(15));
+        let mut suspended = member(4, Roles::Replicant);
+        suspended.lease.is_suspended = true;
+        view.apply_change(&Change::MemberSet(suspended));
+        assert_eq!(lowest(&view, &[]), Some(20));
         view.apply_change(&Change::MemberSet(member(4, Roles::Replicant)));
         assert_eq!(lowest(&view, &[]), Some(15));
         view.apply_change(&Change::MemberRemoved {

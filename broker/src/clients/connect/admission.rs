@@ -1,0 +1,294 @@
+//! Admission control: decides when a new connection may start its TLS handshake, and its claim.
+//!
+//! Both are wasted if the client gives up meanwhile, so a reactor starts only as many as finish
+//! promptly. The other connections wait, at no cost but their memory. See `docs/design/overload.md`.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::ops::RangeInclusive;
+
+use quorate_model::timing::Timing;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::util::Window;
+use crate::util::ids::ConnectionKey;
+
+/// The bounds of the number of claims in flight.
+const CLAIM_WINDOW: RangeInclusive<usize> = 64..=2_048;
+/// A claim that takes longer shrinks the window.
+const TARGET_CLAIM_MS: u64 = 500;
+const MAX_HANDSHAKES_PER_TURN: usize = 32;
+/// The limit of each queue.
+const MAX_WAITING: usize = 65_536;
+/// A connection that has waited this long is *overdue*.
+const OVERDUE_MS: u64 = 500;
+/// How often [`Admission::review`] must be called while connections wait.
+pub(super) const REVIEW_INTERVAL_MS: u64 = 2_000;
+/// The claims that would wait for more than this many reviews are refused.
+const MAX_WAIT_IN_REVIEWS: usize = 5;
+
+#[derive(Debug)]
+pub(crate) struct Admission {
+    window: Window,
+    target_claim_ms: u64,
+    /// When each claim in flight was proposed, oldest first.
+    in_flight: VecDeque<MonotonicTime>,
+    claims: WaitingQueue,
+    handshakes: WaitingQueue,
+    handshakes_in_turn: usize,
+    /// The waiting claims that have been admitted since the last review.
+    admitted: usize,
+}
+
+/// Serves connections in order of arrival, but overdue ones last and the newest of them first. Under
+/// overload, the oldest would give up just as their turn came.
+#[derive(Debug, Default)]
+struct WaitingQueue {
+    /// Oldest first, with the time of arrival.
+    recent: VecDeque<(ConnectionKey, MonotonicTime)>,
+    /// Oldest first.
+    overdue: VecDeque<ConnectionKey>,
+}
+
+impl Admission {
+    pub(crate) fn new(timing: &Timing) -> Self {
+        Self {
+            window: Window::new(CLAIM_WINDOW),
+            target_claim_ms: TARGET_CLAIM_MS + timing.extra_latency().as_millis() as u64,
+            in_flight: VecDeque::new(),
+            claims: WaitingQueue::default(),
+            handshakes: WaitingQueue::default(),
+            handshakes_in_turn: 0,
+            admitted: 0,
+        }
+    }
+
+    pub(crate) const fn start_turn(&mut self) {
+        self.handshakes_in_turn = 0;
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.claims.is_empty() || !self.handshakes.is_empty()
+    }
+
+    pub(super) fn may_claim_at_once(&self) -> bool {
+        self.claims.is_empty() && self.has_room_for_claim()
+    }
+
+    fn has_room_for_claim(&self) -> bool {
+        self.in_flight.len() < self.window.limit()
+    }
+
+    /// Returns false if the queue is full.
+    pub(super) fn queue_claim(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
+        self.claims.push(key, now)
+    }
+
+    /// The next connection that may claim. `is_waiting` tells which ones have not closed.
+    pub(super) fn next_claim(
+        &mut self,
+        now: MonotonicTime,
+        is_waiting: impl Fn(ConnectionKey) -> bool,
+    ) -> Option<ConnectionKey> {
+        if !self.has_room_for_claim() {
+            return None;
+        }
+        let key = self.claims.pop(now, is_waiting)?;
+        self.admitted += 1;
+        Some(key)
+    }
+
+    pub(super) fn on_claim_proposed(&mut self, now: MonotonicTime) {
+        self.in_flight.push_back(now);
+    }
+
+    pub(super) fn on_claim_answered(&mut self, now: MonotonicTime) {
+        let Some(proposed_at) = self.in_flight.pop_front() else {
+            return;
+        };
+        if proposed_at.millis_until(now) > self.target_claim_ms {
+            self.window.shrink(1);
+        } else if !self.claims.is_empty() {
+            self.window.grow(1);
+        }
+    }
+
+    /// Whether the next turn can start a handshake that waits.
+    pub(crate) fn has_due_handshakes(&self) -> bool {
+        !self.handshakes.is_empty() && self.needs_claims()
+    }
+
+    /// A handshake only adds to the waiting claims, so it is in vain while there are enough.
+    fn needs_claims(&self) -> bool {
+        self.claims.len() < self.window.limit()
+    }
+
+    fn has_room_for_handshake(&self) -> bool {
+        self.needs_claims() && self.handshakes_in_turn < MAX_HANDSHAKES_PER_TURN
+    }
+
+    pub(super) fn try_start_handshake(&mut self) -> bool {
+        let may_start = self.handshakes.is_empty() && self.has_room_for_handshake();
+        self.handshakes_in_turn += usize::from(may_start);
+        may_start
+    }
+
+    /// Returns false if the queue is full.
+    pub(super) fn queue_handshake(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
+        self.handshakes.push(key, now)
+    }
+
+    pub(super) fn next_handshake(
+        &mut self,
+        now: MonotonicTime,
+        is_waiting: impl Fn(ConnectionKey) -> bool,
+    ) -> Option<ConnectionKey> {
+        if !self.has_room_for_handshake() {
+            return None;
+        }
+        let key = self.handshakes.pop(now, is_waiting)?;
+        self.handshakes_in_turn += 1;
+        Some(key)
+    }
+
+    /// Forgets closed connections, and returns those to refuse because their claims cannot start in
+    /// time. A refused client may come back at once, so no more are refused than were admitted.
+    pub(super) fn review(
+        &mut self,
+        is_waiting: impl Fn(ConnectionKey) -> bool,
+    ) -> Vec<ConnectionKey> {
+        self.claims.retain(&is_waiting);
+        self.handshakes.retain(&is_waiting);
+        let admitted = mem::take(&mut self.admitted);
+        if admitted == 0 && self.claims.is_empty() {
+            // The next storm may meet a slower cluster.
+            self.window = Window::new(CLAIM_WINDOW);
+        }
+        let overdue = &mut self.claims.overdue;
+        let excess = overdue.len().saturating_sub(MAX_WAIT_IN_REVIEWS * admitted);
+        overdue.drain(..excess.min(admitted)).collect()
+    }
+
+    /// Whether another review is needed.
+    pub(super) fn is_active(&self) -> bool {
+        self.has_waiting() || !self.window.is_smallest()
+    }
+}
+
+impl WaitingQueue {
+    fn len(&self) -> usize {
+        self.recent.len() + self.overdue.len()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    fn push(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
+        let has_room = self.len() < MAX_WAITING;
+        if has_room {
+            self.recent.push_back((key, now));
+        }
+        has_room
+    }
+
+    fn pop(
+        &mut self,
+        now: MonotonicTime,
+        is_waiting: impl Fn(ConnectionKey) -> bool,
+    ) -> Option<ConnectionKey> {
+        while let Some((key, arrived_at)) = self.recent.pop_front() {
+            if arrived_at.millis_until(now) >= OVERDUE_MS {
+                self.overdue.push_back(key);
+            } else if is_waiting(key) {
+                return Some(key);
+            }
+        }
+        std::iter::from_fn(|| self.overdue.pop_back()).find(|key| is_waiting(*key))
+    }
+
+    fn retain(&mut self, is_waiting: impl Fn(ConnectionKey) -> bool) {
+        self.recent.retain(|(key, _)| is_waiting(*key));
+        self.overdue.retain(|key| is_waiting(*key));
+        self.recent.shrink_to_fit();
+        self.overdue.shrink_to_fit();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(slot: u32) -> ConnectionKey {
+        ConnectionKey {
+            slot,
+            generation: 0,
+        }
+    }
+
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
+    fn with_waiting_claims(count: u32) -> Admission {
+        let mut admission = Admission::new(&Timing::DEFAULT);
+        for slot in 0..count {
+            assert!(admission.queue_claim(key(slot), at(0)));
+        }
+        admission
+    }
+
+    /// Fills the window with claims that take `latency_ms`, and returns their number.
+    fn round(admission: &mut Admission, latency_ms: u64) -> usize {
+        let mut count = 0;
+        while admission.next_claim(at(OVERDUE_MS), |_| true).is_some() {
+            admission.on_claim_proposed(at(OVERDUE_MS));
+            count += 1;
+        }
+        for _ in 0..count {
+            admission.on_claim_answered(at(OVERDUE_MS + latency_ms));
+        }
+        count
+    }
+
+    #[test]
+    fn claims_in_flight_follow_their_latency() {
+        let mut admission = with_waiting_claims(10_000);
+        let counts = [10, 10, 900, 900, 900, 10].map(|latency| round(&mut admission, latency));
+        assert_eq!(counts, [64, 128, 256, 128, 64, 64]);
+    }
+
+    #[test]
+    fn overdue_connections_are_served_last_and_closed_ones_never() {
+        let mut queue = WaitingQueue::default();
+        for (slot, arrival) in [(0, 0), (1, 1), (2, 2), (3, 900), (4, 901), (5, 902)] {
+            queue.push(key(slot), at(arrival));
+        }
+        let is_waiting = |key: ConnectionKey| ![1, 4].contains(&key.slot);
+        let served = std::iter::from_fn(|| queue.pop(at(1_000), is_waiting));
+        assert_eq!(served.collect::<Vec<_>>(), [3, 5, 2, 0].map(key));
+    }
+
+    #[test]
+    fn only_hopeless_claims_are_refused_and_no_more_than_were_admitted() {
+        for (waiting, refused) in [(384, 0), (390, 6), (10_000, 64)] {
+            let mut admission = with_waiting_claims(waiting);
+            round(&mut admission, 900);
+            assert_eq!(
+                admission.review(|_| true),
+                (0..refused).map(key).collect::<Vec<_>>()
+            );
+        }
+    }
+
+    #[test]
+    fn handshakes_wait_for_the_next_turn_and_for_room_among_the_claims() {
+        assert!(!with_waiting_claims(64).try_start_handshake());
+        let mut admission = with_waiting_claims(0);
+        while admission.try_start_handshake() {}
+        admission.queue_handshake(key(1), at(0));
+        assert_eq!(admission.next_handshake(at(0), |_| true), None);
+        admission.start_turn();
+        assert_eq!(admission.next_handshake(at(0), |_| true), Some(key(1)));
+    }
+}

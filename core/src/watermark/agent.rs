@@ -1,0 +1,152 @@
+//! The background tasks with which a core reports progress to the leader, for itself and for its
+//! replicants, and learns the watermark.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::ids::Revision;
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
+use quorate_transport::{Backoff, TaskGroup};
+use tokio::sync::watch;
+
+use crate::feed::FeedSubscribers;
+use crate::peers::client::Peers;
+use crate::watermark::service::WatermarkService;
+use crate::watermark::table::raise_watermark;
+
+/// Progress that no subscription waits for is reported at this interval.
+const QUIET_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Retries of progress reports and watermark polls are frequent, because their delay adds to that
+/// of a SUBACK after an election.
+const WATERMARK_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
+
+pub(crate) struct WatermarkAgent {
+    peers: Peers,
+    /// Serves the requests while this core is the leader.
+    service: Arc<WatermarkService>,
+    subscribers: Arc<FeedSubscribers>,
+    watermark: watch::Sender<Revision>,
+    /// Never sends; the channel closes with the agent.
+    running: watch::Sender<()>,
+}
+
+impl WatermarkAgent {
+    pub(crate) fn new(
+        peers: Peers,
+        service: Arc<WatermarkService>,
+        subscribers: Arc<FeedSubscribers>,
+    ) -> Self {
+        Self {
+            peers,
+            service,
+            subscribers,
+            watermark: watch::Sender::default(),
+            running: watch::Sender::default(),
+        }
+    }
+
+    /// The channel closes when the agent's tasks have stopped.
+    pub(crate) fn watch_watermark(&self) -> watch::Receiver<Revision> {
+        self.watermark.subscribe()
+    }
+
+    /// The channel closes when the agent's tasks have stopped, and never changes before.
+    pub(crate) fn watch_running(&self) -> watch::Receiver<()> {
+        self.running.subscribe()
+    }
+
+    pub(crate) fn spawn(self, tasks: &TaskGroup) {
+        let agent = Arc::new(self);
+        tasks.spawn(Arc::clone(&agent).review_subscribers());
+        tasks.spawn(Arc::clone(&agent).report_progress());
+        tasks.spawn(Arc::clone(&agent.service).advance_watermark());
+        tasks.spawn(agent.poll_watermark());
+    }
+
+    async fn review_subscribers(self: Arc<Self>) {
+        loop {
+            self.peers
+                .core()
+                .sleep_aligned(QUIET_PROGRESS_INTERVAL)
+                .await;
+            self.subscribers.review();
+        }
+    }
+
+    /// Reports the processed revisions of this node and its replicants to the leader whenever they
+    /// change.
+    async fn report_progress(self: Arc<Self>) {
+        let core = self.peers.core();
+        let serves_clients = core.config().serves_clients;
+        let mut applied = core.watch_applied();
+        let mut backoff = WATERMARK_BACKOFF;
+        loop {
+            let mut progress = self.subscribers.take_progress();
+            if serves_clients {
+                let entries = *applied.borrow_and_update();
+                // Revisions start at 0, so the last one is the entry count minus one.
+                progress.push((core.node(), Revision::new(entries.saturating_sub(1))));
+            }
+            if !progress.is_empty() {
+                let response = self
+                    .call_leader(ControlRequest::Progress { applied: progress })
+                    .await;
+                let Some(ControlResponse::Watermark(revision)) = response else {
+                    backoff.wait().await;
+                    // `take_progress` marked the replicants' progress as reported. Undo that, so
+                    // that the next report includes it again.
+                    self.subscribers.reset_reported();
+                    continue;
+                };
+                backoff.reset();
+                raise_watermark(&self.watermark, revision);
+            }
+            tokio::select! {
+                () = self.subscribers.progressed.notified() => {}
+                changed = applied.changed(), if serves_clients => if changed.is_err() { return },
+            }
+        }
+    }
+
+    async fn poll_watermark(self: Arc<Self>) {
+        let mut backoff = WATERMARK_BACKOFF;
+        loop {
+            let known = *self.watermark.borrow();
+            match self.call_leader(ControlRequest::Watermark { known }).await {
+                Some(ControlResponse::Watermark(revision)) => {
+                    backoff.reset();
+                    raise_watermark(&self.watermark, revision);
+                }
+                _ => {
+                    backoff.wait().await;
+                    // The leader may have changed. A new leader knows nothing of the replicants'
+                    // progress, so report all of it again.
+                    self.subscribers.reset_reported();
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if there is no leader, the call fails or another leader is elected meanwhile.
+    async fn call_leader(&self, request: ControlRequest) -> Option<ControlResponse> {
+        let core = self.peers.core();
+        let leader = core.metrics().leader?;
+        let call = async {
+            if leader == core.node() {
+                self.service.serve(request).await.ok()
+            } else {
+                self.peers
+                    .call(leader, &request, REQUEST_TIMEOUT)
+                    .await
+                    .ok()
+            }
+        };
+        tokio::select! {
+            biased;
+            response = call => response,
+            () = core.replica().group().wait_for_other_leader(leader) => None,
+        }
+    }
+}

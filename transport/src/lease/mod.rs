@@ -1,0 +1,15 @@
+//! Both sides of the lease protocol.
+//!
+//! - `supporter`: the promises that one core has made. No I/O; time is an argument.
+//! - `tally`: the responses that one node has received. The same.
+//! - `holder`: the task that acquires and renews a node's lease.
+//!
+//! See `docs/design/liveness.md` for the protocol and its invariants.
+
+mod holder;
+mod supporter;
+mod tally;
+
+pub use holder::{Fitness, LeaseHolder, LeaseHost};
+pub use supporter::{SupportedLease, Supporter};
+pub use tally::Tally;
