@@ -20,6 +20,7 @@ use super::admin::BrokerAdmin;
 use super::monitor::Monitor;
 use super::quic_host::BrokerQuicHost;
 use super::reactor::{POLL_INTERVAL, Reactor, WAKER};
+use crate::clients::ingress::LISTEN_BACKLOG;
 use crate::clients::ingress::ListenerSocket;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
@@ -305,10 +306,6 @@ fn wait_until(timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
     }
     true
 }
-
-/// The length of the TCP accept queue; the kernel may cap it. It is large because all clients of a
-/// failed node reconnect at once, and a dropped SYN is only retried after a second.
-const LISTEN_BACKLOG: i32 = 4_096;
 
 /// Creates a `Poll` for each reactor, together with the mailbox that wakes it.
 pub(super) fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {

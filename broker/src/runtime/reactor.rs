@@ -110,8 +110,6 @@ pub(crate) struct Reactor {
     shedder: Shedder,
     /// The latest period of the lease that the mailbox has announced.
     lease_period: LeasePeriod,
-    /// False while a connection's input must be handled regardless of the turn's work budget.
-    may_yield: bool,
     /// The connection whose buffered input `handle_input` has taken.
     reading: Option<ConnectionKey>,
     /// The connection that `interrupt` closes once `handle_input` has returned its input.
@@ -186,7 +184,6 @@ impl Reactor {
             sweep: Sweep::default(),
             shedder: Shedder::default(),
             lease_period: LeasePeriod::default(),
-            may_yield: true,
             reading: None,
             interrupted: None,
             is_redispatching: false,
@@ -373,7 +370,8 @@ impl Reactor {
                     self.read(key);
                 }
             } else {
-                self.accept_handler().accept(event.token().0);
+                let limit = self.waiting.admission.accept_limit();
+                self.accept_handler().accept(event.token().0, limit);
             }
         }
         for key in self.connections.take_readable() {
@@ -447,7 +445,7 @@ impl Reactor {
     #[inline]
     fn yield_if_over_budget(&mut self, key: ConnectionKey, started_at: usize) {
         if self.turn.must_yield(started_at)
-            && self.may_yield
+            && self.turn.may_yield()
             && self.connections.session(key).is_some()
         {
             self.connections
@@ -458,10 +456,12 @@ impl Reactor {
     /// Handles the input that a connection has left for the next turn, and runs `then`, without
     /// yielding. The connection is about to end, and that input may include a DISCONNECT.
     fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
-        let may_yield = mem::replace(&mut self.may_yield, false);
+        let may_yield = self.turn.may_yield();
+        self.turn.set_may_yield(false);
         self.resume(key, PauseReason::Yielded);
+        self.resume(key, PauseReason::LinkBusy);
         then(self);
-        self.may_yield = may_yield;
+        self.turn.set_may_yield(may_yield);
     }
 
     /// Gives the connections that wait for a shared queue their turn while it has room.
@@ -827,7 +827,10 @@ impl Reactor {
 
     fn on_timer(&mut self, timer: Timer) {
         match timer {
-            Timer::Listener(listener) => self.accept_handler().on_timer(usize::from(listener)),
+            Timer::Listener(listener) => {
+                let limit = self.waiting.admission.accept_limit();
+                self.accept_handler().on_timer(usize::from(listener), limit);
+            }
             Timer::Connect(key) => self.handshake_handler().on_timer(key),
             Timer::RateLimit(key) => {
                 self.connections.end_throttle(key);
@@ -860,9 +863,15 @@ impl Reactor {
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
-            Timer::Admission => self.admission_handler().on_timer(),
-            Timer::LeaseLost if self.turn.has_lost_lease() => self.claim_handler().refuse_all(),
-            Timer::LeaseLost => {}
+            Timer::Admission => {
+                self.admission_handler().on_timer();
+                let limit = self.waiting.admission.backlog_limit();
+                self.accept_handler().set_backlog(limit);
+            }
+            Timer::RefuseConnects if self.turn.refuses_connects() => {
+                self.claim_handler().refuse_all();
+            }
+            Timer::RefuseConnects => {}
         }
         self.run_effects();
     }
@@ -1371,13 +1380,19 @@ impl Reactor {
         }
         // Queued packets may have waited for the lease, or may overtake others without it.
         self.connections.wake_all();
+        self.sessions.set_fenced(is_fenced);
         if is_fenced {
-            let patience = self.shared.config.timing.lease();
-            return self.turn.fence(patience.as_millis() as u64);
+            let grace = self.shared.config.timing.lease();
+            return self.turn.fence(grace.as_millis() as u64);
         }
         self.turn.unfence();
         for event in mem::take(&mut self.withheld_events).into_iter().rev() {
             self.unhandled_events.push_front(event);
+        }
+        for session in self.sessions.with_unsent_messages() {
+            if self.sessions.contains(session) {
+                self.on_writable(session.key);
+            }
         }
     }
 

@@ -136,6 +136,29 @@ fn expired_lease_withholds_acks() {
     broker.drain().unwrap();
 }
 
+/// The commit that releases a QoS 2 message can arrive after the session has moved.
+#[test]
+fn expired_lease_withholds_the_queued_messages_of_a_persistent_session() {
+    let (broker, control_plane, peers) = start_member();
+    control_plane.enable_message_log();
+    let mut subscriber = open_client(broker.addresses()[0], Version::V5);
+    subscriber.connect(&clean_start_connect(Version::V5, "subscriber"));
+    subscriber.subscribe_to("t", QoS::ExactlyOnce);
+    let mut publisher = connect_client(broker.addresses()[0], "publisher");
+    control_plane.pause_commits();
+    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
+    control_plane.wait_for_pending_proposals(1);
+    peers.set_lease(ServingLease::Expired);
+    control_plane.resume_commits();
+    // The second round trip follows the turn that has handled the commit.
+    subscriber.expect_nothing_pending();
+    subscriber.expect_nothing_pending();
+    peers.set_lease(ServingLease::Unlimited);
+    subscriber.expect_and_ack("t", b"x");
+    drop((subscriber, publisher));
+    broker.drain().unwrap();
+}
+
 /// This control plane makes no offers, so only the broker can start the second attempt.
 #[test]
 fn will_that_is_granted_to_a_fenced_node_is_published_when_the_lease_returns() {

@@ -315,11 +315,19 @@ impl CoreTables {
         client: &ClientId,
         origin: Origin,
     ) -> Option<(&WillId, &TakenWill)> {
+        self.taken_wills_of(client)
+            .find(|(_, taken)| taken.publisher != origin)
+    }
+
+    pub(super) fn has_taken_will(&self, client: &ClientId, origin: Origin) -> bool {
+        self.taken_wills_of(client)
+            .any(|(_, taken)| taken.publisher == origin)
+    }
+
+    fn taken_wills_of(&self, client: &ClientId) -> impl Iterator<Item = (&WillId, &TakenWill)> {
         let from = WillId::of_client(client.clone(), Epoch::new(Revision::default()));
         let wills = self.rows.taken_wills.range(from..);
-        let mut wills =
-            wills.take_while(|(id, _)| id.client == *client && id.kind == WillKind::Client);
-        wills.find(|(_, taken)| taken.publisher != origin)
+        wills.take_while(move |(id, _)| id.client == *client && id.kind == WillKind::Client)
     }
 
     /// The taken will whose next offer has been due the longest at `time`, if any.

@@ -114,6 +114,8 @@ enum Phase {
 pub struct Context<'a> {
     pub now: MonotonicTime,
     pub limits: &'a Limits,
+    /// Another node may be serving the session, so its QoS 1 and 2 messages wait.
+    pub is_fenced: bool,
 }
 
 impl Session {
@@ -476,6 +478,7 @@ impl Session {
             now: context.now,
             negotiated: &self.negotiated,
             max_inflight_bytes: context.limits.max_inflight_bytes,
+            is_fenced: context.is_fenced,
             outbox,
         };
         let outbound = match &mut self.outbound {
@@ -515,6 +518,7 @@ impl Session {
             now: context.now,
             negotiated: &self.negotiated,
             max_inflight_bytes: context.limits.max_inflight_bytes,
+            is_fenced: context.is_fenced,
             outbox,
         });
         Some(outbound)

@@ -426,12 +426,13 @@ impl Outbound {
             && self.inflight.awaiting_client() < quota
             && self.inflight.len() < usize::from(sender.negotiated.send_window.get())
             && self.inflight.bytes() < sender.max_inflight_bytes
+            && !sender.is_fenced
             && sender.outbox.has_room()
     }
 
     fn may_retransmit(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
         let quota = usize::from(sender.negotiated.send_quota.get());
-        self.inflight.quota_used() < quota && sender.outbox.has_room()
+        self.inflight.quota_used() < quota && !sender.is_fenced && sender.outbox.has_room()
     }
 
     pub(super) fn has_unsent_messages(&self) -> bool {

@@ -18,6 +18,7 @@ pub(super) struct SendContext<'a, O> {
     pub(super) now: MonotonicTime,
     pub(super) negotiated: &'a NegotiatedLimits,
     pub(super) max_inflight_bytes: usize,
+    pub(super) is_fenced: bool,
     pub(super) outbox: &'a mut O,
 }
 

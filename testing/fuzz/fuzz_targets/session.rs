@@ -151,6 +151,7 @@ impl<'a> Driver<'a> {
         let context = Context {
             now: self.now,
             limits: &self.limits,
+            is_fenced: false,
         };
         match session.handle(context, input, &mut self.outbox) {
             Output::Publish(publish) => self.pending_acks.extend(publish.ack_token),

@@ -57,7 +57,8 @@ pub struct LeaseHolder {
     record: watch::Sender<Option<LeaseRecord>>,
     /// Until when the node may serve clients. `None` if this incarnation has had no lease.
     deadline: watch::Sender<Option<Instant>>,
-    /// A lease that a majority of the cores is ready to replace, and the signal that there is one.
+    /// A lease to replace, because it is not renewable or a core has withdrawn from it. Set only while
+    /// a majority responds.
     unusable: Mutex<Option<Lease>>,
     became_unusable: Notify,
 }
@@ -165,13 +166,17 @@ impl LeaseHolder {
         host: &impl LeaseHost,
     ) {
         let retry_delay = self.timing.heartbeat_interval;
+        let started_at = Instant::now();
         loop {
             let fitness = host.fitness();
             if fitness == Fitness::Hung {
                 sleep(retry_delay).await;
                 continue;
             }
-            let may_renew = fitness == Fitness::Fit && lease.is_renewable();
+            // The promises of a minority would only keep this fenced node from being suspended.
+            let last_contact = responses.lock().all.confirmed_at().unwrap_or(started_at);
+            let is_cut_off = last_contact.elapsed() > 2 * self.timing.lease();
+            let may_renew = fitness == Fitness::Fit && lease.is_renewable() && !is_cut_off;
             let request = LeaseRequest::Renew(may_renew.then_some(lease));
             let requested_at = Instant::now();
             let interval = aligned_delay(self.clock.now(), self.timing.lease_renewal());

@@ -123,7 +123,8 @@ impl Supporter {
         if lease.id < support.first_renewable {
             return RenewalOutcome::Withdrawn;
         }
-        // A stored change may have committed, and the new voters wait for only one promise.
+        // A stored change of voters may have committed. The new voters wait for the duration of one
+        // promise, so a later promise could outlast their wait.
         let are_voters_current = stored_voters == Some(&self.voters);
         if !self.is_registered || !are_voters_current || lease.duration_ms > MAX_LEASE_MS {
             return RenewalOutcome::Unavailable;

@@ -18,6 +18,8 @@ const CLAIM_WINDOW: RangeInclusive<usize> = 64..=2_048;
 /// A claim that takes longer shrinks the window.
 const TARGET_CLAIM_MS: u64 = 500;
 const MAX_HANDSHAKES_PER_TURN: usize = 32;
+/// A turn starts handshakes for this long. They are slow on a node that is short of CPU.
+const HANDSHAKE_TIME_MS: u64 = 5;
 /// The limit of each queue.
 const MAX_WAITING: usize = 65_536;
 /// A connection that has waited this long is *overdue*.
@@ -26,6 +28,12 @@ const OVERDUE_MS: u64 = 500;
 pub(super) const REVIEW_INTERVAL_MS: u64 = 2_000;
 /// The claims that would wait for more than this many reviews are refused.
 const MAX_WAIT_IN_REVIEWS: usize = 5;
+/// Accepting is throttled once this many clients give up for each one that is served. Their retries
+/// then cost a good part of the CPU.
+const MAX_ABANDONED_PER_CLAIM: usize = 4;
+/// Throttling ends after this many reviews in a row that have admitted no waiting claim.
+const THROTTLED_REVIEWS: u8 = 2;
+const MIN_BACKLOG: usize = 128;
 
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -36,8 +44,21 @@ pub(crate) struct Admission {
     claims: WaitingQueue,
     handshakes: WaitingQueue,
     handshakes_in_turn: usize,
+    /// When the current turn stops starting handshakes.
+    handshake_deadline: MonotonicTime,
+    throttle: Option<Throttle>,
     /// The waiting claims that have been admitted since the last review.
     admitted: usize,
+    /// The handshakes that have started since then.
+    started_handshakes: usize,
+}
+
+/// While accepting is throttled, the kernel's queue is short, and the kernel drops further attempts.
+#[derive(Clone, Copy, Debug)]
+struct Throttle {
+    /// About the number of claims that start in a second.
+    backlog: usize,
+    reviews_left: u8,
 }
 
 /// Serves connections in order of arrival, but overdue ones last and the newest of them first. Under
@@ -59,12 +80,27 @@ impl Admission {
             claims: WaitingQueue::default(),
             handshakes: WaitingQueue::default(),
             handshakes_in_turn: 0,
+            handshake_deadline: MonotonicTime::NEVER,
+            throttle: None,
             admitted: 0,
+            started_handshakes: 0,
         }
     }
 
     pub(crate) const fn start_turn(&mut self) {
         self.handshakes_in_turn = 0;
+        self.handshake_deadline = MonotonicTime::NEVER;
+    }
+
+    /// How many more connections this reactor can use, if accepting is throttled.
+    pub(crate) fn accept_limit(&self) -> Option<usize> {
+        let room = self.window.limit().saturating_sub(self.claims.len());
+        self.throttle.map(|_| room)
+    }
+
+    /// How many connections the kernel should queue for this reactor, if accepting is throttled.
+    pub(crate) fn backlog_limit(&self) -> Option<usize> {
+        self.throttle.map(|throttle| throttle.backlog)
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -98,6 +134,10 @@ impl Admission {
         Some(key)
     }
 
+    pub(super) fn forget_waiting_claims(&mut self) {
+        self.claims = WaitingQueue::default();
+    }
+
     pub(super) fn on_claim_proposed(&mut self, now: MonotonicTime) {
         self.in_flight.push_back(now);
     }
@@ -118,18 +158,31 @@ impl Admission {
         !self.handshakes.is_empty() && self.needs_claims()
     }
 
-    /// A handshake only adds to the waiting claims, so it is in vain while there are enough.
+    /// A handshake only adds to the waiting claims, so it is in vain while there are enough. Half
+    /// as many as are admitted start anyway, or plain connections could starve those with TLS.
     fn needs_claims(&self) -> bool {
-        self.claims.len() < self.window.limit()
+        self.claims.len() < self.window.limit() || self.started_handshakes < self.admitted / 2
     }
 
-    fn has_room_for_handshake(&self) -> bool {
-        self.needs_claims() && self.handshakes_in_turn < MAX_HANDSHAKES_PER_TURN
+    fn has_room_for_handshake(&self, now: MonotonicTime) -> bool {
+        self.needs_claims()
+            && self.handshakes_in_turn < MAX_HANDSHAKES_PER_TURN
+            && now < self.handshake_deadline
     }
 
-    pub(super) fn try_start_handshake(&mut self) -> bool {
-        let may_start = self.handshakes.is_empty() && self.has_room_for_handshake();
-        self.handshakes_in_turn += usize::from(may_start);
+    fn record_handshake(&mut self, now: MonotonicTime) {
+        if self.handshakes_in_turn == 0 {
+            self.handshake_deadline = now.plus_millis(HANDSHAKE_TIME_MS);
+        }
+        self.handshakes_in_turn += 1;
+        self.started_handshakes += 1;
+    }
+
+    pub(super) fn try_start_handshake(&mut self, now: MonotonicTime) -> bool {
+        let may_start = self.handshakes.is_empty() && self.has_room_for_handshake(now);
+        if may_start {
+            self.record_handshake(now);
+        }
         may_start
     }
 
@@ -143,11 +196,11 @@ impl Admission {
         now: MonotonicTime,
         is_waiting: impl Fn(ConnectionKey) -> bool,
     ) -> Option<ConnectionKey> {
-        if !self.has_room_for_handshake() {
+        if !self.has_room_for_handshake(now) {
             return None;
         }
         let key = self.handshakes.pop(now, is_waiting)?;
-        self.handshakes_in_turn += 1;
+        self.record_handshake(now);
         Some(key)
     }
 
@@ -157,9 +210,13 @@ impl Admission {
         &mut self,
         is_waiting: impl Fn(ConnectionKey) -> bool,
     ) -> Vec<ConnectionKey> {
+        let queued = self.claims.len();
         self.claims.retain(&is_waiting);
+        let abandoned = queued - self.claims.len();
         self.handshakes.retain(&is_waiting);
         let admitted = mem::take(&mut self.admitted);
+        self.started_handshakes = 0;
+        self.review_throttle(admitted, abandoned);
         if admitted == 0 && self.claims.is_empty() {
             // The next storm may meet a slower cluster.
             self.window = Window::new(CLAIM_WINDOW);
@@ -169,9 +226,25 @@ impl Admission {
         overdue.drain(..excess.min(admitted)).collect()
     }
 
+    fn review_throttle(&mut self, admitted: usize, abandoned: usize) {
+        let is_wasteful = abandoned > MAX_ABANDONED_PER_CLAIM * admitted.max(*CLAIM_WINDOW.start());
+        let reviews_left = match self.throttle {
+            _ if is_wasteful => THROTTLED_REVIEWS,
+            Some(_) if admitted > 0 => THROTTLED_REVIEWS,
+            Some(throttle) => throttle.reviews_left - 1,
+            None => 0,
+        };
+        let admitted_per_second = admitted * 1_000 / REVIEW_INTERVAL_MS as usize;
+        let throttle = Throttle {
+            backlog: admitted_per_second.max(MIN_BACKLOG),
+            reviews_left,
+        };
+        self.throttle = (reviews_left > 0).then_some(throttle);
+    }
+
     /// Whether another review is needed.
     pub(super) fn is_active(&self) -> bool {
-        self.has_waiting() || !self.window.is_smallest()
+        self.has_waiting() || !self.window.is_smallest() || self.throttle.is_some()
     }
 }
 
@@ -282,10 +355,39 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_wait_for_the_next_turn_and_for_room_among_the_claims() {
-        assert!(!with_waiting_claims(64).try_start_handshake());
+    fn accepting_is_throttled_only_while_clients_give_up_and_claims_wait() {
+        let mut admission = with_waiting_claims(1_000);
+        admission.review(|_| true);
+        assert_eq!(admission.accept_limit(), None);
+        admission.review(|key| key.slot < 10);
+        assert_eq!(admission.accept_limit(), Some(54));
+        round(&mut admission, 900);
+        let backlogs = [(); 3].map(|()| {
+            admission.review(|_| true);
+            admission.backlog_limit()
+        });
+        assert_eq!(backlogs, [Some(128), Some(128), None]);
+    }
+
+    #[test]
+    fn plain_connections_do_not_starve_handshakes() {
+        let mut admission = with_waiting_claims(1_000);
+        round(&mut admission, 900);
+        assert!(admission.try_start_handshake(at(0)));
+    }
+
+    #[test]
+    fn slow_handshakes_end_the_turn_early() {
         let mut admission = with_waiting_claims(0);
-        while admission.try_start_handshake() {}
+        let started = [0, 3, 6].map(|millis| admission.try_start_handshake(at(millis)));
+        assert_eq!(started, [true, true, false]);
+    }
+
+    #[test]
+    fn handshakes_wait_for_the_next_turn_and_for_room_among_the_claims() {
+        assert!(!with_waiting_claims(64).try_start_handshake(at(0)));
+        let mut admission = with_waiting_claims(0);
+        while admission.try_start_handshake(at(0)) {}
         admission.queue_handshake(key(1), at(0));
         assert_eq!(admission.next_handshake(at(0), |_| true), None);
         admission.start_turn();

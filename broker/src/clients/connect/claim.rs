@@ -441,7 +441,10 @@ impl ClaimHandler<'_> {
         let local_session = self.sessions.find(&pending.params.client_id);
         let has_later_connection = local_session.is_some_and(|session| {
             let entry = &self.sessions[session];
-            entry.connection.is_some() && entry.connect_seq > pending.connect_seq
+            // A late Clean Start would also discard what a connection has left behind.
+            let is_at_risk = entry.connection.is_some()
+                || (entry.persistent.is_some() && pending.params.clean_start);
+            is_at_risk && entry.connect_seq > pending.connect_seq
         });
         // A different user with the same client ID does not count as the same client.
         has_later_connection && !self.belongs_to_other_user(pending)
@@ -549,6 +552,10 @@ impl ClaimHandler<'_> {
             // This node was suspended before the reply arrived.
             self.on_unused_grant(client, &grant);
             self.close_superseded(key);
+        } else if self.turn.is_fenced() {
+            // The notice of a takeover may still be on its way.
+            self.on_unused_grant(client, &grant);
+            self.refuse(key, &pending, ReasonCode::ServerUnavailable, NO_LEASE);
         } else if self.belongs_to_other_user(&pending) {
             self.on_unused_grant(client, &grant);
             self.refuse_user_mismatch(key, &pending);
@@ -808,6 +815,7 @@ impl ClaimHandler<'_> {
     /// Refuses all clients whose claim is in flight, so that they can try another node. Called when
     /// this node has lost its lease, or may have missed notices about those claims.
     pub(crate) fn refuse_all(&mut self) {
+        self.waiting.admission.forget_waiting_claims();
         let is_claiming = |connection: &Connection| matches!(connection.phase, Phase::Claiming(_));
         for key in self.connections.keys_where(is_claiming) {
             if let Some(pending) = self.connections.take_pending_connect(key) {

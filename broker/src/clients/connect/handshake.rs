@@ -120,7 +120,7 @@ impl HandshakeHandler<'_> {
             // stream could use an alias before another has defined it.
             effective_connect.to_mut().topic_alias_maximum = 0;
         }
-        if self.turn.has_lost_lease() {
+        if self.turn.refuses_connects() {
             // Another node can serve the client.
             return self.refuse(
                 applicant,

@@ -44,7 +44,7 @@ impl AdmissionHandler<'_> {
     /// Returns whether a connection that has sent its first bytes may start its TLS handshake now.
     pub(crate) fn admit_handshake(&mut self, key: ConnectionKey) -> bool {
         let admission = &mut self.waiting.admission;
-        if admission.try_start_handshake() {
+        if admission.try_start_handshake(self.shared.clock.now()) {
             return true;
         }
         if admission.queue_handshake(key, self.turn.now()) {
@@ -63,8 +63,13 @@ impl AdmissionHandler<'_> {
     /// because the lease usually returns at once.
     pub(crate) fn admit_claim(&mut self, key: ConnectionKey) -> bool {
         let admission = &mut self.waiting.admission;
-        // Without a lease in sight, the claim is refused.
-        if self.turn.has_lost_lease() || (admission.may_claim_at_once() && !self.turn.is_fenced()) {
+        // Under overload, a client that has given up may be connected elsewhere by now. The queue
+        // drops its connection, unless that has packets to handle.
+        let connection = self.connections.get(key);
+        let has_given_up = admission.is_active() && connection.is_some_and(Connection::has_hung_up);
+        let must_wait = has_given_up || self.turn.is_fenced() || !admission.may_claim_at_once();
+        // After the grace period of a fenced node, `ClaimHandler::check` refuses the client.
+        if !must_wait || self.turn.refuses_connects() {
             return true;
         }
         let Some(mut pending) = self.connections.take_pending_connect(key) else {
@@ -107,10 +112,13 @@ impl AdmissionHandler<'_> {
 
     /// The next connection that may start its handshake. The caller must end its pause.
     pub(crate) fn next_handshake(&mut self) -> Option<ConnectionKey> {
+        if !self.waiting.admission.has_due_handshakes() {
+            return None;
+        }
         let is_waiting = |key| is_waiting(self.connections, key);
         self.waiting
             .admission
-            .next_handshake(self.turn.now(), is_waiting)
+            .next_handshake(self.shared.clock.now(), is_waiting)
     }
 
     pub(crate) fn on_timer(&mut self) {

@@ -13,6 +13,7 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 use quorate_listener::{Socket, TokenBucket};
 use quorate_mqtt::time::MonotonicTime;
+use socket2::SockRef;
 
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections};
@@ -35,6 +36,9 @@ pub(crate) struct ListenerSocket {
     is_retry_scheduled: bool,
 }
 
+/// The length of the TCP accept queue; the kernel may cap it. It is large because all clients of a
+/// failed node reconnect at once, and a dropped SYN is only retried after a second.
+pub(crate) const LISTEN_BACKLOG: i32 = 4_096;
 /// Delay after a failed `accept`. A timer is needed because polling is edge-triggered and does not
 /// report the queued connections again.
 const ACCEPT_RETRY_DELAY_MS: u64 = 100;
@@ -124,17 +128,33 @@ impl AcceptHandler<'_> {
         }
     }
 
-    pub(crate) fn on_timer(&mut self, listener: usize) {
+    pub(crate) fn on_timer(&mut self, listener: usize, limit: Option<usize>) {
         if let Some(socket) = self.acceptor.listeners.get_mut(listener) {
             socket.is_retry_scheduled = false;
-            self.accept(listener);
+            self.accept(listener, limit);
         }
     }
 
-    /// Accepts connections until the queue is empty or accepting has to pause.
-    pub(crate) fn accept(&mut self, listener: usize) {
+    /// Sets the length of the kernel's queues to `limit` for each reactor, or else to the default.
+    pub(crate) fn set_backlog(&self, limit: Option<usize>) {
+        let backlog = self.for_all_reactors(limit, LISTEN_BACKLOG as usize);
+        for listener in &self.acceptor.listeners {
+            // After a failure, the queue merely keeps its length.
+            let _ = SockRef::from(&listener.socket).listen(backlog as i32);
+        }
+    }
+
+    /// Clients spread evenly over the reactors, so the limit of this one holds for each of them.
+    fn for_all_reactors(&self, limit: Option<usize>, max: usize) -> usize {
+        let reactors = self.shared.mailboxes.len();
+        limit.map_or(max, |limit| max.min(limit * reactors))
+    }
+
+    /// Accepts connections until the queue is empty or accepting has to pause. `limit` is set while
+    /// admission control throttles accepting.
+    pub(crate) fn accept(&mut self, listener: usize, limit: Option<usize>) {
         let now = self.turn.now();
-        for _ in 0..MAX_ACCEPTS_PER_CALL {
+        for _ in 0..self.for_all_reactors(limit, MAX_ACCEPTS_PER_CALL) {
             let Some((socket, peer)) = self.next_connection(listener) else {
                 return;
             };

@@ -4,5 +4,7 @@
 mod acceptor;
 mod packets;
 
-pub(crate) use acceptor::{AcceptHandler, Acceptor, ListenerSocket, request_shedding};
+pub(crate) use acceptor::{
+    AcceptHandler, Acceptor, LISTEN_BACKLOG, ListenerSocket, request_shedding,
+};
 pub(crate) use packets::{Next, PacketHandler, is_congested};

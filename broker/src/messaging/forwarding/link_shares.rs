@@ -1,7 +1,7 @@
 //! Shares busy links among the publishers of one reactor. In each period in which a link is busy,
 //! every publisher may add a quantum to it, and is then paused until that period ends.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 use quorate_model::ids::NodeId;
@@ -43,16 +43,17 @@ impl LinkShares {
             return false;
         };
         let used = link.used.entry(publisher).or_default();
+        let was_paused = *used >= QUANTUM_BYTES;
         *used += bytes;
         let must_pause = *used >= QUANTUM_BYTES;
-        if must_pause {
+        if must_pause && !was_paused {
             link.paused.push(publisher);
         }
         must_pause
     }
 
-    /// Forgets the periods that are no longer `current`, and returns the publishers to resume. They
-    /// take turns at being the first, which can fill the window.
+    /// Forgets the periods that are no longer `current`, and returns the publishers to resume. Their
+    /// order rotates, because the first to resume can fill the window alone.
     pub(super) fn end_periods(
         &mut self,
         current: impl Fn(NodeId) -> Option<u64>,
@@ -65,6 +66,8 @@ impl LinkShares {
             }
             is_current
         });
+        let mut seen = HashSet::with_hasher(RandomState::default());
+        resumed.retain(|key| seen.insert(*key));
         if !resumed.is_empty() {
             resumed.rotate_left(1);
         }
@@ -99,5 +102,10 @@ mod tests {
         }
         assert_eq!(shares.end_periods(|node| (node == slow).then_some(1)), []);
         assert_eq!(shares.end_periods(|_| Some(2)), [heavy]);
+        for node in [fast, slow] {
+            shares.on_busy(node, 2);
+            shares.charge(node, heavy, QUANTUM_BYTES);
+        }
+        assert_eq!(shares.end_periods(|_| None), [heavy]);
     }
 }

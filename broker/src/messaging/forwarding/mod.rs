@@ -265,7 +265,7 @@ impl ForwardHandler<'_> {
             return;
         };
         let bytes = message.topic.len() + message.properties.len() + message.payload.len();
-        if self.forwarder.shares.charge(node, key, bytes) {
+        if self.forwarder.shares.charge(node, key, bytes) && self.turn.may_yield() {
             self.connections
                 .pause(key, PauseReason::LinkBusy, self.turn);
         }

@@ -240,8 +240,9 @@ impl Connection {
             return false;
         }
         if self.awaits_admission() {
-            // With layers, what is left in the socket is taken for their own messages.
-            return self.layers.is_some() || self.socket.peek() == Peeked::Eof;
+            // Before its handshake, a client cannot have sent a packet.
+            let awaits_handshake = !matches!(self.phase, Phase::Claiming(_));
+            return awaits_handshake || self.socket.peek() == Peeked::Eof;
         }
         matches!(self.phase, Phase::Authenticating(_)) && self.socket.peek() == Peeked::Eof
     }

@@ -266,6 +266,8 @@ pub(crate) struct Sessions {
     rotation: u32,
     /// Sessions whose next QoS 2 message waits for a checkpoint. One may be listed repeatedly.
     due_announcements: Vec<SessionHandle>,
+    /// Equals `Turn::is_fenced`.
+    is_fenced: bool,
     pub(crate) drops: Drops,
     tracer: Arc<Tracer>,
 }
@@ -290,6 +292,7 @@ impl Sessions {
             reserve_limits: with_reserve(limits),
             rotation: 0,
             due_announcements: Vec::new(),
+            is_fenced: false,
             drops: Drops::new(Arc::clone(&tracer)),
             tracer,
         }
@@ -412,6 +415,19 @@ impl Sessions {
         keys.map(|key| self.handle(key)).collect()
     }
 
+    pub(crate) const fn set_fenced(&mut self, is_fenced: bool) {
+        self.is_fenced = is_fenced;
+    }
+
+    /// The connected sessions that have messages to send.
+    pub(crate) fn with_unsent_messages(&self) -> Vec<SessionHandle> {
+        let entries = self.entries.iter();
+        entries
+            .filter(|(_, entry)| entry.connection.is_some() && entry.session.has_unsent_messages())
+            .map(|(key, _)| self.handle(SessionKey(key)))
+            .collect()
+    }
+
     /// Returns up to `count` connected sessions, continuing where the previous call stopped.
     pub(crate) fn next_connected(&mut self, count: usize) -> Vec<SessionHandle> {
         let slots = (self.rotation..self.slot_count()).chain(0..self.rotation);
@@ -459,11 +475,13 @@ impl Sessions {
         let SessionEntry {
             session,
             connection,
+            persistent,
             ..
         } = &mut self.entries[key.0];
         let context = Context {
             now,
             limits: &self.limits,
+            is_fenced: self.is_fenced && persistent.is_some(),
         };
         let negotiated = session.negotiated();
         let format = (negotiated.version, negotiated.max_packet_bytes);

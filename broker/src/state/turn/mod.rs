@@ -38,9 +38,10 @@ pub(crate) struct Turn {
     /// The same time, for measuring latencies.
     polled_at: PreciseTime,
     /// Set while the node is fenced, to the time from which it refuses new clients.
-    lease_lost_at: Option<MonotonicTime>,
+    refuse_connects_at: Option<MonotonicTime>,
     awaits_policy: bool,
     is_draining: bool,
+    may_yield: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
     proposals: Arc<Proposals>,
@@ -62,9 +63,10 @@ impl Turn {
             reactor,
             now,
             polled_at: PreciseTime::default(),
-            lease_lost_at: None,
+            refuse_connects_at: None,
             awaits_policy: false,
             is_draining: false,
+            may_yield: true,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
             proposals,
@@ -105,23 +107,33 @@ impl Turn {
 
     /// Whether this node's lease may have expired, so that other nodes may own its clients.
     pub(crate) const fn is_fenced(&self) -> bool {
-        self.lease_lost_at.is_some()
+        self.refuse_connects_at.is_some()
     }
 
     /// Whether the node has been fenced for so long that new clients should not wait for it.
-    pub(crate) fn has_lost_lease(&self) -> bool {
-        self.lease_lost_at.is_some_and(|at| at <= self.now)
+    pub(crate) fn refuses_connects(&self) -> bool {
+        self.refuse_connects_at.is_some_and(|at| at <= self.now)
     }
 
-    /// Fences the reactor. The lease counts as lost if it has not returned within `patience_ms`.
-    pub(crate) fn fence(&mut self, patience_ms: u64) {
-        let lost_at = self.now.plus_millis(patience_ms);
-        self.lease_lost_at = Some(lost_at);
-        self.set_timer(lost_at, Timer::LeaseLost);
+    /// Whether a connection may be paused in favour of others. False while one that is about to end
+    /// handles its last input.
+    pub(crate) const fn may_yield(&self) -> bool {
+        self.may_yield
+    }
+
+    pub(crate) const fn set_may_yield(&mut self, may_yield: bool) {
+        self.may_yield = may_yield;
+    }
+
+    /// Fences the reactor. It refuses new clients unless the lease returns within `grace_ms`.
+    pub(crate) fn fence(&mut self, grace_ms: u64) {
+        let deadline = self.now.plus_millis(grace_ms);
+        self.refuse_connects_at = Some(deadline);
+        self.set_timer(deadline, Timer::RefuseConnects);
     }
 
     pub(crate) const fn unfence(&mut self) {
-        self.lease_lost_at = None;
+        self.refuse_connects_at = None;
     }
 
     /// Whether the cluster may have revoked rights without this node knowing, so that no publish

@@ -51,7 +51,7 @@ pub(crate) enum Timer {
     /// Reviews the connections that wait for admission.
     Admission,
     /// Refuses the clients that wait for a CONNACK, if the node is still fenced.
-    LeaseLost,
+    RefuseConnects,
 }
 
 /// Keep timers small: there is one per connection and one per session.

@@ -102,9 +102,16 @@ pub(super) fn check_publisher(
     tx: &Transaction<'_>,
     publisher: Option<&ClientId>,
 ) -> Result<(), Rejection> {
-    let owner = publisher.and_then(|client| tx.core.owner(client));
-    let has_moved = owner
-        .is_some_and(|owner| owner.node != tx.origin.node && tx.view.is_active(owner.origin()));
+    let Some(client) = publisher else {
+        return Ok(());
+    };
+    let owner = tx.core.owner(client);
+    let has_moved = match owner {
+        Some(owner) if owner.node == tx.origin.node => false,
+        Some(owner) if tx.view.is_active(owner.origin()) => true,
+        // The new connection may have come and gone. It would have taken over the sender's will.
+        _ => !tx.view.is_active(tx.origin) && !tx.core.has_taken_will(client, tx.origin),
+    };
     if has_moved {
         return Err(claim_lost(owner));
     }

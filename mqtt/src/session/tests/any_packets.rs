@@ -204,6 +204,7 @@ impl Fixture {
         let context = Context {
             now: self.now,
             limits: &self.limits,
+            is_fenced: false,
         };
         let output = session.handle(context, input, &mut self.outbox);
         session.validate();

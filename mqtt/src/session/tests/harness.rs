@@ -244,6 +244,7 @@ impl Client {
         let context = Context {
             now: self.now,
             limits: &self.config.limits,
+            is_fenced: false,
         };
         let output = session.handle(context, input, &mut self.outbox);
         session.validate();

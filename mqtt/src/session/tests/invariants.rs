@@ -220,6 +220,7 @@ impl Fixture {
         let context = Context {
             now: self.now,
             limits: &self.limits,
+            is_fenced: false,
         };
         self.oracle.now_ms = self.now.millis();
         let is_delivery = matches!(input, Input::Delivery(_));

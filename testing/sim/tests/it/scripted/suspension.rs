@@ -69,7 +69,7 @@ fn core_with_a_slow_disk_holds_up_subscriptions_for_at_most_two_seconds() {
             sim.sleep(300);
             let filter = format!("t/{index}");
             sim.within(FAILOVER_MS, || {
-                client.subscribe_to(&filter, QoS::AtLeastOnce)
+                client.subscribe_to(&filter, QoS::AtLeastOnce);
             });
         }
         assert!(sim.member_seen_by(leader, node).is_up);
@@ -117,15 +117,21 @@ fn late_retained_message_of_a_suspended_node_does_not_replace_a_newer_one() {
             packet_id: Some(to_packet_id(1)),
             ..qos1("status", payload)
         };
-        let mut old_connection = sim.connect(3, "device");
-        let partition = sim.inject(FaultKind::Isolate(vec![3]));
-        old_connection.send_publish(&status(b"old"));
-        let mut device = sim.connect(2, "device");
-        device.publish(&status(b"new"));
-        sim.heal(partition);
-        sim.wait_healthy();
-        sim.subscribed(2, "reader", "status")
-            .expect_and_ack("status", b"new");
+        for has_left in [false, true] {
+            let mut old_connection = sim.connect(3, "device");
+            let partition = sim.inject(FaultKind::Isolate(vec![3]));
+            old_connection.send_publish(&status(b"old"));
+            let mut device = sim.connect(2, "device");
+            device.publish(&status(b"new"));
+            if has_left {
+                drop(device);
+                sim.sleep(200);
+            }
+            sim.heal(partition);
+            sim.wait_healthy();
+            sim.subscribed(2, "reader", "status")
+                .expect_and_ack("status", b"new");
+        }
     });
 }
 
@@ -196,5 +202,21 @@ fn leases_are_renewed_while_every_disk_hangs() {
             });
             sim.sleep(200);
         }
+    });
+}
+
+#[test]
+fn node_that_reaches_only_the_leader_is_suspended() {
+    run(cluster(3, 1), |sim| {
+        let leader = sim.leader();
+        let followers = (1..=3).filter(|core| *core != leader);
+        let partition = sim.inject(FaultKind::Partition(
+            followers.map(|core| (core, 4)).collect(),
+        ));
+        sim.wait_until("it is suspended", || {
+            sim.member_seen_by(leader, 4).is_suspended
+        });
+        sim.heal(partition);
+        sim.wait_healthy();
     });
 }

@@ -81,7 +81,7 @@ fn deferred_batch_makes_a_replicant_leave_its_failed_core_at_once() {
             pipelining.send_publish(&message("news", QoS::AtMostOnce, b"request"));
             sim.sleep(300);
             sim.within(UNAFFECTED_MS, || {
-                publisher.publish(&qos1("news", b"prompt"))
+                publisher.publish(&qos1("news", b"prompt"));
             });
             pipelining.expect_response(SUBACK, 1);
             for subscriber in &mut subscribers {
