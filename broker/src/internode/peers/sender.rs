@@ -903,8 +903,7 @@ mod tests {
         assert!(receive_ack(&sender, 0, 1).load_changed);
         // The second batch has kept the link busy.
         assert!(receive_ack(&sender, 0, 2).load_changed);
-        assert!(matches!(send(), Ok(Load::Busy { .. })));
-        assert_eq!(send(), Ok(Load::Congested));
+        assert_eq!([send(), send()], [Ok(Load::Normal), Ok(Load::Congested)]);
         assert!(sender.mark_unreachable().load_changed);
         assert!(!sender.mark_unreachable().load_changed);
         assert!(receive_ack(&sender, 0, 2).load_changed);
