@@ -64,7 +64,7 @@ pub use protocol::{NoCommonProtocol, PROTOCOLS, ProtocolRange};
 pub use refusal_log::RefusalLog;
 pub use rpc::link::{Link, LinkError};
 pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
-pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender};
+pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender, SendMeter};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
 pub use rpc::subscription::{ServedSubscription, Subscription};
 pub use shard_client::{LogCores, PushedReplies, ShardClient, replicas_in, subscribe_to_log};

@@ -32,6 +32,22 @@ pub struct OneWaySender {
     next_sequence: u64,
 }
 
+/// Measures the traffic of a stream's connection. Congestion control stops that if the peer fails.
+#[derive(Debug)]
+pub struct SendMeter {
+    quic: Connection,
+    total_bytes: u64,
+}
+
+impl SendMeter {
+    /// The bytes that have been sent since the previous call.
+    pub fn take_bytes(&mut self) -> u64 {
+        let previous = self.total_bytes;
+        self.total_bytes = self.quic.stats().udp_tx.bytes;
+        self.total_bytes - previous
+    }
+}
+
 /// The receiving end of a one-way stream.
 pub struct OneWayReceiver {
     /// Used to close the whole connection if the sender violates the protocol.
@@ -108,6 +124,13 @@ impl OneWaySender {
             if let Some(stopped) = stopped {
                 let _ = stopped.await;
             }
+        }
+    }
+
+    pub fn meter(&self) -> SendMeter {
+        SendMeter {
+            quic: self.quic.clone(),
+            total_bytes: self.quic.stats().udp_tx.bytes,
         }
     }
 

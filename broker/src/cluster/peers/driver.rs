@@ -12,7 +12,7 @@ use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
-use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
+use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, SendMeter, Service, Transport};
 use tokio::sync::oneshot;
 
 use super::PeersInner;
@@ -50,7 +50,12 @@ async fn watch_for_stalls(inner: &PeersInner, sender: &PeerSender) {
             sender.unsettled.notified().await;
         }
         tokio::time::sleep(tick_interval(inner)).await;
-        let (events, report) = sender.tick();
+        let sent_bytes = sender
+            .meter
+            .lock()
+            .as_mut()
+            .map_or(0, SendMeter::take_bytes);
+        let (events, report) = sender.tick(sent_bytes);
         inner.notify_reactors(events);
         if let Some(status) = report {
             let is_committed = report_hints(inner, sender.peer, status).await;
@@ -143,6 +148,7 @@ async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
 /// Queues all unacknowledged batches again, with this node's member counts and its acks of the
 /// peer's batches, since they may have been lost with the connection.
 fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
+    *sender.meter.lock() = None;
     sender.rewind();
     sender.reset_member_counts(&inner.own_counts.lock());
     sender.queue_acks(&inner.receiver(sender.peer.node).acks());
@@ -202,6 +208,7 @@ async fn send_frames(inner: &PeersInner, sender: &PeerSender, mut stream: OneWay
     if let Some((transport, _)) = inner.network() {
         inner.notify_reactors(sender.on_stream_opened(transport.incarnation()));
     }
+    *sender.meter.lock() = Some(stream.meter());
     let mut lost = std::pin::pin!(stream.closed());
     let mut frames = vec![Frame::encode_open(sender.link_id, sender.peer.incarnation)];
     let mut linger = std::pin::pin!(Fuse::terminated());

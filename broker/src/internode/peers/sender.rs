@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{Incarnation, Origin};
 use quorate_model::topic::filter::TopicFilter;
+use quorate_transport::SendMeter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -39,6 +40,9 @@ const MAX_HINT_BYTES: usize = 64 * 1024 * 1024;
 /// A lane is stalled after this many ticks without an ack. Counting ticks instead of reading the
 /// clock keeps a node that was itself paused from blaming its peers.
 const STALL_TICKS: u8 = 5;
+/// A tick in which a busy link has sent this much does not count: its batches are large, and still
+/// on their way.
+const PROGRESS_BYTES: u64 = 16 * 1024;
 /// The minimum interval between two writes of batches that may linger.
 pub(crate) const LINGER: Duration = Duration::from_millis(3);
 /// No further batch is added to a write once it has reached this size.
@@ -123,6 +127,8 @@ pub(crate) struct PeerSender {
     pub(crate) changed: Notify,
     /// Notified when the link is no longer settled, or is closed.
     pub(crate) unsettled: Notify,
+    /// Set while the link has a stream.
+    pub(crate) meter: Mutex<Option<SendMeter>>,
 }
 
 #[derive(Debug, Default)]
@@ -194,6 +200,7 @@ impl PeerSender {
             state: Mutex::new(state),
             changed: Notify::new(),
             unsettled: Notify::new(),
+            meter: Mutex::default(),
         }
     }
 
@@ -432,11 +439,12 @@ impl PeerSender {
 
     /// Checks for a stall. Must be called once per heartbeat interval while the link is not settled.
     /// If a report is returned, the caller must propose it and then call `on_reported`.
-    pub(crate) fn tick(&self) -> (PeerEvents, Option<HintStatus>) {
+    pub(crate) fn tick(&self, sent_bytes: u64) -> (PeerEvents, Option<HintStatus>) {
         let mut state = self.state.lock();
         let events = state.update(|state| {
+            let is_in_transit = state.busy_period().is_some() && sent_bytes >= PROGRESS_BYTES;
             for lane in state.lanes.values_mut() {
-                let is_waiting = !lane.batches.is_empty();
+                let is_waiting = !lane.batches.is_empty() && !is_in_transit;
                 lane.idle_ticks = lane.idle_ticks.saturating_add(u8::from(is_waiting));
             }
             state.is_stalled = state.has_stalled_lane();
@@ -820,9 +828,9 @@ mod tests {
     /// Ticks until the link counts as stalled, and returns the report that is due then.
     fn stall(sender: &PeerSender) -> Option<HintStatus> {
         for _ in 1..STALL_TICKS {
-            assert_eq!(sender.tick(), (PeerEvents::default(), None));
+            assert_eq!(sender.tick(0), (PeerEvents::default(), None));
         }
-        sender.tick().1
+        sender.tick(0).1
     }
 
     #[test]
@@ -845,12 +853,25 @@ mod tests {
         assert_eq!(take_batches(&sender), [(0, 1), (0, 2), (0, 3)]);
         assert_eq!(receive_ack(&sender, 0, 2), PeerEvents::default());
         assert_eq!(send(4).confirmed, []);
-        assert_eq!(sender.tick().1, None);
+        assert_eq!(sender.tick(0).1, None);
         receive_ack(&sender, 0, 3);
-        assert_eq!(sender.tick().1, Some(HintStatus::Delivered));
+        assert_eq!(sender.tick(0).1, Some(HintStatus::Delivered));
         sender.on_reported(true);
         assert_eq!(receive_ack(&sender, 0, 4).acked[&REACTOR_0], [waiter(4)]);
         assert!(sender.is_settled());
+    }
+
+    #[test]
+    fn large_batch_on_a_slow_link_is_no_stall() {
+        let sender = new_sender();
+        sender
+            .send(REACTOR_0, batch(1 << 20), vec![waiter(1)])
+            .unwrap();
+        for _ in 0..2 * STALL_TICKS {
+            assert_eq!(sender.tick(PROGRESS_BYTES).1, None);
+        }
+        assert!(sender.busy_period().is_some());
+        assert_eq!(stall(&sender), Some(HintStatus::Held));
     }
 
     #[test]
@@ -881,7 +902,7 @@ mod tests {
         );
         receive_ack(&sender, 0, 1);
         assert!(sender.is_empty() && !sender.is_settled());
-        assert_eq!(sender.tick().1, Some(HintStatus::Overflowed));
+        assert_eq!(sender.tick(0).1, Some(HintStatus::Overflowed));
     }
 
     #[test]

@@ -610,9 +610,13 @@ impl Sessions {
         let Some(session) = session.filter(|_| connections.has_queued_packets(key)) else {
             return false;
         };
-        // Keep waiting for pending subscriptions only if the session outlives the connection and
-        // the node is not fenced.
-        let should_flush = self[session].session.session_expiry_s() == 0 || turn.is_fenced();
+        let should_flush = if turn.is_fenced() {
+            // A flush drops the publishes that wait for the lease, which usually returns at once.
+            turn.refuses_connects()
+        } else {
+            // Pending subscriptions matter only if the session outlives the connection.
+            self[session].session.session_expiry_s() == 0
+        };
         connections.defer_close(key, should_flush, turn);
         true
     }

@@ -217,6 +217,15 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             plan.load_ms = 11_000;
             plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
         }
+        // The replicant's view lags, but so briefly that it keeps its lease and routes messages.
+        "SubackAtCommit" => {
+            plan.load_ms = 6_000;
+            let links: Vec<_> = (1..=plan.cores).map(|core| (core, replicant)).collect();
+            let starts = (0..5_000).step_by(1_000);
+            plan.faults = starts
+                .map(|from_ms| fault(from_ms, from_ms + 600, FaultKind::Partition(links.clone())))
+                .collect();
+        }
         // The replicant returns before it is marked down.
         "LoseTakeoverNotice" => {
             plan.load_ms = 7_000;

@@ -220,3 +220,17 @@ fn node_that_reaches_only_the_leader_is_suspended() {
         sim.wait_healthy();
     });
 }
+
+#[test]
+fn paused_node_delivers_the_last_message_of_a_client_that_has_left() {
+    run(cluster(1, 2), |sim| {
+        let mut watcher = sim.subscribed(2, "watcher", "status");
+        let mut device = sim.connect(3, "device");
+        let pause = sim.pause(3);
+        send_numbers(&mut device, "status", 1);
+        device.send_disconnect();
+        sim.sleep(3_000);
+        sim.heal(pause);
+        watcher.expect_and_ack("status", &1_u16.to_be_bytes());
+    });
+}
