@@ -176,8 +176,8 @@ fn revocation_waits_for_the_lease_of_a_paused_replicant() {
     removal.expect_success();
     // The lease was last renewed shortly before the pause.
     assert!(paused_at.elapsed() > Timing::DEFAULT.lease() / 2);
-    // Only a node that the leader has marked down is named.
-    assert_contains(&removal.stderr, &format!("rejoin: {}\n", paused.name));
+    // Only a node that the leader has suspended is named.
+    assert_contains(&removal.stderr, &format!("return: {}\n", paused.name));
 
     publisher.send_publish(&message("secret", QoS::AtMostOnce, b"after"));
     publisher.send_publish(&message("secret", QoS::AtLeastOnce, b"after"));
