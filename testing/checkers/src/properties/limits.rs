@@ -40,6 +40,8 @@ pub(super) enum Row {
     /// A core is killed, paused or cut off, or its disk is slow, full or corrupt.
     Core,
     MajorityLost,
+    /// Enough cores are down to be the majority of a shard, which is on only some of them.
+    ShardMajorityLost,
     /// Packets are lost or delayed, or some links are cut. The guarantees set no limit for this,
     /// because the delay depends on the severity of the fault.
     DegradedNetwork,
@@ -63,12 +65,17 @@ impl Row {
             (Self::PlannedStop, _) => Limit::Within(SECOND / 4),
             (Self::Replicant, _) if needs_lease => Limit::Within(FAILOVER),
             (Self::Replicant, _) => Limit::Within(SECOND),
-            (Self::Core, Operation::Publish) => Limit::Unaffected,
+            (Self::Core, Operation::Publish)
+            | (
+                Self::ShardMajorityLost,
+                Operation::Publish | Operation::Connect | Operation::Subscribe,
+            ) => Limit::Unaffected,
             (Self::Core, _) => Limit::Within(ELECTION),
             (Self::MajorityLost, Operation::Publish) => Limit::Waits {
                 after: REMAINING_LEASE,
             },
-            (Self::MajorityLost | Self::DegradedNetwork, _) => Limit::Waits { after: 0 },
+            (Self::MajorityLost | Self::DegradedNetwork, _)
+            | (Self::ShardMajorityLost, Operation::StoredPublish) => Limit::Waits { after: 0 },
         }
     }
 }

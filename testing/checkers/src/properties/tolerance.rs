@@ -19,6 +19,8 @@ const RECOVERY: Micros = 6 * SECOND;
 const NOISE: Micros = 3 * SECOND;
 /// All clients may connect at once, and they share the CPUs with the nodes.
 const NOISE_PER_CLIENT: Micros = 1_000;
+/// A shard of the message log has three replicas by default, however many cores there are.
+const SHARD_MAJORITY: usize = 2;
 
 /// A fault, or a period in which faults leave the cores without a majority.
 #[derive(Debug)]
@@ -87,14 +89,21 @@ impl Tolerance {
                 });
             }
         }
-        let periods = periods_without_majority(&outages, cores);
-        outages.extend(periods.into_iter().map(|span| Outage {
-            description: "majority of cores down".to_owned(),
-            rows: vec![(Row::MajorityLost, None)],
-            effect: FaultEffect::None,
-            healed_at: span.end,
-            span,
-        }));
+        let fatal_count = cores.len().div_ceil(2).max(1);
+        let mut losses = vec![(fatal_count, Row::MajorityLost, "majority of cores down")];
+        if SHARD_MAJORITY < fatal_count {
+            losses.push((SHARD_MAJORITY, Row::ShardMajorityLost, "two cores down"));
+        }
+        for (count, row, description) in losses {
+            let periods = periods_with_cores_down(&outages, cores, count);
+            outages.extend(periods.into_iter().map(|span| Outage {
+                description: description.to_owned(),
+                rows: vec![(row, None)],
+                effect: FaultEffect::None,
+                healed_at: span.end,
+                span,
+            }));
+        }
         outages.sort_by_key(|outage| outage.span.start);
         let rollbacks = history
             .faults
@@ -227,7 +236,11 @@ fn effective(fault: &Fault, all: &[Fault]) -> FaultEffect {
     }
 }
 
-fn periods_without_majority(outages: &[Outage], cores: &[String]) -> Vec<Range<Micros>> {
+fn periods_with_cores_down(
+    outages: &[Outage],
+    cores: &[String],
+    count: usize,
+) -> Vec<Range<Micros>> {
     let bounds = outages
         .iter()
         .flat_map(|outage| [outage.span.start, outage.span.end]);
@@ -238,7 +251,7 @@ fn periods_without_majority(outages: &[Outage], cores: &[String]) -> Vec<Range<M
             let mut outages = outages.iter();
             outages.any(|outage| outage.overlaps(at, at) && outage.affects(core))
         });
-        if down.count() * 2 >= cores.len().max(1) {
+        if down.count() >= count {
             lost_since.get_or_insert(at);
         } else if let Some(since) = lost_since.take() {
             periods.push(since..at);
