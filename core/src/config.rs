@@ -49,6 +49,9 @@ pub struct CoreConfig {
     /// If false, the message log is never trimmed, even of messages that no session needs.
     pub trims_message_log: bool,
     pub serves_clients: bool,
+    /// Called after a large part of the state was dropped. The allocator may otherwise keep that
+    /// memory for the threads that allocated it.
+    pub release_free_memory: fn(),
     /// Seed for the hash index of the cluster state. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
@@ -133,6 +136,7 @@ impl CoreConfig {
             },
             trims_message_log: true,
             serves_clients: true,
+            release_free_memory: || {},
             hash_seed: RandomState::new().hash_one(node.get()),
         }
     }

@@ -141,6 +141,16 @@ impl fmt::Display for Epoch {
     }
 }
 
+impl Origin {
+    /// A pseudo node never restarts, so it has one incarnation.
+    pub const fn of_pseudo_node(node: NodeId) -> Self {
+        Self {
+            node,
+            incarnation: Incarnation(0),
+        }
+    }
+}
+
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}#{}", self.node, self.incarnation)
@@ -178,7 +188,7 @@ impl NodeId {
         self.0 != Self::LOG.0 && !self.is_reader()
     }
 
-    /// The inverse of `reader`: the real node behind a reader pseudo node ID.
+    /// The inverse of `reader`: the real node behind a reader. Leaves any other ID unchanged.
     pub(crate) const fn reader_owner(self) -> Self {
         Self(self.0 & !Self::READER_BIT)
     }

@@ -10,6 +10,7 @@
 //! - `ids`, `limits`, `timing`, `text`, `histogram`, `version`: basic types and constants.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
+//! - `packed`: compact tables, for the rows that grow with the number of clients.
 //! - `quota`: the configurable limits on what clients store.
 //! - `topic`: topic names and filters, and filter matching.
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
@@ -23,6 +24,7 @@
 //! - `message_log`: the state machine of a shard of the message log for persistent sessions.
 
 mod digest;
+mod packed;
 pub mod protocol;
 mod rfc3339;
 pub mod routing;
@@ -50,5 +52,5 @@ pub mod text;
 pub mod timing;
 pub mod version;
 
-pub use routing::route_index::Target;
 pub use routing::route_list::RouteList;
+pub use routing::route_table::Target;

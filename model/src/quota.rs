@@ -6,12 +6,12 @@
 //!
 //! The quotas are part of the cluster state, so that every replica applies the same ones.
 
-use std::collections::BTreeMap;
-
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
+use crate::ids::Digest;
 use crate::limits::{CommandLimit, Resource, Scope};
+use crate::packed::Counters;
 use crate::table::Row;
 
 /// A principal that uses at most this much of a table is limited only by the ceiling.
@@ -127,46 +127,47 @@ impl Row for Quotas {
     }
 }
 
-/// The usage of one table, in total and by principal. It is derived from the rows, and has at most
-/// one entry per row. A `user` of `None` counts only towards the total.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Usage {
-    total: u64,
-    by_user: BTreeMap<Box<str>, u64>,
-}
+/// The usage of one table, in total and by principal. It has at most one counter per row. User names
+/// are never empty, so the empty name counts all anonymous clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage(pub(crate) Counters);
+
+/// The principal against whose quota a row counts, and by how much.
+pub(crate) type Charge<'a> = (Option<&'a str>, u64);
 
 impl Usage {
     pub(crate) const fn total(&self) -> u64 {
-        self.total
+        self.0.total()
     }
 
     pub(crate) fn of(&self, user: &str) -> u64 {
-        self.by_user.get(user).copied().unwrap_or(0)
+        self.0.get(user)
     }
 
-    /// `amount` must not be zero.
     pub(crate) fn add(&mut self, user: Option<&str>, amount: u64) {
-        self.total += amount;
-        let Some(user) = user else {
-            return;
-        };
-        if let Some(used) = self.by_user.get_mut(user) {
-            *used += amount;
-        } else {
-            self.by_user.insert(user.into(), amount);
-        }
+        self.0.add(user.unwrap_or_default(), amount);
     }
 
     pub(crate) fn remove(&mut self, user: Option<&str>, amount: u64) {
-        self.total -= amount;
-        if let Some(user) = user
-            && let Some(used) = self.by_user.get_mut(user)
-        {
-            *used -= amount;
-            if *used == 0 {
-                self.by_user.remove(user);
-            }
+        self.0.subtract(user.unwrap_or_default(), amount);
+    }
+
+    /// Records that a row was added, changed or removed.
+    pub(crate) fn replace(&mut self, old: Option<Charge<'_>>, new: Option<Charge<'_>>) {
+        if old == new {
+            return;
         }
+        if let Some((user, amount)) = new {
+            self.add(user, amount);
+        }
+        if let Some((user, amount)) = old {
+            self.remove(user, amount);
+        }
+    }
+
+    /// What the charge adds to the digest of the counters.
+    pub(crate) fn digest_of(&self, (user, amount): Charge<'_>) -> Digest {
+        self.0.digest_of(user.unwrap_or_default(), amount)
     }
 }
 

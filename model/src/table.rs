@@ -44,11 +44,6 @@ impl<S: Schema> Table<S> {
         self.rows.get(key)
     }
 
-    /// Returns the table's own copy of `key`. Cloning that copy shares its allocation.
-    pub(crate) fn stored_key(&self, key: &S::Key) -> Option<&S::Key> {
-        self.rows.get_key_value(key).map(|(key, _)| key)
-    }
-
     pub(crate) fn contains(&self, key: &S::Key) -> bool {
         self.rows.contains_key(key)
     }
@@ -197,7 +192,7 @@ impl<R> Default for SingleRow<R> {
 }
 
 /// Clones leading rows until their size reaches `max_bytes`. The last row may exceed the limit.
-pub(crate) fn take_rows<'a, S: Schema>(
+fn take_rows<'a, S: Schema>(
     rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,
     max_bytes: usize,
 ) -> Vec<(S::Key, S::Value)>

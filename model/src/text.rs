@@ -85,11 +85,11 @@ impl<D: Fallible + ?Sized> DeserializeWith<ArchivedString, Arc<str>, D> for Text
 }
 
 /// Whether `text` contains `search`, ignoring ASCII case.
-pub fn contains_ignore_case(text: &str, search: &str) -> bool {
+pub fn contains_ignore_case(text: impl AsRef<[u8]>, search: &str) -> bool {
     let Some(first) = search.bytes().next() else {
         return true;
     };
-    text.as_bytes().windows(search.len()).any(|window| {
+    text.as_ref().windows(search.len()).any(|window| {
         window[0].eq_ignore_ascii_case(&first) && window.eq_ignore_ascii_case(search.as_bytes())
     })
 }

@@ -6,6 +6,7 @@
 //! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
 //!   and the node's certificates.
 //! - `certificates`: when the certificates that the node uses expire.
+//! - `memory`: the node's memory limit and its use.
 //! - `live_config`: the configuration in force, which can change while the node runs.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
 //! - `process`: the async runtime, signals, the open file limit and the memory allocator.
@@ -28,6 +29,7 @@ mod dev;
 mod discovery;
 mod live_config;
 mod logging;
+mod memory;
 mod mqtt;
 mod mqtt_client;
 mod pki;

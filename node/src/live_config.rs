@@ -147,9 +147,10 @@ impl LiveConfig {
 }
 
 fn storage_limits(effective: &LoadedConfig, overrides: &ConfigOverrides) -> StorageLimits {
+    let memory = crate::memory::for_quotas(effective.config.node.max_memory);
     StorageLimits {
         sessions: effective.config.sessions.clone(),
-        quotas: effective.config.quotas.values(),
+        quotas: effective.config.quotas.values(memory),
         config_revision: overrides.revision,
     }
 }

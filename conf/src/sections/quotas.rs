@@ -9,27 +9,29 @@ use crate::value::syntax::{integer, size};
 section! {
     /// Limits on what clients store in the cluster. Sizes are estimates of the memory on one node.
     /// The values of the leading core apply to all nodes, so use the same values on all cores.
+    /// A size of "auto" is a share of that core's memory, as node.max_memory defines it.
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts
-        /// 8KB more. Further subscriptions are refused.
-        #[key(size(1..=u64::MAX), default = "4GB", live = true)]
-        pub max_route_bytes: ByteSize,
+        /// 8KB more. Further subscriptions are refused. "auto" is 25% of the memory.
+        #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
+        pub max_route_bytes: Option<ByteSize>,
 
         /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
-        /// Further sessions and subscriptions are refused.
-        #[key(size(1..=u64::MAX), default = "4GB", live = true)]
-        pub max_session_bytes: ByteSize,
+        /// Further sessions and subscriptions are refused. "auto" is 40% of the memory.
+        #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
+        pub max_session_bytes: Option<ByteSize>,
 
         /// Maximum size of all wills, which every core holds. Further connections with a will are
-        /// refused.
-        #[key(size(1..=u64::MAX), default = "2GB", live = true)]
-        pub max_will_bytes: ByteSize,
+        /// refused. "auto" is 12% of the memory.
+        #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
+        pub max_will_bytes: Option<ByteSize>,
 
         /// Maximum size of all retained messages, which every node holds. A message takes about 500
-        /// bytes more than its topic and payload. Further messages are not retained.
-        #[key(size(1..=u64::MAX), default = "1GB", live = true)]
-        pub max_retained_bytes: ByteSize,
+        /// bytes more than its topic and payload. Further messages are not retained. "auto" is 8%
+        /// of the memory.
+        #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
+        pub max_retained_bytes: Option<ByteSize>,
 
         /// Maximum number of retained messages, or "off" to limit only their size. The percentages
         /// below do not apply to it, so a single client can reach it.
@@ -67,14 +69,17 @@ section! {
 }
 
 impl QuotasConfig {
-    /// The form in which the cluster replicates this section.
-    pub fn values(&self) -> Quotas {
+    /// The form in which the cluster replicates this section, for a core with `memory` bytes.
+    pub fn values(&self, memory: u64) -> Quotas {
+        let or_percent = |size: Option<ByteSize>, percent: u64| {
+            size.map_or(memory / 100 * percent, ByteSize::bytes)
+        };
         let or_unlimited = |limit: Option<u32>| limit.map_or(u64::MAX, u64::from);
         Quotas {
-            route_bytes: self.max_route_bytes.bytes(),
-            session_bytes: self.max_session_bytes.bytes(),
-            will_bytes: self.max_will_bytes.bytes(),
-            retained_bytes: self.max_retained_bytes.bytes(),
+            route_bytes: or_percent(self.max_route_bytes, 25),
+            session_bytes: or_percent(self.max_session_bytes, 40),
+            will_bytes: or_percent(self.max_will_bytes, 12),
+            retained_bytes: or_percent(self.max_retained_bytes, 8),
             retained_messages: or_unlimited(self.max_retained_messages),
             complex_shapes: self.max_complex_shapes.into(),
             clients_per_principal: or_unlimited(self.max_clients_per_principal),
@@ -90,7 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_match_those_of_the_state_machine() {
-        assert_eq!(QuotasConfig::default().values(), Quotas::DEFAULT);
+    fn default_sizes_follow_the_memory_and_the_rest_match_the_state_machine() {
+        let expected = Quotas {
+            route_bytes: 250,
+            session_bytes: 400,
+            will_bytes: 120,
+            retained_bytes: 80,
+            ..Quotas::DEFAULT
+        };
+        assert_eq!(QuotasConfig::default().values(1_000), expected);
     }
 }

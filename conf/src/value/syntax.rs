@@ -85,12 +85,22 @@ impl<T: 'static> Syntax<T> {
 
     /// Also accepts `off`, which gives `None`.
     pub(crate) fn or_off(self) -> Syntax<Option<T>> {
+        self.or_keyword("off")
+    }
+
+    /// Also accepts `auto`, which gives `None`.
+    pub(crate) fn or_auto(self) -> Syntax<Option<T>> {
+        self.or_keyword("auto")
+    }
+
+    fn or_keyword(self, keyword: &'static str) -> Syntax<Option<T>> {
         let Self { value_type, parser } = self;
         Syntax::new(value_type, move |value| {
-            if value.as_str() == Some("off") {
+            if value.as_str() == Some(keyword) {
                 return Ok((None, value.clone()));
             }
-            let result = parser(value).map_err(|error| error.or_hint("`off` is also accepted"));
+            let result = parser(value)
+                .map_err(|error| error.or_hint(format!("`{keyword}` is also accepted")));
             result.map(|(parsed, canonical)| (Some(parsed), canonical))
         })
     }

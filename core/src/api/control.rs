@@ -167,8 +167,12 @@ impl ControlService {
     ) -> Result<ControlResponse, ControlRefusal> {
         let from = list::start_of_page(from);
         let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-        let owners = self.peers.core().read_local(ClusterState::owners_snapshot);
-        // A search visits every client, and there may be a million.
+        let owners = self
+            .peers
+            .core()
+            .read_complete(ClusterState::owners_snapshot);
+        let owners = owners.map_err(unavailable)?.value;
+        // A search visits every client, and there may be millions.
         let task = tokio::task::spawn_blocking(move || owners.list(&selector, from, limit));
         Ok(ControlResponse::Clients(task.await.map_err(unavailable)?))
     }

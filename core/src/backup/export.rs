@@ -279,7 +279,8 @@ impl ExportService {
                 .map_err(|error| error.to_string());
         }
         let log = core.replica().log().map_err(|error| error.to_string())?;
-        let applied = core.read_local(ClusterState::snapshot);
+        let applied = core.read_complete(ClusterState::snapshot);
+        let applied = applied.map_err(|error| error.to_string())?.value;
         let task = tokio::task::spawn_blocking(move || apply_remaining_entries(applied, &log));
         task.await.map_err(|error| error.to_string())?
     }

@@ -307,10 +307,11 @@ impl LogServer {
             if tokio::time::timeout(MAX_WAIT, caught_up).await != Ok(true) {
                 return Err(lagging());
             }
-            let state = core.read_local(|state| StateCopy {
+            let state = core.read_complete(|state| StateCopy {
                 sessions: state.sessions_snapshot(),
                 owners: state.owners_snapshot(),
             });
+            let state = state.map_err(|_| lagging())?.value;
             let query = query.clone();
             match shard.offload(move || query(&index, &state)).await {
                 Err(IndexError::Outdated) => {}

@@ -129,7 +129,9 @@ impl<'a> Survey<'a> {
             let mut counted = BTreeSet::new();
             for (consumer, usage) in filter.charged.iter().rev() {
                 let user = self.sessions.user_of(consumer);
-                let (total, consumers) = holders.entry(Holder::of(consumer, user)).or_default();
+                let (total, consumers) = holders
+                    .entry(Holder::of(consumer, user.as_ref()))
+                    .or_default();
                 if user.is_none_or(|user| counted.insert(user)) {
                     total.size += usage.size;
                 }

@@ -5,31 +5,83 @@ use std::sync::Arc;
 use openraft::async_runtime::WatchReceiver as _;
 use quorate_raft_store::StoreMeter;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::config::CompactionConfig;
 use crate::raft::group::Group;
 
-/// Takes a snapshot when the log has outgrown the previous snapshot, then purges the entries that
-/// the new one covers. A short *tail* of them is kept, so that a follower that was briefly offline
-/// can catch up without a snapshot.
+/// Takes a snapshot when the log has outgrown the previous snapshot, or would take too long to
+/// replay, then purges the entries that the new one covers. A short *tail* of them is kept, so that
+/// a follower that was briefly offline can catch up without a snapshot.
 pub(crate) struct Compactor {
     group: Arc<Group>,
     meter: StoreMeter,
     applied: watch::Receiver<u64>,
     /// Average entry size, as last measured over the log since a snapshot.
     average_entry_bytes: u64,
+    read_work: ReadWork,
+}
+
+/// Returns `ClusterState::work`.
+type ReadWork = Box<dyn Fn() -> u64 + Send + Sync>;
+
+/// Bounds the part of a restart that replays the log. The log's size alone does not: a command takes
+/// a few dozen bytes there, and as long to apply as a kilobyte of snapshot takes to load.
+#[derive(Debug, Default)]
+struct ReplayLimit {
+    /// The state's work when the last snapshot was triggered.
+    snapshot_work: u64,
+    building_since: Option<Instant>,
+    paused_until: Option<Instant>,
+}
+
+/// Less work than this is replayed in about half a second.
+const MIN_REPLAY_WORK: u64 = 100_000;
+const SNAPSHOT_BYTES_PER_WORK: u64 = 2_048;
+/// The pause after a snapshot is this many times its duration. In a storm of connects, the log thus
+/// exceeds the limit, rather than the core writing snapshots all the time.
+const PAUSE_FACTOR: u32 = 10;
+
+impl ReplayLimit {
+    fn record_trigger(&mut self, work: u64, now: Instant) {
+        self.snapshot_work = work;
+        self.building_since.get_or_insert(now);
+    }
+
+    fn record_snapshot(&mut self, now: Instant) {
+        match self.building_since.take() {
+            Some(since) => self.paused_until = Some(now + (now - since) * PAUSE_FACTOR),
+            // The snapshot was restored, so the state counts its work from there.
+            None => self.snapshot_work = 0,
+        }
+    }
+
+    /// When to take a snapshot. `None` if none is needed, or one is being built.
+    fn due_at(&self, work: u64, snapshot_bytes: u64, now: Instant) -> Option<Instant> {
+        let limit = MIN_REPLAY_WORK.max(snapshot_bytes / SNAPSHOT_BYTES_PER_WORK);
+        // The count is lower than before only if a snapshot was installed.
+        let to_replay = work.checked_sub(self.snapshot_work).unwrap_or(work);
+        let is_needed = to_replay > limit && self.building_since.is_none();
+        is_needed.then(|| self.paused_until.unwrap_or(now))
+    }
 }
 
 /// Smaller samples give no meaningful average entry size.
 const MIN_ENTRIES_FOR_AVERAGE: u64 = 16;
 
 impl Compactor {
-    pub(crate) fn new(group: Arc<Group>, meter: StoreMeter, applied: watch::Receiver<u64>) -> Self {
+    pub(crate) fn new(
+        group: Arc<Group>,
+        meter: StoreMeter,
+        applied: watch::Receiver<u64>,
+        read_work: ReadWork,
+    ) -> Self {
         Self {
             group,
             meter,
             applied,
             average_entry_bytes: 1,
+            read_work,
         }
     }
 
@@ -40,12 +92,17 @@ impl Compactor {
         let mut purged_snapshot = None;
         // The latest snapshot index and the log size when a snapshot was last triggered.
         let mut last_trigger: Option<(Option<u64>, u64)> = None;
+        let mut replay_limit = ReplayLimit::default();
         loop {
             self.update_average_entry_bytes();
             let latest_snapshot = metrics.borrow_and_update().snapshot.map(|id| id.index);
             if latest_snapshot > purged_snapshot && self.purge_below(latest_snapshot).await.is_err()
             {
                 return;
+            }
+            let now = Instant::now();
+            if latest_snapshot > purged_snapshot {
+                replay_limit.record_snapshot(now);
             }
             purged_snapshot = latest_snapshot;
             let log_bytes = self.meter.log_bytes_since_snapshot();
@@ -60,7 +117,12 @@ impl Compactor {
                     snapshot_at_trigger == latest_snapshot
                         && log_bytes <= log_bytes_at_trigger.saturating_add(threshold)
                 });
-            if !is_building && is_snapshot_due(config, log_bytes, entries, snapshot_bytes) {
+            let work = (self.read_work)();
+            let due_at = replay_limit.due_at(work, snapshot_bytes, now);
+            let is_due = due_at.is_some_and(|due_at| due_at <= now)
+                || is_snapshot_due(config, log_bytes, entries, snapshot_bytes);
+            if !is_building && is_due {
+                replay_limit.record_trigger(work, now);
                 last_trigger = Some((latest_snapshot, log_bytes));
                 if self.group.raft.trigger().snapshot().await.is_err() {
                     return;
@@ -69,6 +131,7 @@ impl Compactor {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
+                () = tokio::time::sleep_until(due_at.unwrap_or(now)), if due_at > Some(now) => {}
                 changed = metrics.changed() => if changed.is_err() { return },
                 changed = self.applied.changed() => if changed.is_err() { return },
             }
@@ -109,7 +172,27 @@ fn is_snapshot_due(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn replay_limit_grows_with_the_state_and_spaces_the_snapshots() {
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
+        let mut limit = ReplayLimit::default();
+        assert_eq!(limit.due_at(100_000, 0, start), None);
+        assert_eq!(limit.due_at(200_000, 1 << 30, start), None);
+        assert_eq!(limit.due_at(200_000, 0, start), Some(start));
+        limit.record_trigger(200_000, start);
+        assert_eq!(limit.due_at(400_000, 0, start), None);
+        limit.record_snapshot(start + second);
+        assert_eq!(limit.due_at(250_000, 0, start + second), None);
+        assert_eq!(
+            limit.due_at(400_000, 0, start + second),
+            Some(start + 11 * second)
+        );
+    }
 
     #[test]
     fn snapshot_is_due_when_log_exceeds_minimum_and_last_snapshot() {

@@ -46,8 +46,9 @@ pub(crate) async fn list(
     let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     // Try to catch up, but list the sessions even without a quorum.
     let _ = core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
-    let snapshot = core.read_stale(|state| state.sessions_snapshot());
-    let sessions = snapshot.value;
+    let snapshot = core.read_complete(|state| (state.sessions_snapshot(), state.owners_snapshot()));
+    let snapshot = snapshot.map_err(unavailable)?;
+    let (sessions, owners) = snapshot.value;
     let revision = snapshot.revision;
     let shard_count =
         core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
@@ -83,8 +84,17 @@ pub(crate) async fn list(
         };
         let reports = readers.iter();
         let reports = reports.filter_map(|reader| sessions.report(reader, &stored, max_filters));
+        let mut reports: Vec<SessionReport> = reports.collect();
+        // A session without an expiry time is connected: look up its node.
+        for report in &mut reports {
+            if let ReaderId::Session(client) = &report.reader
+                && report.expires.is_none()
+            {
+                report.node = owners.node_of(client);
+            }
+        }
         SessionReports {
-            sessions: reports.collect(),
+            sessions: reports,
             total: total as u64,
         }
     });
@@ -94,16 +104,6 @@ pub(crate) async fn list(
         (listing.sessions).sort_by_key(|s| Reverse(s.backlog.as_ref().map(|b| b.messages)));
         listing.sessions.truncate(limit);
     }
-    // A session without an expiry time is connected: look up its node.
-    core.read_local(|state| {
-        for session in &mut listing.sessions {
-            if let ReaderId::Session(client) = &session.reader
-                && session.expires.is_none()
-            {
-                session.node = state.owner(client).map(|owner| owner.node);
-            }
-        }
-    });
     Ok(listing)
 }
 

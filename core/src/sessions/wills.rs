@@ -8,17 +8,21 @@
 
 use std::time::Duration;
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
+use tokio::time::Instant;
 
 use crate::leader_task::leader_task;
 use crate::metrics::Role;
 use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Paces the offers, each of which can send megabytes of wills to a node.
-const OFFER_INTERVAL: Duration = Duration::from_millis(50);
+/// The time between two offers to one node, each of which can have megabytes of wills.
+const OFFER_INTERVAL: Duration = Duration::from_millis(25);
+/// Paces the entries that delete sessions, each of which can disconnect thousands of clients.
+const DELETE_INTERVAL: Duration = Duration::from_millis(50);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Offers due wills to the serving nodes in round-robin order, to spread the work. A will is
@@ -29,56 +33,75 @@ pub(crate) async fn run(core: Core) {
 
 /// `round` counts the offers made so far. Returns the new count.
 async fn check(core: &Core, mut round: usize) -> usize {
-    let now = core.entry_time();
-    if core.read_local(|state| state.has_expired_sessions(now))
-        && let Err(error) = core
-            .propose_with_timeout(Command::ExpireSessions, COMMIT_TIMEOUT)
-            .await
-    {
-        tracing::warn!(%error, "failed to expire sessions; will retry");
-    }
+    let mut next_offer = Instant::now();
+    let mut next_delete = Instant::now();
     while core.metrics().role == Role::Leader {
-        let command = if let Some(node) = next_publisher(core, round) {
+        let time = core.entry_time();
+        let work = core.read_local(|state| PendingWork::find(state, time));
+        let now = Instant::now();
+        let offer_at = (!work.publishers.is_empty()).then_some(next_offer);
+        let delete_at = work.deletion.as_ref().map(|_| next_delete);
+        let command = if let Some(deletion) = work.deletion.filter(|_| next_delete <= now) {
+            deletion
+        } else if offer_at.is_some_and(|at| at <= now) {
+            next_offer = now + OFFER_INTERVAL / work.publishers.len() as u32;
+            let to = work.publishers[round % work.publishers.len()];
             round += 1;
-            tokio::time::sleep(OFFER_INTERVAL).await;
-            Command::OfferWills { to: node }
-        } else if core.read_local(|state| state.has_orphans()) {
-            Command::Barrier
-        } else if core.read_local(|state| state.has_dropped_sessions()) {
-            // Each of these entries can make the nodes disconnect thousands of clients.
-            tokio::time::sleep(OFFER_INTERVAL).await;
+            Command::OfferWills { to }
+        } else if let Some(at) = offer_at.into_iter().chain(delete_at).min() {
+            tokio::time::sleep_until(at).await;
+            continue;
+        } else if work.has_orphans {
             Command::Barrier
         } else {
             break;
         };
-        match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-            Ok(committed) => {
-                // The node has gone down or left since it was chosen. The next check picks
-                // another.
-                if let Reply::Rejected(rejection) = committed.reply {
-                    tracing::debug!(%rejection, "will offer rejected");
-                    break;
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to offer wills or release clients; will retry");
-                break;
-            }
+        if !commit(core, command).await {
+            break;
+        }
+        if delete_at.is_some_and(|at| at <= now) {
+            next_delete = Instant::now() + DELETE_INTERVAL;
         }
     }
     round
 }
 
-/// The node to offer wills to. `None` if no wills are due, or no node serves clients.
-fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
-    let now = core.entry_time();
-    core.read_local(|state| {
-        if !state.has_due_wills(now) {
-            return None;
+/// Returns whether the command was accepted. If not, the next check tries again.
+async fn commit(core: &Core, command: Command) -> bool {
+    let result = core.propose_with_timeout(command, COMMIT_TIMEOUT).await;
+    match result.map(|committed| committed.reply) {
+        // The node has gone down or left since it was chosen.
+        Ok(Reply::Rejected(rejection)) => tracing::debug!(%rejection, "will offer rejected"),
+        Ok(_) => return true,
+        Err(error) => tracing::warn!(%error, "failed to offer wills or end sessions; will retry"),
+    }
+    false
+}
+
+struct PendingWork {
+    /// The nodes that can publish wills. Empty unless some are due.
+    publishers: Vec<NodeId>,
+    /// The command that deletes more of the expired or dropped sessions, if there are any.
+    deletion: Option<Command>,
+    has_orphans: bool,
+}
+
+impl PendingWork {
+    fn find(state: &ClusterState, time: Timestamp) -> Self {
+        let mut publishers = Vec::new();
+        if state.has_due_wills(time) {
+            let serving = state.view().members().filter(|member| member.is_serving());
+            publishers.extend(serving.map(|member| member.id));
         }
-        let members = state.view().members();
-        let serving = members.filter(|member| member.is_serving());
-        let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
-        serving.get(round % serving.len().max(1)).copied()
-    })
+        let deletion = if state.has_expired_sessions(time) {
+            Some(Command::ExpireSessions)
+        } else {
+            state.has_dropped_sessions().then_some(Command::Barrier)
+        };
+        Self {
+            publishers,
+            deletion,
+            has_orphans: state.has_orphans(),
+        }
+    }
 }

@@ -68,7 +68,9 @@ impl Core {
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let proposals = builder.spawn_proposer();
         let group = Arc::clone(builder.replica.group());
-        let compactor = Compactor::new(Arc::clone(&group), builder.meter.clone(), applied);
+        let measured = Arc::clone(&state);
+        let work = Box::new(move || measured.read().work());
+        let compactor = Compactor::new(Arc::clone(&group), builder.meter.clone(), applied, work);
         builder.supervisor.spawn("compaction", compactor.run());
         // Each round fetches one read index from the leader for all local readers that are waiting.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
@@ -175,8 +177,24 @@ impl Core {
         };
         let caught_up = tokio::time::timeout(timeout, catch_up).await;
         caught_up.map_err(|_| ReadError::Timeout)??;
-        let (revision, value) = self.read_local(|state| (state.revision(), query(state)));
-        Ok(Read { revision, value })
+        self.read_complete(query)
+    }
+
+    /// Runs `query` on the local state, which may miss recent writes. Unlike the other stale reads,
+    /// it may ask about clients, so it fails while a snapshot is being installed.
+    pub fn read_complete<T>(
+        &self,
+        query: impl FnOnce(&ClusterState) -> T,
+    ) -> Result<Read<T>, ReadError> {
+        self.read_local(|state| {
+            if !state.is_complete() {
+                return Err(ReadError::InstallingSnapshot);
+            }
+            Ok(Read {
+                revision: state.revision(),
+                value: query(state),
+            })
+        })
     }
 
     /// Runs `query` on the local state, which may miss recent writes.

@@ -26,6 +26,7 @@ pub(crate) struct ClusterMachine {
     batch_cache: Arc<BatchCache<Command>>,
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
+    release_free_memory: fn(),
 }
 
 pub(crate) type SharedState = Arc<ShardedLock<ClusterState>>;
@@ -37,16 +38,12 @@ impl ClusterMachine {
         let mut state = ClusterState::new(config.hash_seed);
         // Route lookups find the other nodes to forward to, so they omit this node's own routes.
         state.set_local_node(config.node);
-        // Only a node that serves clients looks up routes to the message log. Other nodes leave
-        // those routes out of the lookup index to save memory.
-        if !config.serves_clients {
-            state.exclude_log_routes();
-        }
         Self {
             state: Arc::new(ShardedLock::new(state)),
             observer,
             batch_cache: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
+            release_free_memory: config.release_free_memory,
         }
     }
 
@@ -121,8 +118,14 @@ impl Machine for ClusterMachine {
         let hash_seed = state.hash_seed();
         let view = state.view();
         let local_node = view.local_node();
-        let excludes_log_routes = view.excludes_log_routes();
+        let current = self.state();
+        let release_free_memory = self.release_free_memory;
         Box::new(move |last_index, chunks| {
+            // Two states may not fit into memory. Nothing is applied meanwhile, and if the snapshot is
+            // rejected, the node stops.
+            let discarded = current.write().discard_clients();
+            drop(discarded);
+            release_free_memory();
             let mut restored =
                 ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
             version::check(restored.view().cluster_version()).map_err(MachineError::new)?;
@@ -133,14 +136,10 @@ impl Machine for ClusterMachine {
                     "the snapshot contains revision {actual}, but its metadata says {announced}"
                 )));
             }
-            // A snapshot holds only replicated data, so repeat the local settings made in `new`.
+            // A snapshot holds only replicated data, so repeat the local setting made in `new`.
             if let Some(local_node) = local_node {
                 restored.set_local_node(local_node);
             }
-            if excludes_log_routes {
-                restored.exclude_log_routes();
-            }
-            restored.view().prepare_route_index();
             Ok(restored)
         })
     }

@@ -14,7 +14,7 @@ use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, ShardIndex,
 use crate::message_log::addressed::AddressedOffsets;
 use crate::message_log::schema::LastRequest;
 use crate::message_log::{Run, ShardState, UnreleasedId};
-use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, pages};
+use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, row_batches};
 
 const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 
@@ -79,15 +79,15 @@ impl Header {
 impl ShardSnapshot {
     pub(super) fn new(state: &ShardState) -> Self {
         let header = Chunk::Header(Header::of(state));
-        let unreleased = pages(&state.unreleased)
+        let unreleased = row_batches(&state.unreleased)
             .map(|rows| Chunk::Unreleased(rows.into_iter().map(|(id, ())| id).collect()));
         let digest = state.digest();
         let chunks = iter::once(header)
-            .chain(pages(&state.requests).map(Chunk::Requests))
-            .chain(pages(&state.publishers).map(Chunk::Publishers))
+            .chain(row_batches(&state.requests).map(Chunk::Requests))
+            .chain(row_batches(&state.publishers).map(Chunk::Publishers))
             .chain(unreleased)
-            .chain(pages(&state.runs).map(Chunk::Runs))
-            .chain(pages(&state.addressed).map(Chunk::Addressed))
+            .chain(row_batches(&state.runs).map(Chunk::Runs))
+            .chain(row_batches(&state.addressed).map(Chunk::Addressed))
             .chain([Chunk::End { digest }]);
         Self(PendingChunks(Box::new(chunks)))
     }

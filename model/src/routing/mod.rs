@@ -5,16 +5,16 @@
 //! a node serves from that log (the pseudo node `node.reader()`). A holder is identified by a
 //! `NodeId`, so the code often calls it `node`.
 //!
-//! - `route_table`: the replicated table of routes.
-//! - `route_index`: the index derived from it that matches topics.
+//! - `route_table`: the replicated table of routes, which also matches topics.
+//! - `holders`: the table's numbering of the holders, and their totals.
 //! - `route_list`: a point-in-time copy of the table for paginated listing.
 //! - `affinity`: hash-based selection of a shared subscription's node and member.
 //! - `rotation`: weighted round-robin selection of a shared subscription's node.
 
 pub mod affinity;
+pub(crate) mod holders;
 pub mod rotation;
-pub(crate) mod route_index;
 pub(crate) mod route_list;
 pub(crate) mod route_table;
 
-pub use route_table::{LOGGED_GROUP_BYTES, route_bytes};
+pub use holders::{LOGGED_GROUP_BYTES, route_bytes};

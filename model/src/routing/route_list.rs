@@ -1,10 +1,9 @@
 //! Paginated listing of the cluster's routes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
-use crate::routing::route_index::Target;
-use crate::routing::route_table::RouteTable;
+use crate::routing::route_table::{RouteTable, Row, Section};
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -26,81 +25,104 @@ impl RouteList {
         self.len() == 0
     }
 
-    /// The number of routes whose filter matches `topic`.
-    pub fn count_matching(&self, topic: &TopicName) -> usize {
-        let filters = self.0.iter().map(|(key, _)| &key.filter);
-        filters.filter(|filter| filter.matches(topic)).count()
-    }
-
-    /// Returns up to `limit` filters, in order and starting at `from`, each with its subscribed
-    /// nodes. If `topic` is given, only filters that match it are included. Scans all routes.
-    pub fn page(
+    /// Returns up to `limit` filters that match `topic`, in order and starting at `from`, each with
+    /// its subscribed nodes. Also returns the number of matching routes.
+    pub fn matching(
         &self,
-        topic: Option<&TopicName>,
-        from: Option<&TopicFilter>,
-        limit: usize,
-    ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
-        self.first_matching(limit, |filter| {
-            from.is_none_or(|from| filter >= from)
-                && topic.is_none_or(|topic| filter.matches(topic))
-        })
-    }
-
-    /// Like `page`, for the filters that contain `search`. Also returns the number of such routes
-    /// or, if only groups are selected, of such groups.
-    pub fn search(
-        &self,
-        (search, groups_only): (&str, bool),
+        topic: &TopicName,
         from: Option<&TopicFilter>,
         limit: usize,
     ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
-        let is_selected = |filter: &TopicFilter| {
-            (!groups_only || filter.share_group().is_some())
-                && contains_ignore_case(filter.as_str(), search)
-        };
-        let filters = self.0.iter().map(|(key, _)| &key.filter);
-        let selected = filters.filter(|filter| is_selected(filter));
-        let total = match (groups_only, search) {
-            (true, _) => selected.collect::<BTreeSet<_>>().len(),
-            (false, "") => self.len(),
-            (false, _) => selected.count(),
-        };
-        let is_listed =
-            |filter: &TopicFilter| from.is_none_or(|from| filter >= from) && is_selected(filter);
-        (self.first_matching(limit, is_listed), total)
+        let mut filters = Vec::new();
+        let mut total = 0;
+        self.0.for_each_match(topic.as_str(), &mut |row| {
+            let routes = row.holders().count();
+            let filter = row.filter();
+            total += routes;
+            if routes > 0 && Some(&filter) >= from {
+                filters.push(filter);
+            }
+        });
+        (self.page(filters, limit), total)
     }
 
-    /// Returns the `limit` lowest filters that satisfy `predicate`, each with its nodes.
-    fn first_matching(
+    /// Like `matching`, for the shared filters that contain `search`. The total counts groups.
+    pub fn search_groups(
         &self,
+        search: &str,
+        from: Option<&TopicFilter>,
         limit: usize,
-        predicate: impl Fn(&TopicFilter) -> bool,
-    ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
-        let mut page = BTreeMap::<TopicFilter, Vec<NodeId>>::new();
-        for (key, _) in self.0.iter() {
-            // Skip a filter that sorts after the end of a full page.
-            let last_if_full = page.last_key_value().filter(|_| page.len() >= limit);
-            if last_if_full.is_some_and(|(last_filter, _)| *last_filter < key.filter)
-                || !predicate(&key.filter)
-            {
-                continue;
+    ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
+        let from = from.map_or("", TopicFilter::as_str);
+        let groups = self.groups(search, from).take(limit).collect();
+        (self.page(groups, limit), self.groups(search, "").count())
+    }
+
+    /// Like `matching`, for the filters that contain `search`. Scans all routes unless it is empty.
+    pub fn search(
+        &self,
+        search: &str,
+        from: Option<&TopicFilter>,
+        limit: usize,
+    ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
+        let from = from.map_or("", TopicFilter::as_str);
+        let mut filters: Vec<TopicFilter> = self.groups(search, from).take(limit).collect();
+        if search.is_empty() {
+            for section in Section::ALL {
+                let select = |row: Row<'_>| (plain_routes(row, "") > 0).then(|| row.filter());
+                filters.extend(self.0.scan(section, from, select).flatten().take(limit));
             }
-            let nodes = page.entry(key.filter.clone()).or_default();
-            // List the node that has the subscribers, whether they receive messages directly
-            // (`Node`) or read them from the log (`LogReader`). The log's own route names no node,
-            // so a filter has none if its only subscribers are persistent sessions that no node
-            // serves.
-            if key.node != NodeId::LOG
-                && let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
-                && !nodes.contains(&node)
-            {
-                nodes.push(node);
-            }
-            if page.len() > limit {
-                page.pop_last();
-            }
+            return (self.page(filters, limit), self.len());
         }
-        page
+        let groups = self.groups(search, "");
+        let mut total = groups.map(|group| self.0.holders_of(&group).count()).sum();
+        for section in Section::ALL {
+            let max_len = filters.len().saturating_add(limit);
+            let counts = self.0.scan(section, "", |row| {
+                let routes = plain_routes(row, search);
+                let has_room = filters.len() < max_len;
+                if routes > 0 && has_room && row.plain_filter() >= Some(from.as_bytes()) {
+                    filters.push(row.filter());
+                }
+                routes
+            });
+            total += counts.sum::<usize>();
+        }
+        (self.page(filters, limit), total)
+    }
+
+    fn groups(&self, search: &str, from: &str) -> impl Iterator<Item = TopicFilter> {
+        self.0.groups(from).filter(move |group| {
+            contains_ignore_case(group.as_str(), search) && self.0.holders_of(group).count() > 0
+        })
+    }
+
+    /// The `limit` lowest of `filters`, each with the nodes that have its subscribers. A filter has
+    /// none if its only subscribers are persistent sessions that no node serves.
+    fn page(
+        &self,
+        mut filters: Vec<TopicFilter>,
+        limit: usize,
+    ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
+        filters.sort_unstable();
+        filters.truncate(limit);
+        let with_nodes = filters.into_iter().map(|filter| {
+            let holders = self.0.holders_of(&filter);
+            let nodes = holders.map(|holder| holder.node.reader_owner());
+            let mut nodes: Vec<NodeId> = nodes.filter(|node| node.is_real_node()).collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            (filter, nodes)
+        });
+        with_nodes.collect()
+    }
+}
+
+/// The number of the row's routes, or zero unless its filter is plain and contains `search`.
+fn plain_routes(row: Row<'_>, search: &str) -> usize {
+    match row.plain_filter() {
+        Some(text) if contains_ignore_case(text, search) => row.holders().count(),
+        _ => 0,
     }
 }
 
@@ -131,16 +153,19 @@ mod tests {
         }
         let list = view.route_list();
         assert_eq!(
-            format_page(list.page(None, None, 2)),
+            format_page(list.search("", None, 2).0),
             ["a/# [1]", "a/+ [2]"]
         );
         let from = TopicFilter::new("a/b").unwrap();
-        let second_page = list.page(None, Some(&from), 9);
+        let second_page = list.search("", Some(&from), 9).0;
         assert_eq!(format_page(second_page), ["a/b [1, 2]", "b [2]", "c [1]"]);
         let topic = TopicName::new("a/b").unwrap();
-        let matching_page = |from, limit| format_page(list.page(Some(&topic), from, limit));
+        let matching_page = |from, limit| format_page(list.matching(&topic, from, limit).0);
         assert_eq!(matching_page(None, 2), ["a/# [1]", "a/+ [2]"]);
         assert_eq!(matching_page(Some(&from), 9), ["a/b [1, 2]"]);
-        assert_eq!(list.count_matching(&topic), 4);
+        assert_eq!(list.matching(&topic, None, 1).1, 4);
+        let (page, total) = list.search("A/", Some(&from), 9);
+        assert_eq!(format_page(page), ["a/b [1, 2]"]);
+        assert_eq!(total, 4);
     }
 }

@@ -1,220 +1,548 @@
-//! The replicated table of routes, each with the incarnation of the node that added it. The table
-//! is partitioned by holder so that a node's routes can be dropped in one step.
+//! The replicated table of routes, which is also the index that matches topics.
+//!
+//! There is one packed row per filter. Its key is the filter's *pattern*, followed for a shared
+//! subscription by a zero byte and the group's name. Its value lists the slots of the filter's
+//! holders as varints, in the order of their node IDs.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::{iter, mem};
 
 use rkyv::{Archive, Deserialize, Serialize};
+use smallvec::SmallVec;
 
-use crate::digest::RowHasher;
-use crate::ids::{Digest, Incarnation, NodeId};
-use crate::session::event::selects_disconnects;
-use crate::table::{Schema, Table, take_rows};
+use crate::ids::{Digest, NodeId, Origin};
+use crate::packed::encoding::{Reader, Writer, well_formed};
+use crate::packed::{PackedMap, Pages};
+use crate::routing::holders::Holders;
 use crate::topic::filter::TopicFilter;
-use crate::topic::index::trie_bytes;
+use crate::topic::index::is_in_trie;
+use crate::topic::shape::DeepPatterns;
 
-/// Approximate memory use of a route, excluding its filter text.
-const ROUTE_BYTES: usize = 192;
-/// The further memory of a shared route: its pattern's map of groups, and the member list.
-const SHARED_ROUTE_BYTES: usize = 640;
-/// The delivery state of one logged group on a node that has members and leads all four shards.
-/// It is charged to the group's `NodeId::LOG` route.
-pub const LOGGED_GROUP_BYTES: usize = 8 * 1024;
+/// Precedes the group in a key. No filter contains it, and it sorts before all that they do.
+const GROUP_SEPARATOR: u8 = 0;
+/// How many rows one sweep examines for dropped routes.
+const ROWS_PER_SWEEP: usize = 1_024;
+/// How many more it examines for each route added since the last, so that dropped routes cannot
+/// accumulate.
+const ROWS_PER_INSERT: usize = 4;
 
-/// All routes, partitioned by holder. Row order and digest (the hash that replicas compare) equal
-/// those of a single [`Table`] of all routes.
+/// The time to clone it is independent of the number of routes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteTable {
-    partitions: BTreeMap<NodeId, Partition>,
-    /// The sum of the partitions' digests. `with` adds a digest and `without` subtracts it.
-    digest: Digest,
-    bytes: usize,
+    /// Indexed by [`Section`].
+    sections: [PackedMap; 2],
+    holders: Holders,
+    /// The rows of `Section::Exact` that have wildcards.
+    deep_patterns: DeepPatterns,
+    /// The `$share/GROUP/FILTER` of each shared row, so that groups can be listed in order.
+    group_names: PackedMap,
+    /// The section and key at which the next sweep starts.
+    sweep_position: (Section, Vec<u8>),
+    inserts_since_sweep: usize,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Partition {
-    rows: Table<Routes>,
-    bytes: usize,
-    /// The number of routes that select `disconnected` client events.
-    disconnect_routes: usize,
+/// Divides the rows by how a topic finds them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) enum Section {
+    /// Patterns without wildcards, and deep ones, which take one lookup per shape.
+    #[default]
+    Exact,
+    /// The topic trie. The patterns below one of its nodes are adjacent in key order, so the nodes
+    /// need no memory of their own.
+    Trie,
 }
 
-/// The approximate memory of a route, which counts towards the quotas. The filter counts twice,
-/// because both the table and the topic index store it.
-pub fn route_bytes(filter: &TopicFilter) -> usize {
-    let shared = filter.share_group().map_or(0, |_| SHARED_ROUTE_BYTES);
-    ROUTE_BYTES + shared + 2 * filter.as_str().len() + trie_bytes(filter.pattern())
+/// One filter and its holders.
+#[derive(Clone, Copy)]
+pub(crate) struct Row<'a> {
+    key: &'a [u8],
+    value: &'a [u8],
+    holders: &'a Holders,
 }
 
-fn row_bytes(key: &RouteKey) -> usize {
-    let is_logged_group = key.node == NodeId::LOG && key.filter.share_group().is_some();
-    route_bytes(&key.filter) + usize::from(is_logged_group) * LOGGED_GROUP_BYTES
+/// One receiver of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// The node has subscribers to which the publisher forwards directly.
+    Node(NodeId),
+    /// The node has persistent sessions that read the topic from the message log. Messages that are
+    /// not logged are still forwarded to it directly.
+    LogReader(NodeId),
+    /// The message log must store the message, for the consumers of this plain filter.
+    Log(&'a TopicFilter),
+    /// One of `members` must receive the message for the shared subscription `filter`.
+    Group {
+        filter: &'a TopicFilter,
+        members: &'a [NodeId],
+    },
+}
+
+type Slots = SmallVec<[usize; 8]>;
+
+impl Section {
+    pub(crate) const ALL: [Self; 2] = [Self::Exact, Self::Trie];
+
+    fn of(filter: &TopicFilter) -> Self {
+        if is_in_trie(filter.pattern()) {
+            Self::Trie
+        } else {
+            Self::Exact
+        }
+    }
+
+    const fn other(self) -> Self {
+        match self {
+            Self::Exact => Self::Trie,
+            Self::Trie => Self::Exact,
+        }
+    }
+}
+
+fn encode_key(filter: &TopicFilter) -> Writer {
+    let mut key = Writer::default();
+    key.raw(filter.pattern().as_bytes());
+    if let Some(group) = filter.share_group() {
+        key.byte(GROUP_SEPARATOR);
+        key.raw(group.as_bytes());
+    }
+    key
+}
+
+fn decode_key(key: &[u8]) -> Option<TopicFilter> {
+    let text = str::from_utf8(key).ok()?;
+    let filter = match text.split_once(char::from(GROUP_SEPARATOR)) {
+        Some((pattern, group)) => TopicFilter::new(["$share", group, pattern].join("/")),
+        None => TopicFilter::new(text),
+    };
+    filter.ok()
+}
+
+fn decode_slots(value: &[u8]) -> impl Iterator<Item = usize> {
+    let mut reader = Reader::new(value);
+    iter::from_fn(move || reader.number())
+}
+
+impl<'a> Row<'a> {
+    pub(crate) fn filter(self) -> TopicFilter {
+        well_formed(decode_key(self.key))
+    }
+
+    /// The text of the filter, unless it is shared.
+    pub(super) fn plain_filter(self) -> Option<&'a [u8]> {
+        (!self.key.contains(&GROUP_SEPARATOR)).then_some(self.key)
+    }
+
+    /// In the order of their node IDs. There are none if all the routes have been dropped.
+    pub(crate) fn holders(self) -> impl Iterator<Item = Origin> + use<'a> {
+        decode_slots(self.value).filter_map(move |slot| self.holders.holder(slot))
+    }
+
+    /// Visits the receivers among the holders for which `is_included` returns true.
+    pub(crate) fn for_each_target(
+        self,
+        is_included: impl Fn(&NodeId) -> bool,
+        visit: &mut impl FnMut(Target<'_>),
+    ) {
+        let nodes = self.holders().map(|holder| holder.node).filter(is_included);
+        if self.plain_filter().is_none() {
+            let members: SmallVec<[NodeId; 8]> = nodes.collect();
+            if !members.is_empty() {
+                visit(Target::Group {
+                    filter: &self.filter(),
+                    members: &members,
+                });
+            }
+            return;
+        }
+        for node in nodes {
+            if node == NodeId::LOG {
+                visit(Target::Log(&self.filter()));
+            } else if node.is_reader() {
+                visit(Target::LogReader(node.reader_owner()));
+            } else {
+                visit(Target::Node(node));
+            }
+        }
+    }
 }
 
 impl RouteTable {
-    pub(crate) fn len(&self) -> usize {
-        self.partitions
-            .values()
-            .map(|partition| partition.rows.len())
-            .sum()
+    pub(crate) const fn len(&self) -> usize {
+        self.holders.totals().routes
     }
 
     pub(crate) const fn digest(&self) -> Digest {
-        self.digest
+        self.holders.totals().digest
     }
 
-    /// The sum of [`route_bytes`] over all routes, and [`LOGGED_GROUP_BYTES`] per logged group.
+    /// What the routes count towards the quotas.
     pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The table's own copy of `key`, if the route exists. Cloning that copy shares its allocation.
-    pub(crate) fn stored_key(&self, key: &RouteKey) -> Option<&RouteKey> {
-        self.partitions.get(&key.node)?.rows.stored_key(key)
-    }
-
-    pub(crate) fn contains(&self, key: &RouteKey) -> bool {
-        self.stored_key(key).is_some()
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        self.partitions
-            .values()
-            .flat_map(|partition| partition.rows.iter())
-    }
-
-    pub(crate) fn has_holder(&self, node: NodeId) -> bool {
-        self.partitions.contains_key(&node)
+        self.holders.totals().bytes
     }
 
     /// Whether any client subscribes to `disconnected` client events.
-    pub(crate) fn has_disconnect_subscribers(&self) -> bool {
-        let mut partitions = self.partitions.values();
-        partitions.any(|partition| partition.disconnect_routes > 0)
+    pub(crate) const fn has_disconnect_subscribers(&self) -> bool {
+        self.holders.totals().disconnect_routes > 0
     }
 
-    pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
-        let partition = self.partitions.entry(key.node).or_default();
-        let old_digest = partition.rows.digest();
-        let size = row_bytes(&key);
-        let selects_disconnects = selects_disconnects(&key.filter);
-        if partition.rows.insert(key, incarnation).is_none() {
-            partition.disconnect_routes += usize::from(selects_disconnects);
-            partition.bytes += size;
-            self.bytes += size;
+    pub(crate) fn has_holder(&self, node: NodeId) -> bool {
+        self.holders.slot_of(node).is_some()
+    }
+
+    /// Each holder with the digest of its routes.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = (Origin, Digest)> {
+        let holders = self.holders.iter();
+        holders.map(|(holder, totals)| (holder, totals.digest))
+    }
+
+    const fn section(&self, section: Section) -> &PackedMap {
+        &self.sections[section as usize]
+    }
+
+    const fn row<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Row<'a> {
+        Row {
+            key,
+            value,
+            holders: &self.holders,
         }
-        let new_digest = partition.rows.digest();
-        self.digest = self.digest.without(old_digest).with(new_digest);
     }
 
-    pub(crate) fn remove(&mut self, key: &RouteKey) {
-        let Some(partition) = self.partitions.get_mut(&key.node) else {
+    pub(crate) fn holders_of(
+        &self,
+        filter: &TopicFilter,
+    ) -> impl Iterator<Item = Origin> + use<'_> {
+        let value = self.section(Section::of(filter)).get(&encode_key(filter));
+        decode_slots(value.unwrap_or_default()).filter_map(|slot| self.holders.holder(slot))
+    }
+
+    pub(crate) fn contains(&self, node: NodeId, filter: &TopicFilter) -> bool {
+        self.has_holder(node) && self.holders_of(filter).any(|holder| holder.node == node)
+    }
+
+    /// Converts the rows of one section in key order, from the pattern `from` on.
+    pub(crate) fn scan<T, F: FnMut(Row<'_>) -> T>(
+        &self,
+        section: Section,
+        from: &str,
+        mut convert: F,
+    ) -> impl Iterator<Item = T> + use<'_, T, F> {
+        let rows = self.section(section);
+        rows.scan(from.as_bytes(), move |key, value| {
+            Some(convert(self.row(key, value)))
+        })
+    }
+
+    /// The shared filters from the text `from` on, in order. Some may have only dropped routes.
+    pub(super) fn groups(&self, from: &str) -> impl Iterator<Item = TopicFilter> + use<'_> {
+        self.group_names.scan(from.as_bytes(), |name, _| {
+            Some(well_formed(decode_key(name)))
+        })
+    }
+
+    pub(crate) fn insert(&mut self, holder: Origin, filter: &TopicFilter) {
+        self.inserts_since_sweep += 1;
+        self.update_row(filter, |holders, slots| {
+            let node_of = |slot: &usize| holders.holder(*slot).map(|holder| holder.node);
+            if let Err(index) = slots.binary_search_by_key(&Some(holder.node), node_of) {
+                let slot = holders.assign_slot(holder);
+                holders.count_route(slot, filter);
+                slots.insert(index, slot);
+            }
+        });
+    }
+
+    pub(crate) fn remove(&mut self, node: NodeId, filter: &TopicFilter) {
+        self.update_row(filter, |holders, slots| {
+            let removed = holders.slot_of(node);
+            if let Some(index) = slots.iter().position(|slot| Some(*slot) == removed) {
+                holders.uncount_route(slots.remove(index), filter);
+            }
+        });
+    }
+
+    /// Hides all routes of `node` without visiting them. [`Self::sweep`] frees them.
+    pub(crate) fn drop_routes(&mut self, node: NodeId) {
+        self.holders.drop_routes(node);
+    }
+
+    /// Frees the dropped routes in the row of `filter`, and lets `update` change the others.
+    fn update_row(&mut self, filter: &TopicFilter, update: impl FnOnce(&mut Holders, &mut Slots)) {
+        let holders = &mut self.holders;
+        let mut existed = false;
+        let mut slots = Slots::new();
+        self.sections[Section::of(filter) as usize].update(&encode_key(filter), |old| {
+            existed = old.is_some();
+            for slot in decode_slots(old.unwrap_or_default()) {
+                if holders.holder(slot).is_some() {
+                    slots.push(slot);
+                } else {
+                    holders.uncount_route(slot, filter);
+                }
+            }
+            update(holders, &mut slots);
+            let mut value = Writer::default();
+            for slot in &slots {
+                value.varint(*slot as u64);
+            }
+            (!slots.is_empty()).then_some(value)
+        });
+        let exists = !slots.is_empty();
+        if exists != existed {
+            self.record_row(filter, exists);
+        }
+    }
+
+    /// Updates what is derived from the set of rows, after one was created or deleted.
+    fn record_row(&mut self, filter: &TopicFilter, exists: bool) {
+        if exists {
+            self.deep_patterns.add(filter.pattern());
+        } else {
+            self.deep_patterns.remove(filter.pattern());
+        }
+        if filter.share_group().is_some() {
+            let name = filter.as_str().as_bytes();
+            self.group_names.update(name, |_| exists.then(Vec::new));
+        }
+    }
+
+    /// Frees a bounded number of dropped routes. Does not change the result of any lookup.
+    pub(crate) fn sweep(&mut self) {
+        let inserts = mem::take(&mut self.inserts_since_sweep);
+        if !self.holders.has_dropped_routes() {
+            return;
+        }
+        let (section, from) = mem::take(&mut self.sweep_position);
+        let mut cursor = self.sections[section as usize].seek(&from);
+        let mut swept = Vec::new();
+        for _ in 0..ROWS_PER_SWEEP + inserts * ROWS_PER_INSERT {
+            let Some((key, value)) = cursor.next_row() else {
+                break;
+            };
+            if decode_slots(value).any(|slot| self.holders.holder(slot).is_none()) {
+                swept.push(self.row(key, value).filter());
+            }
+        }
+        self.sweep_position = match cursor.next_row() {
+            Some((key, _)) => (section, key.to_vec()),
+            None => (section.other(), Vec::new()),
+        };
+        drop(cursor);
+        for filter in swept {
+            self.update_row(&filter, |_, _| {});
+        }
+    }
+
+    /// Visits the row of every filter that matches `topic`.
+    pub(crate) fn for_each_match(&self, topic: &str, visit: &mut dyn FnMut(Row<'_>)) {
+        self.visit_pattern(Section::Exact, topic.as_bytes(), visit);
+        self.deep_patterns.for_each_candidate(topic, |pattern| {
+            self.visit_pattern(Section::Exact, pattern.as_bytes(), visit);
+        });
+        self.walk_trie(&mut Writer::default(), Some(topic), visit);
+    }
+
+    /// Visits the plain filter and the shared subscriptions that have this pattern.
+    fn visit_pattern(&self, section: Section, pattern: &[u8], visit: &mut dyn FnMut(Row<'_>)) {
+        let mut cursor = self.section(section).seek(pattern);
+        while let Some((key, value)) = cursor.next_row()
+            && let Some([] | [GROUP_SEPARATOR, ..]) = key.strip_prefix(pattern)
+        {
+            visit(self.row(key, value));
+        }
+    }
+
+    /// Visits the matches below the node at `path`, which is empty or ends with a slash.
+    /// `remaining` is the part of the topic that `path` has not matched, if there are more levels.
+    /// The trie has no deep patterns, which bounds the recursion.
+    fn walk_trie(
+        &self,
+        path: &mut Writer,
+        remaining: Option<&str>,
+        visit: &mut dyn FnMut(Row<'_>),
+    ) {
+        let mut cursor = self.section(Section::Trie).seek(path);
+        let first_key = cursor.next_row().map(|(key, _)| key);
+        let Some(first_child) = first_key.and_then(|key| key.strip_prefix(&**path)) else {
             return;
         };
-        let old_digest = partition.rows.digest();
-        let size = row_bytes(key);
-        if partition.rows.remove(key).is_some() {
-            partition.disconnect_routes -= usize::from(selects_disconnects(&key.filter));
-            partition.bytes -= size;
-            self.bytes -= size;
+        // A leading wildcard does not match the `$` topics.
+        let is_reserved = path.is_empty() && remaining.is_some_and(|topic| topic.starts_with('$'));
+        // Wildcards sort before letters and digits, so the first child usually rules them out.
+        let may_have = |wildcard: u8| !is_reserved && first_child.first() <= Some(&wildcard);
+        let path_len = path.len();
+        if may_have(b'#') {
+            path.byte(b'#');
+            self.visit_pattern(Section::Trie, path, visit);
+            path.truncate(path_len);
         }
-        let new_digest = partition.rows.digest();
-        self.digest = self.digest.without(old_digest).with(new_digest);
-        // Every route has a non-zero size, so the partition is empty.
-        if partition.bytes == 0 {
-            self.partitions.remove(&key.node);
+        let Some(remaining) = remaining else {
+            return;
+        };
+        let (level, deeper) = match remaining.split_once('/') {
+            Some((level, deeper)) => (level, Some(deeper)),
+            None => (remaining, None),
+        };
+        for label in iter::once(level).chain(may_have(b'+').then_some("+")) {
+            path.raw(label.as_bytes());
+            if deeper.is_none() {
+                self.visit_pattern(Section::Trie, path, visit);
+            }
+            path.byte(b'/');
+            self.walk_trie(path, deeper, visit);
+            path.truncate(path_len);
         }
     }
 
-    /// Detaches all routes of `node` without visiting them.
-    pub(crate) fn remove_holder(&mut self, node: NodeId) -> Option<Table<Routes>> {
-        let partition = self.partitions.remove(&node)?;
-        self.bytes -= partition.bytes;
-        self.digest = self.digest.without(partition.rows.digest());
-        Some(partition.rows)
+    /// The holder of each slot. A snapshot consists of these, followed by the pages.
+    pub(crate) fn slots(&self) -> Vec<Option<Origin>> {
+        self.holders.by_slot()
     }
 
-    /// The routes after `last_key` in key order, up to about `max_bytes`. See
-    /// [`Table::rows_after`].
-    pub(crate) fn rows_after(
-        &self,
-        last_key: Option<&RouteKey>,
-        max_bytes: usize,
-    ) -> Vec<(RouteKey, Incarnation)> {
-        let first_node = last_key.map_or(NodeId::new(0), |key| key.node);
-        let from = last_key.cloned().map_or(Bound::Unbounded, Bound::Excluded);
-        let partitions = self.partitions.range(first_node..);
-        let rows = partitions
-            .flat_map(|(_, partition)| partition.rows.range((from.clone(), Bound::Unbounded)));
-        take_rows::<Routes>(rows, max_bytes)
+    pub(crate) fn pages(&self, section: Section) -> Pages {
+        self.section(section).pages()
     }
 
-    /// Asserts that the digest and the sizes agree with the rows.
+    /// Starts to restore a table. `None` if the slots are malformed.
+    pub(crate) fn with_slots(slots: Vec<Option<Origin>>) -> Option<Self> {
+        Some(Self {
+            holders: Holders::from_slots(slots)?,
+            ..Self::default()
+        })
+    }
+
+    /// See [`PackedMap::append_page`]. After a failure, the table must be discarded.
+    pub(crate) fn append_page(&mut self, section: Section, page: &[u8]) -> Option<()> {
+        let holders = &mut self.holders;
+        let mut filters = Vec::new();
+        self.sections[section as usize].append_page(page, |key, value| {
+            let filter = decode_key(key)?;
+            if Section::of(&filter) != section || *encode_key(&filter) != *key {
+                return None;
+            }
+            let mut previous = None;
+            for slot in decode_slots(value) {
+                if slot >= holders.slot_count() {
+                    return None;
+                }
+                if let Some(holder) = holders.holder(slot)
+                    && previous.replace(holder.node) >= Some(holder.node)
+                {
+                    return None;
+                }
+                holders.count_route(slot, &filter);
+            }
+            filters.push(filter);
+            Some(())
+        })?;
+        for filter in filters {
+            self.record_row(&filter, true);
+        }
+        Some(())
+    }
+
+    /// Asserts that everything derived agrees with the rows.
     pub(crate) fn validate(&self) {
-        let mut digest = Digest::EMPTY;
-        let mut bytes = 0;
-        for partition in self.partitions.values() {
-            partition.rows.validate();
-            let sizes = partition.rows.iter().map(|(key, _)| row_bytes(key));
-            assert_eq!(partition.bytes, sizes.sum::<usize>());
-            digest = digest.with(partition.rows.digest());
-            bytes += partition.bytes;
+        let mut copy = well_formed(Self::with_slots(self.slots()));
+        for section in Section::ALL {
+            self.section(section).validate();
+            for page in self.pages(section) {
+                well_formed(copy.append_page(section, &page));
+            }
         }
-        assert_eq!((self.digest, self.bytes), (digest, bytes));
-    }
-}
-
-/// Ordered by node first, so that the routes of one node are contiguous.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
-pub(crate) struct RouteKey {
-    pub node: NodeId,
-    pub filter: TopicFilter,
-}
-
-pub(crate) struct Routes;
-
-impl Schema for Routes {
-    const TAG: u8 = 2;
-    type Key = RouteKey;
-    type Value = Incarnation;
-
-    fn hash(key: &RouteKey, incarnation: &Incarnation, hasher: &mut RowHasher) {
-        hasher.write_u64(key.node.get());
-        hasher.write_u64(incarnation.get());
-        hasher.write_str(key.filter.as_str());
-    }
-
-    fn row_bytes(key: &RouteKey, _: &Incarnation) -> usize {
-        32 + key.filter.as_str().len()
+        assert_eq!(self.holders, copy.holders);
+        assert_eq!(self.deep_patterns.shapes(), copy.deep_patterns.shapes());
+        assert!(self.groups("").eq(copy.groups("")));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::collections::BTreeSet;
 
-    #[test]
-    fn matches_a_single_table_after_a_holder_is_removed() {
-        let mut routes = RouteTable::default();
-        let mut expected = Table::<Routes>::default();
-        for number in 0..300_u64 {
-            let key = RouteKey {
-                node: NodeId::new(number % 3),
-                filter: TopicFilter::new(number.to_string()).unwrap(),
-            };
-            routes.insert(key.clone(), Incarnation::new(1));
-            if key.node != NodeId::new(1) {
-                expected.insert(key, Incarnation::new(1));
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::samples::{filter, origin};
+    use crate::topic::name::TopicName;
+
+    fn matches(table: &RouteTable, topic: &str) -> Vec<(u64, TopicFilter)> {
+        let mut found = Vec::new();
+        table.for_each_match(topic, &mut |row| {
+            found.extend(
+                row.holders()
+                    .map(|holder| (holder.node.get(), row.filter())),
+            );
+        });
+        found.sort();
+        found
+    }
+
+    /// `!` sorts before both wildcards, and `$` between them. The optional prefix makes it deep.
+    const FILTER: &str = r"(\$share/[gh]/)?(a/\+/a/a/a/a/a/)?([a!$+]?/){0,3}[a!$+#]?";
+    const TOPIC: &str = r"(a/a/a/a/a/a/a/)?([a!$]?/){0,3}[a!$]?";
+
+    proptest! {
+        #[test]
+        fn matches_what_the_filters_match(
+            steps in vec((0..20_u8, 1..4_u64, FILTER), 0..200),
+            topics in vec(TOPIC, 30),
+        ) {
+            let mut table = RouteTable::default();
+            let mut routes = BTreeSet::new();
+            for (action, node, text) in steps {
+                let Ok(filter) = TopicFilter::new(text) else { continue };
+                match action {
+                    0 => {
+                        table.drop_routes(NodeId::new(node));
+                        routes.retain(|(holder, _)| *holder != node);
+                    }
+                    1 => table.sweep(),
+                    2..6 => {
+                        let next = routes.range((node, filter.clone())..).next().cloned();
+                        let route = next.unwrap_or((node, filter));
+                        table.remove(NodeId::new(route.0), &route.1);
+                        routes.remove(&route);
+                    }
+                    _ => {
+                        table.insert(origin(node, 1), &filter);
+                        routes.insert((node, filter));
+                    }
+                }
+            }
+            table.validate();
+            let mut rebuilt = RouteTable::default();
+            for (node, filter) in &routes {
+                rebuilt.insert(origin(*node, 1), filter);
+            }
+            prop_assert_eq!(table.holders.totals(), rebuilt.holders.totals());
+            for topic in topics.into_iter().filter_map(|text| TopicName::new(text).ok()) {
+                let expected = routes.iter().filter(|(_, filter)| filter.matches(&topic));
+                prop_assert_eq!(matches(&table, topic.as_str()), Vec::from_iter(expected.cloned()));
             }
         }
-        assert_eq!(routes.remove_holder(NodeId::new(1)).unwrap().len(), 100);
-        routes.validate();
-        assert_eq!(routes.digest(), expected.digest());
-        for last_key in expected.iter().map(|(key, _)| Some(key)).chain([None]) {
-            assert_eq!(
-                routes.rows_after(last_key, 100),
-                expected.rows_after(last_key, 100)
-            );
+    }
+
+    #[test]
+    fn dropped_routes_vanish_at_once_and_are_freed_gradually() {
+        let mut table = RouteTable::default();
+        for number in 0..3 * ROWS_PER_SWEEP {
+            table.insert(origin(1, 1), &filter(&number.to_string()));
         }
+        table.insert(origin(1, 1), &filter("$share/g/#"));
+        table.sweep();
+        table.drop_routes(NodeId::new(1));
+        assert_eq!(matches(&table, "999"), []);
+        table.sweep();
+        assert_eq!(table.section(Section::Exact).len(), 2 * ROWS_PER_SWEEP);
+
+        // A route of the node's next incarnation survives the sweeps.
+        table.insert(origin(1, 2), &filter("999"));
+        for _ in 0..3 {
+            table.sweep();
+            table.validate();
+        }
+        assert!(!table.holders.has_dropped_routes());
+        assert_eq!(table.sections.each_ref().map(PackedMap::len), [1, 0]);
+        assert_eq!(matches(&table, "999"), [(1, filter("999"))]);
     }
 }

@@ -1,4 +1,4 @@
-//! A compact encoding of the cursors of a session or group. There may be a million sessions, most
+//! A compact encoding of the cursors of a session or group. There may be millions of sessions, most
 //! of them idle, so memory matters more than speed.
 //!
 //! ```text
@@ -13,6 +13,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::Offset;
+use crate::packed::encoding::{Reader, Writer};
 use crate::session::Cursor;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -20,27 +21,36 @@ pub(crate) struct CompactCursors(Box<[u8]>);
 
 impl CompactCursors {
     pub(crate) fn new(cursors: &[Cursor]) -> Self {
-        let mut bytes = Vec::new();
+        let mut bytes = Writer::default();
         for cursor in cursors {
             let next = cursor.next.get();
-            write_varint(&mut bytes, u64::from(cursor.shard));
-            write_varint(&mut bytes, next);
-            write_varint(&mut bytes, cursor.sent.get().wrapping_sub(next));
+            bytes.varint(u64::from(cursor.shard));
+            bytes.varint(next);
+            bytes.varint(cursor.sent.get().wrapping_sub(next));
             match cursor.qos2_offsets() {
-                [[], []] => write_varint(&mut bytes, 0),
+                [[], []] => bytes.varint(0),
                 lists => {
-                    write_varint(&mut bytes, lists.len() as u64);
+                    bytes.varint(lists.len() as u64);
                     for offsets in lists {
                         write_offsets(&mut bytes, next, offsets);
                     }
                 }
             }
         }
+        Self::from_bytes(&bytes)
+    }
+
+    /// Any bytes are safe to decode.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
 
+    pub(crate) const fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = Cursor> + '_ {
-        let mut input = &*self.0;
+        let mut input = Reader::new(&self.0);
         std::iter::from_fn(move || read_cursor(&mut input))
     }
 
@@ -85,48 +95,27 @@ impl CompactCursors {
     }
 }
 
-fn write_varint(bytes: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-}
-
-fn read_varint(input: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let (byte, remaining) = input.split_first()?;
-        *input = remaining;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-fn write_offsets(bytes: &mut Vec<u8>, mut previous: u64, offsets: &[Offset]) {
-    write_varint(bytes, offsets.len() as u64);
+fn write_offsets(bytes: &mut Writer, mut previous: u64, offsets: &[Offset]) {
+    bytes.varint(offsets.len() as u64);
     for offset in offsets {
-        write_varint(bytes, offset.get().wrapping_sub(previous));
+        bytes.varint(offset.get().wrapping_sub(previous));
         previous = offset.get();
     }
 }
 
-fn read_offsets(input: &mut &[u8], mut previous: u64) -> Option<Vec<Offset>> {
-    let offsets = (0..read_varint(input)?).map(|_| {
-        previous = previous.wrapping_add(read_varint(input)?);
+fn read_offsets(input: &mut Reader<'_>, mut previous: u64) -> Option<Vec<Offset>> {
+    let offsets = (0..input.varint()?).map(|_| {
+        previous = previous.wrapping_add(input.varint()?);
         Some(Offset::new(previous))
     });
     offsets.collect()
 }
 
-fn read_cursor(input: &mut &[u8]) -> Option<Cursor> {
-    let shard = read_varint(input)? as u8;
-    let next = read_varint(input)?;
-    let sent = next.wrapping_add(read_varint(input)?);
-    let (received, unconfirmed) = match read_varint(input)? {
+fn read_cursor(input: &mut Reader<'_>) -> Option<Cursor> {
+    let shard = input.varint()? as u8;
+    let next = input.varint()?;
+    let sent = next.wrapping_add(input.varint()?);
+    let (received, unconfirmed) = match input.varint()? {
         0 => (Vec::new(), Vec::new()),
         _ => (read_offsets(input, next)?, read_offsets(input, next)?),
     };

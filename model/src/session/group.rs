@@ -7,7 +7,7 @@ use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
 use crate::retained::QoS;
 use crate::session::cursors::CompactCursors;
-use crate::session::{PersistentSession, PersistentSubscription, Subscription, SubscriptionParams};
+use crate::session::{Subscription, SubscriptionParams};
 use crate::topic::filter::TopicFilter;
 
 /// A row of the cluster state's table of logged groups, which is keyed by `$share/GROUP/FILTER`.
@@ -26,17 +26,14 @@ pub(crate) struct LoggedGroup {
 }
 
 impl LoggedGroup {
-    /// The bytes that this row counts towards the quota of sessions: as many as an anonymous
-    /// session with one subscription.
+    /// Approximate memory of a group's row and its index entries, excluding its strings.
+    const ROW_OVERHEAD_BYTES: usize = 512;
+
+    /// The bytes that this row counts towards the quota of sessions.
     pub(crate) fn size(&self, filter: &TopicFilter) -> usize {
-        let name_bytes = filter.as_str().len();
-        let session = PersistentSession::ROW_OVERHEAD_BYTES + name_bytes + self.cursors.bytes();
         let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
-        session
-            + user
-            + PersistentSubscription::ROW_OVERHEAD_BYTES
-            + name_bytes
-            + filter.pattern().len()
+        let filters = filter.as_str().len() + filter.pattern().len();
+        Self::ROW_OVERHEAD_BYTES + filters + user + self.cursors.bytes()
     }
 
     /// What the group as a whole reads from the log, as the admin API shows it.

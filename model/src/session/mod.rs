@@ -153,7 +153,7 @@ pub struct SessionGrant {
 }
 
 /// A session's row in the cluster state.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PersistentSession {
     pub id: SessionId,
     /// The epoch of the last claim. It also changes when a quota drops messages of the offline
@@ -173,12 +173,12 @@ pub(crate) struct PersistentSession {
     /// See `SessionCheckpoint::replay`.
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// While set, the session has also consumed everything before that reactor's cursor.
-    pub follows: Option<Box<ReactorId>>,
+    pub follows: Option<ReactorId>,
 }
 
 /// A subscription's row in the cluster state: a `Subscription` without its filter, which is part of
 /// the row's key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PersistentSubscription {
     pub since: Revision,
     /// The latest revision at which the client has asked for retained messages, or else zero.
@@ -317,11 +317,16 @@ impl SessionGrant {
 }
 
 impl PersistentSession {
-    /// Approximate memory of a session's row, its owner's row and their index entries, excluding
-    /// the variable-length fields.
-    pub(crate) const ROW_OVERHEAD_BYTES: usize = 576;
-    /// Approximate memory of the entry in the index by user, which an anonymous session lacks.
-    const USER_INDEX_BYTES: usize = 96;
+    /// Approximate memory of a session's row, its owner and their index entries, excluding the
+    /// variable-length fields.
+    const ROW_OVERHEAD_BYTES: usize = 96;
+    /// The same for the entry in the index by user and the user's counters.
+    const USER_OVERHEAD_BYTES: usize = 32;
+
+    /// The size of an anonymous session without cursors. Up to two indexes repeat its ID.
+    pub(crate) fn min_size(client: &ClientId) -> usize {
+        Self::ROW_OVERHEAD_BYTES + 3 * client.as_str().len()
+    }
 
     /// The principal against whose quota the session and its subscriptions count.
     pub(crate) fn user(&self) -> Option<&str> {
@@ -330,9 +335,11 @@ impl PersistentSession {
 
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         let user = self.user();
-        let user = user.map_or(0, |user| Self::USER_INDEX_BYTES + user.len());
+        let user = user.map_or(0, |user| {
+            Self::USER_OVERHEAD_BYTES + client.as_str().len() + 4 * user.len()
+        });
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
-        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + self.cursors.bytes() + replay
+        Self::min_size(client) + user + self.cursors.bytes() + replay
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
@@ -340,23 +347,6 @@ impl PersistentSession {
             cursors: self.cursors.iter().collect(),
             replay: self.replay.clone(),
             follows: None,
-        }
-    }
-
-    pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        hasher.write_u64(self.id.get());
-        hasher.write_u64(self.epoch.revision().get());
-        hasher.write_str(self.user.as_ref().map_or("", UserName::as_str));
-        hasher.write_u64(self.user_since.get());
-        hasher.write_u64(u64::from(self.expiry_s));
-        hasher.write_option(self.expires.map(Timestamp::get));
-        self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
-        hasher.write_u64(self.sent_until.get());
-        if let Some(replay) = &self.replay {
-            replay.hash(hasher);
-        }
-        if let Some(reactor) = &self.follows {
-            reactor.hash(hasher);
         }
     }
 
@@ -415,28 +405,19 @@ impl PersistentSession {
 
 impl PersistentSubscription {
     /// Approximate size of a subscription row and its index entries, excluding its strings.
-    const ROW_OVERHEAD_BYTES: usize = 224;
+    const ROW_OVERHEAD_BYTES: usize = 40;
 
-    pub(crate) fn with_filter(&self, filter: &TopicFilter) -> Subscription {
+    pub(crate) fn with_filter(&self, filter: TopicFilter) -> Subscription {
         Subscription {
-            filter: filter.clone(),
+            filter,
             since: self.since,
             params: self.params,
         }
     }
 
-    pub(crate) fn size(client: &ClientId, filter: &TopicFilter) -> usize {
-        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + filter.as_str().len()
-    }
-
-    pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        let params = self.params;
-        hasher.write_u64(self.since.get());
-        hasher.write_u64(self.retained_requested_at.get());
-        hasher.write_u64(params.qos as u64);
-        hasher.write_u64(u64::from(params.no_local));
-        hasher.write_u64(u64::from(params.retain_as_published));
-        hasher.write_u64(u64::from(params.was_logged));
-        hasher.write_u64(u64::from(params.id));
+    /// The index by filter repeats the client ID and the filter. The row itself repeats the ID only
+    /// if it starts a page, as every row with a long ID does.
+    pub(crate) fn size(client: &ClientId, filter_len: usize) -> usize {
+        Self::ROW_OVERHEAD_BYTES + 2 * (client.as_str().len() + filter_len)
     }
 }

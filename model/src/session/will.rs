@@ -19,6 +19,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::WillAuthor;
 use crate::ids::{Epoch, NodeId, Origin, Revision, Timestamp};
+use crate::quota::Charge;
 use crate::retained::Message;
 use crate::session::client_id::ClientId;
 use crate::topic::name::TopicName;
@@ -40,8 +41,8 @@ pub struct Will {
     pub author: Option<Box<WillAuthor>>,
 }
 
-/// A row of the cluster state's table of wills, which is keyed by client ID.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+/// A will's row in the table of clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredWill {
     /// Identifies the claim that registered the will, by its Raft log index.
     pub epoch: Epoch,
@@ -100,14 +101,21 @@ pub(crate) struct TakenWill {
     pub waiters: Box<[NodeId]>,
 }
 
-/// Approximate memory of a table row and its index entry, excluding its strings and message.
-const ROW_OVERHEAD_BYTES: usize = 448;
+/// Approximate memory of a stored will and its index entry, excluding its strings and message.
+const ROW_OVERHEAD_BYTES: usize = 32;
+/// The same for a taken will, which is not packed.
+const TAKEN_OVERHEAD_BYTES: usize = 448;
 const AUTHOR_OVERHEAD_BYTES: usize = 48;
 
 impl Will {
-    /// The bytes that this will counts towards the quotas while it is stored.
-    pub(crate) fn row_size(&self, client: &ClientId) -> usize {
-        ROW_OVERHEAD_BYTES + client.as_str().len() + self.bytes()
+    /// The bytes that a stored will counts towards the quotas, given its [`Self::bytes`].
+    pub(crate) fn row_size(client: &ClientId, bytes: usize) -> usize {
+        ROW_OVERHEAD_BYTES + client.as_str().len() + bytes
+    }
+
+    /// What this will counts towards the quotas while it is stored.
+    pub(crate) fn charge(&self, client: &ClientId) -> Charge<'_> {
+        (self.user(), Self::row_size(client, self.bytes()) as u64)
     }
 
     /// The principal against whose quota the will counts.
@@ -135,13 +143,17 @@ impl StoredWill {
 
     /// The bytes that this row counts towards the quotas.
     pub(crate) fn size(&self, client: &ClientId) -> usize {
-        self.will.row_size(client)
+        Will::row_size(client, self.will.bytes())
     }
 }
 
 impl TakenWill {
     /// Like `StoredWill::size`.
     pub(crate) fn size(&self, client: &ClientId) -> usize {
-        ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
+        TAKEN_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
+    }
+
+    pub(crate) fn charge(&self, client: &ClientId) -> Charge<'_> {
+        (self.will.user(), self.size(client) as u64)
     }
 }

@@ -21,18 +21,20 @@ use crate::retained::Retained;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
+/// Every archived change is as large as the largest variant, so all that exceed a route are boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Change {
     /// The cluster was formed, or its version was raised.
-    ClusterSet(Cluster),
+    ClusterSet(#[rkyv(with = AsBox)] Cluster),
     /// Adds a member or replaces its record. The other `Set` variants likewise insert or replace.
-    MemberSet(Member),
+    MemberSet(#[rkyv(with = AsBox)] Member),
     MemberRemoved {
         node: NodeId,
     },
     /// Sets the record of the hints that peers hold for `node`. `None` removes it.
     HintsSet {
         node: NodeId,
+        #[rkyv(with = AsBox)]
         hints: Option<Hints>,
     },
     RouteAdded {
@@ -49,24 +51,28 @@ pub enum Change {
     },
     RetainedSet {
         topic: TopicName,
+        #[rkyv(with = AsBox)]
         retained: Retained,
     },
     RetainedCleared {
         topic: TopicName,
     },
     BanSet {
+        #[rkyv(with = AsBox)]
         subject: BanSubject,
+        #[rkyv(with = AsBox)]
         ban: Ban,
     },
     BanRemoved {
+        #[rkyv(with = AsBox)]
         subject: BanSubject,
     },
-    LogLayoutSet(LogLayout),
-    AlarmRaised(LogAlarm),
-    AlarmCleared(LogAlarm),
+    LogLayoutSet(#[rkyv(with = AsBox)] LogLayout),
+    AlarmRaised(#[rkyv(with = AsBox)] LogAlarm),
+    AlarmCleared(#[rkyv(with = AsBox)] LogAlarm),
     QuotasSet(#[rkyv(with = AsBox)] Quotas),
     /// `None` if the rebalance was cancelled.
-    RebalanceSet(Option<Rebalance>),
+    RebalanceSet(#[rkyv(with = AsBox)] Option<Rebalance>),
     ClockOffsetSet(ClockOffset),
     SettingSet {
         key: String,
@@ -83,7 +89,7 @@ pub enum Change {
     ApiKeyRemoved {
         id: ApiKeyId,
     },
-    ConfigSet(ConfigOverrides),
+    ConfigSet(#[rkyv(with = AsBox)] ConfigOverrides),
     /// Keeps a copy of the topic's retained message, which the next change replaces or clears.
     RetainedKept {
         topic: TopicName,
@@ -94,6 +100,8 @@ pub enum Change {
         revision: Revision,
     },
 }
+
+const _: () = assert!(size_of::<ArchivedChange>() <= 32);
 
 impl Change {
     /// Whether the change can alter what a connected client may do.

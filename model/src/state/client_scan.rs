@@ -1,53 +1,94 @@
 //! Searches the clients that have an owner, for the admin API.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, Origin};
+use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
-use crate::session::owner::Owner;
 use crate::session::report::{ClientReports, ClientSelector};
-use crate::state::schema::Owners;
-use crate::table::Table;
+use crate::state::clients::rows::{self, ClientSummary};
+use crate::state::clients::table::ClientTable;
+use crate::state::clients::totals::OwnedCount;
 use crate::text::contains_ignore_case;
 
 /// A point-in-time copy of the owners of all clients.
 #[derive(Clone, Debug)]
 pub struct OwnersSnapshot {
-    pub(super) owners: Table<Owners>,
-    /// The incarnations whose rows are orphans.
-    pub(super) ended: BTreeSet<Origin>,
-    /// The number of rows that are not orphans.
-    pub(super) count: usize,
+    pub(super) clients: ClientTable,
+    /// The owners that are up. The clients of any other are orphans.
+    pub(super) live: BTreeMap<Origin, OwnedCount>,
 }
 
 impl OwnersSnapshot {
     /// The node that owns the client.
     pub fn node_of(&self, client: &ClientId) -> Option<NodeId> {
-        let owner = self.owners.get(client)?;
-        (!self.ended.contains(&owner.origin())).then_some(owner.node)
+        let owner = self.clients.get(client).owner?;
+        self.live
+            .contains_key(&owner.origin())
+            .then_some(owner.node)
+    }
+
+    pub(super) fn live_owner(&self, client: ClientSummary<'_>) -> Option<NodeId> {
+        let owner = client.owner?;
+        self.live.contains_key(&owner).then_some(owner.node)
     }
 
     /// Lists up to `limit` selected clients in ID order, starting at `from`.
     pub fn list(&self, selector: &ClientSelector, from: ClientId, limit: usize) -> ClientReports {
-        let contains = |text: &str| contains_ignore_case(text, &selector.search);
-        let is_selected = |(client, owner): &(&ClientId, &Owner)| {
-            !self.ended.contains(&owner.origin())
-                && selector.node.is_none_or(|node| node == owner.node)
-                && selector
-                    .is_connected
-                    .is_none_or(|is| is == owner.is_connected)
-                && (contains(client.as_str()) || owner.user().is_some_and(contains))
+        let contains = |text: &[u8]| contains_ignore_case(text, &selector.search);
+        let select = |client: ClientSummary<'_>| {
+            let node = self.live_owner(client)?;
+            let is_on_node = selector.node.is_none_or(|selected| selected == node);
+            let has_status = selector.is_connected != Some(!client.is_connected);
+            let is_found = || contains(client.id) || client.owner_user.is_some_and(contains);
+            (is_on_node && has_status && is_found()).then_some(node)
         };
-        let page = self.owners.range(from..).filter(is_selected).take(limit);
-        let page = page.map(|(client, owner)| (client.clone(), owner.node));
-        let total = if *selector == ClientSelector::default() {
-            self.count
-        } else {
-            self.owners.iter().filter(is_selected).count()
-        };
+        let known_total = selector.search.is_empty().then(|| self.count(selector));
+        let (clients, total) = page(&self.clients, from.as_str(), limit, known_total, select);
         ClientReports {
-            clients: page.collect(),
+            clients,
             total: total as u64,
         }
     }
+
+    /// The number of selected clients, if the search text is ignored.
+    fn count(&self, selector: &ClientSelector) -> usize {
+        let owners = self.live.iter();
+        let owners =
+            owners.filter(|(owner, _)| selector.node.is_none_or(|node| node == owner.node));
+        let counts = owners.map(|(_, count)| match selector.is_connected {
+            None => count.clients,
+            Some(true) => count.connected,
+            Some(false) => count.clients - count.connected,
+        });
+        counts.sum()
+    }
+}
+
+/// Returns up to `limit` selected clients from the ID `from` on, and the total over all pages. If
+/// that is not known, it takes one scan of the whole table.
+pub(super) fn page<T>(
+    clients: &ClientTable,
+    from: &str,
+    limit: usize,
+    known_total: Option<usize>,
+    select: impl Fn(ClientSummary<'_>) -> Option<T>,
+) -> (Vec<(ClientId, T)>, usize) {
+    let id_of = |client: ClientSummary<'_>| well_formed(rows::decode_id(client.id));
+    if let Some(total) = known_total {
+        let selected = clients.select(from, |client| {
+            select(client).map(|item| (id_of(client), item))
+        });
+        return (selected.take(limit.min(total)).collect(), total);
+    }
+    let mut page = Vec::new();
+    let selected = clients.select("", |client| {
+        let item = select(client)?;
+        if page.len() < limit && client.id >= from.as_bytes() {
+            page.push((id_of(client), item));
+        }
+        Some(())
+    });
+    let total = selected.count();
+    (page, total)
 }

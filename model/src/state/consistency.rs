@@ -1,12 +1,10 @@
 //! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
-//! and are checked when a snapshot is restored.
+//! and are checked when a snapshot is restored. `client_check` has those that involve clients.
 
 use crate::cluster::token::TokenRole;
-use crate::ids::{Incarnation, NodeId, Origin};
 use crate::limits::{MAX_AUTHORITIES, MAX_CORES, MAX_EVENTS, MAX_TOKENS};
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
-use crate::state::session_index;
 use crate::state::view::ViewTables;
 
 /// Describes the first violated invariant, if any.
@@ -17,7 +15,6 @@ pub(super) fn find_violation(
 ) -> Option<String> {
     member_violation(view, core)
         .or_else(|| ownership_violation(view, core))
-        .or_else(|| session_violation(view, core))
         .or_else(|| alarm_violation(view))
         .or_else(|| token_violation(view, core))
         .or_else(|| login_violation(view, core))
@@ -49,42 +46,11 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
 }
 
 /// - Routes belong to nodes that are up, in their current incarnation.
-/// - Client IDs belong to incarnations that have started. Those of an ended one are orphans.
-/// - A will without a `due` time comes from the claim of the current owner.
 /// - Requests that are cached to deduplicate retries come from members.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
-    let is_live = |node: NodeId, incarnation: Incarnation| view.is_up(Origin { node, incarnation });
-    for (key, incarnation) in view.routes.iter() {
-        // `session_violation` checks the routes of pseudo nodes.
-        if !key.node.is_real_node() {
-            continue;
-        }
-        if !is_live(key.node, *incarnation) {
-            let node = key.node;
-            let filter = &key.filter;
-            return Some(format!(
-                "route {filter} belongs to incarnation {incarnation} of node {node}, which is not up"
-            ));
-        }
-    }
-    for (client, owner) in core.owners.iter() {
-        let has_started = match view.members.get(&owner.node) {
-            Some(member) => owner.incarnation <= member.incarnation,
-            None => core.tombstones.contains(&owner.node),
-        };
-        if !has_started {
-            return Some(format!(
-                "client {client} is owned by {owner:?}, which has never been up"
-            ));
-        }
-    }
-    for (client, stored_will) in core.wills.iter() {
-        let owner = core.owners.get(client);
-        let is_owned = owner.is_some_and(|owner| owner.epoch == stored_will.epoch);
-        if stored_will.due.is_none() && !is_owned {
-            return Some(format!(
-                "client {client} has no owner, but its will is not due"
-            ));
+    for (holder, _) in view.routes.holders() {
+        if holder.node.is_real_node() && !view.is_up(holder) {
+            return Some(format!("{holder} has routes, but is not up"));
         }
     }
     for (node, _) in core.requests.iter() {
@@ -95,38 +61,6 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
         }
     }
     None
-}
-
-/// A session without an owning node must be expiring, every subscription needs a session, every
-/// group has a shared filter, and the pseudo nodes must hold exactly the routes that the sessions
-/// and groups require.
-fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
-    for (client, session) in core.sessions.iter() {
-        if session.expires.is_none() && !core.owners.contains(client) {
-            return Some(format!(
-                "client {client} has no owner, but its session has no expiry time"
-            ));
-        }
-    }
-    for ((client, filter), _) in core.subscriptions.iter() {
-        if !core.sessions.contains(client) {
-            return Some(format!(
-                "client {client} is subscribed to {filter} but has no session"
-            ));
-        }
-    }
-    for (filter, _) in core.groups.iter() {
-        if filter.share_group().is_none() {
-            return Some(format!("the filter {filter} of a group is not shared"));
-        }
-    }
-    let ref_counts = session_index::count_route_refs(core, view);
-    let routes = view.routes.iter().map(|(key, _)| (key.node, &key.filter));
-    let actual_routes = routes.filter(|(holder, _)| !holder.is_real_node());
-    let expected_routes = ref_counts.keys().map(|(holder, filter)| (*holder, filter));
-    // Both sequences are sorted by node and filter.
-    (!actual_routes.eq(expected_routes))
-        .then(|| "the message log's routes do not match the subscriptions".to_owned())
 }
 
 /// Every alarm concerns an existing member or route.

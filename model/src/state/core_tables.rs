@@ -7,64 +7,60 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use imbl::OrdSet;
+
 use crate::admin::{AuditEntry, AuditLog, Operators, PublishAuditLog};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::{MAX_EVENTS, MAX_SHARDS};
-use crate::quota::Usage;
 use crate::retained::{Message, QoS};
+use crate::session::PersistentSession;
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
 use crate::session::group::LoggedGroup;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::{ReactorCursor, ReactorCursors};
-use crate::session::will::{StoredWill, TakenWill, Will, WillId, WillKind};
-use crate::session::{PersistentSession, PersistentSubscription, Subscription};
-use crate::state::client_scan::OwnersSnapshot;
+use crate::session::will::{TakenWill, Will, WillId, WillKind};
+use crate::state::client_check::check_clients;
+use crate::state::clients::table::ClientTable;
+use crate::state::clients::totals::OwnedCount;
+use crate::state::clients::{Client, Clients};
 use crate::state::ended_readers::EndedReaders;
 use crate::state::schema::{
-    Authorities, Events, Groups, Owners, RemovedUsers, Requests, SessionDrops, Sessions,
-    Subscriptions, TakenWills, Tokens, Tombstones, Wills,
+    Authorities, Events, Groups, RemovedUsers, Requests, SessionDrops, TakenWills, Tokens,
+    Tombstones,
 };
-use crate::state::session_index::{RefCounts, SessionIndex};
 use crate::state::view::ViewTables;
 use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 
 /// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
-/// How many orphans one entry releases, and how many dropped reference counts it frees.
+/// How many orphans one entry releases.
 const MAX_SWEPT_PER_ENTRY: usize = 1_000;
 /// The same limit in bytes of the orphans' wills and sessions, which are hashed again.
 const MAX_SWEPT_BYTES_PER_ENTRY: usize = 4 * 1024 * 1024;
 
 /// The core-only rows together with the indexes derived from them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
-    /// Index of the owners table by incarnation. No set is empty.
-    clients_by_owner: BTreeMap<Origin, BTreeSet<ClientId>>,
-    /// The keys of `clients_by_owner` that have ended, and whose clients are therefore orphans.
+    pub(super) clients: Clients,
+    /// The owners that have ended, and whose clients are therefore orphans. Each has at least one.
     ended_owners: BTreeSet<Origin>,
-    /// The reference counts of dropped routes. Freeing them all at once could take long.
-    dropped_refs: Vec<RefCounts>,
-    /// The number of client IDs that have an owner or are orphans.
-    pub(super) clients: Usage,
-    /// The size of the stored and the taken wills.
-    pub(super) will_bytes: Usage,
-    /// The wills that have a due time, earliest first.
-    due_wills: BTreeSet<(Timestamp, ClientId)>,
     /// The taken wills by the time of their next offer.
     will_offers: BTreeSet<(Timestamp, WillId)>,
-    pub(super) sessions: SessionIndex,
+    /// All groups, ordered by expiry time.
+    group_expiries: BTreeSet<(Timestamp, TopicFilter)>,
+    /// The plain filter that each group reads, and the group's shared filter.
+    pub(super) group_readers: OrdSet<(TopicFilter, TopicFilter)>,
     pub(super) ended_readers: EndedReaders,
 }
 
-/// The replicated rows, as stored in snapshots and covered by the digest.
+/// The rows other than those of clients, as stored in snapshots and covered by the digest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoreRows {
-    pub(super) owners: Table<Owners>,
     /// The IDs of removed nodes, which must not be reused.
     pub(super) tombstones: Table<Tombstones>,
     /// The last applied request of each node, to deduplicate retries.
@@ -72,10 +68,7 @@ pub(super) struct CoreRows {
     pub(super) tokens: Table<Tokens>,
     pub(super) authorities: Table<Authorities>,
     pub(super) events: Table<Events>,
-    pub(super) wills: Table<Wills>,
     pub(super) taken_wills: Table<TakenWills>,
-    pub(super) sessions: Table<Sessions>,
-    pub(super) subscriptions: Table<Subscriptions>,
     pub(super) session_drops: Table<SessionDrops>,
     /// The users that the open draft removes, or else the last committed import, until their
     /// sessions have been dropped.
@@ -103,16 +96,12 @@ pub struct GroupCursor {
 impl CoreRows {
     pub(super) fn digest(&self) -> Digest {
         [
-            self.owners.digest(),
             self.tombstones.digest(),
             self.requests.digest(),
             self.tokens.digest(),
             self.authorities.digest(),
             self.events.digest(),
-            self.wills.digest(),
             self.taken_wills.digest(),
-            self.sessions.digest(),
-            self.subscriptions.digest(),
             self.session_drops.digest(),
             self.removed_users.digest(),
             self.groups.digest(),
@@ -126,16 +115,12 @@ impl CoreRows {
     }
 
     fn validate(&self) {
-        self.owners.validate();
         self.tombstones.validate();
         self.requests.validate();
         self.tokens.validate();
         self.authorities.validate();
         self.events.validate();
-        self.wills.validate();
         self.taken_wills.validate();
-        self.sessions.validate();
-        self.subscriptions.validate();
         self.session_drops.validate();
         self.removed_users.validate();
         self.groups.validate();
@@ -156,42 +141,39 @@ impl CoreRows {
 }
 
 impl CoreTables {
-    pub(super) fn from_rows(rows: CoreRows, view: &ViewTables) -> Self {
-        let mut clients_by_owner = BTreeMap::<Origin, BTreeSet<ClientId>>::new();
-        let mut clients = Usage::default();
-        let mut will_bytes = Usage::default();
-        for (client, owner) in rows.owners.iter() {
-            clients.add(owner.user(), 1);
-            let owned = clients_by_owner.entry(owner.origin()).or_default();
-            owned.insert(client.clone());
-        }
-        let owners = clients_by_owner.keys().copied();
-        let ended_owners = owners.filter(|origin| !view.is_up(*origin)).collect();
-        for (client, stored) in rows.wills.iter() {
-            will_bytes.add(stored.will.user(), stored.size(client) as u64);
-        }
-        let due_entry =
-            |(client, stored): (&ClientId, &StoredWill)| Some((stored.due?, client.clone()));
-        for (id, taken) in rows.taken_wills.iter() {
-            will_bytes.add(taken.will.user(), taken.size(&id.client) as u64);
-        }
-        let offer_entry = |(id, taken): (&WillId, &TakenWill)| (taken.next_offer, id.clone());
-        Self {
-            clients_by_owner,
-            ended_owners,
-            dropped_refs: Vec::new(),
+    pub(super) fn from_rows(rows: CoreRows, clients: Clients, view: &ViewTables) -> Self {
+        let owners = clients.totals.by_owner.keys().copied();
+        let mut tables = Self {
+            ended_owners: owners.filter(|origin| !view.is_up(*origin)).collect(),
             clients,
-            will_bytes,
-            will_offers: rows.taken_wills.iter().map(offer_entry).collect(),
-            due_wills: rows.wills.iter().filter_map(due_entry).collect(),
-            sessions: SessionIndex::from_rows(&rows, view),
-            ended_readers: EndedReaders::default(),
             rows,
+            ..Self::default()
+        };
+        for (id, taken) in tables.rows.taken_wills.iter() {
+            tables.will_offers.insert((taken.next_offer, id.clone()));
         }
+        for (filter, group) in tables.rows.groups.iter() {
+            tables
+                .group_expiries
+                .insert((group.expires, filter.clone()));
+            tables
+                .group_readers
+                .insert((filter.unshared(), filter.clone()));
+        }
+        tables
     }
 
-    pub(super) fn owner(&self, client: &ClientId) -> Option<&Owner> {
-        let owner = self.rows.owners.get(client);
+    pub(super) fn digest(&self) -> Digest {
+        self.rows.digest().with(self.clients.stored.digest())
+    }
+
+    pub(super) const fn client_table(&self) -> &ClientTable {
+        &self.clients.stored.table
+    }
+
+    /// `None` for an orphan.
+    pub(super) fn owner(&self, id: &ClientId) -> Option<Owner> {
+        let owner = self.client_table().get(id).owner;
         owner.filter(|owner| !self.has_ended(owner))
     }
 
@@ -199,114 +181,88 @@ impl CoreTables {
         self.ended_owners.contains(&owner.origin())
     }
 
-    pub(super) fn owner_count(&self) -> usize {
-        let ended = self.ended_owners.iter();
-        let orphans = ended.map(|origin| self.clients_by_owner[origin].len());
-        self.rows.owners.len() - orphans.sum::<usize>()
+    fn has_clients(&self, origin: Origin) -> bool {
+        self.clients.totals.by_owner.contains_key(&origin)
     }
 
-    pub(super) fn owners_snapshot(&self) -> OwnersSnapshot {
-        OwnersSnapshot {
-            owners: self.rows.owners.clone(),
-            ended: self.ended_owners.clone(),
-            count: self.owner_count(),
-        }
+    pub(super) fn live_owners(&self) -> BTreeMap<Origin, OwnedCount> {
+        let mut owners = self.clients.totals.by_owner.clone();
+        owners.retain(|origin, _| !self.ended_owners.contains(origin));
+        owners
     }
 
-    pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
-        assert!(
-            !self.has_ended(&owner),
-            "an ended incarnation became the owner of {client}: {owner:?}"
-        );
-        assert!(
-            owner.is_connected || owner.waiters.is_empty(),
-            "nodes wait for the handover of {client}, which is not connected"
-        );
-        // To save memory, share the allocation of the client ID with its session, if it has one.
-        let client = self.intern_client_id(client);
-        let origin = owner.origin();
-        self.clients.add(owner.user(), 1);
-        if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
-            self.remove_from_owner_index(&client, &previous);
+    /// Returns the client's row, after releasing the client if it is an orphan.
+    pub(super) fn load_client(
+        &mut self,
+        id: &ClientId,
+        view: &ViewTables,
+        time: Timestamp,
+    ) -> Client {
+        let stored = self.client_table().get(id);
+        if !stored
+            .owner
+            .as_ref()
+            .is_some_and(|owner| self.has_ended(owner))
+        {
+            return stored;
         }
-        let owned = self.clients_by_owner.entry(origin).or_default();
-        owned.insert(client);
+        let mut client = stored.clone();
+        self.announce_lost_connection(&client, view, time);
+        self.abandon(&mut client, time);
+        self.store_client(&stored, &client);
+        client
+    }
+
+    /// Stores the changes from `old`, which must be the current row, to `new`.
+    pub(super) fn store_client(&mut self, old: &Client, new: &Client) {
+        if let Some(owner) = &new.owner {
+            let id = &new.id;
+            assert!(
+                !self.has_ended(owner),
+                "an ended incarnation owns {id}: {owner:?}"
+            );
+            assert!(
+                owner.is_connected || owner.waiters.is_empty(),
+                "nodes wait for the handover of {id}, which is not connected"
+            );
+        }
+        self.clients.store(old, new);
+        if let Some(previous) = old.owner.as_ref().map(Owner::origin)
+            && !self.has_clients(previous)
+        {
+            self.ended_owners.remove(&previous);
+            self.rows.reactor_cursors.remove_node(previous);
+        }
     }
 
     /// Whether storing `cursor` would advance any session. An incarnation without clients has no
     /// followers, and nothing would remove its cursors.
     pub(super) fn needs_reactor_cursor(&self, cursor: &ReactorCursor) -> bool {
         cursor.offsets.len() <= usize::from(MAX_SHARDS)
-            && self.clients_by_owner.contains_key(&cursor.origin)
+            && self.has_clients(cursor.origin)
             && self.rows.reactor_cursors.is_behind(cursor)
     }
 
-    /// Removes the client's owner. Its will and session are left unchanged.
-    pub(super) fn release(&mut self, client: &ClientId) {
-        if let Some(previous) = self.rows.owners.remove(client) {
-            self.remove_from_owner_index(client, &previous);
-            if !self.clients_by_owner.contains_key(&previous.origin()) {
-                self.rows.reactor_cursors.remove_node(previous.origin());
-            }
-        }
-    }
-
-    fn remove_from_owner_index(&mut self, client: &ClientId, owner: &Owner) {
-        self.clients.remove(owner.user(), 1);
-        let origin = owner.origin();
-        if let Some(owned) = self.clients_by_owner.get_mut(&origin) {
-            owned.remove(client);
-            if owned.is_empty() {
-                self.clients_by_owner.remove(&origin);
-                self.ended_owners.remove(&origin);
-            }
-        }
-    }
-
-    pub(super) fn will(&self, client: &ClientId) -> Option<&StoredWill> {
-        self.rows.wills.get(client)
-    }
-
-    pub(super) fn set_will(&mut self, client: &ClientId, stored: StoredWill) {
-        self.remove_will(client);
-        self.will_bytes
-            .add(stored.will.user(), stored.size(client) as u64);
-        if let Some(due) = stored.due {
-            self.due_wills.insert((due, client.clone()));
-        }
-        self.rows.wills.insert(client.clone(), stored);
-    }
-
-    pub(super) fn remove_will(&mut self, client: &ClientId) -> Option<StoredWill> {
-        let stored = self.rows.wills.remove(client)?;
-        self.will_bytes
-            .remove(stored.will.user(), stored.size(client) as u64);
-        if let Some(due) = stored.due {
-            self.due_wills.remove(&(due, client.clone()));
-        }
-        Some(stored)
-    }
-
-    /// The will that has been due the longest at `time`, if any.
-    pub(super) fn oldest_due_will(&self, time: Timestamp) -> Option<(ClientId, StoredWill)> {
-        let (_, client) = self.due_wills.first().filter(|(due, _)| *due <= time)?;
-        Some((client.clone(), self.will(client)?.clone()))
-    }
-
     pub(super) fn set_taken_will(&mut self, id: WillId, taken: TakenWill) {
-        self.remove_taken_will(&id);
-        self.will_bytes
-            .add(taken.will.user(), taken.size(&id.client) as u64);
-        self.will_offers.insert((taken.next_offer, id.clone()));
-        self.rows.taken_wills.insert(id, taken);
+        let offer = (taken.next_offer, id.clone());
+        let (user, bytes) = taken.charge(&id.client);
+        self.clients.stored.will_bytes.add(user, bytes);
+        if let Some(previous) = self.rows.taken_wills.insert(id, taken) {
+            self.forget_taken_will(&offer.1, &previous);
+        }
+        self.will_offers.insert(offer);
     }
 
     pub(super) fn remove_taken_will(&mut self, id: &WillId) -> Option<TakenWill> {
         let taken = self.rows.taken_wills.remove(id)?;
-        self.will_bytes
-            .remove(taken.will.user(), taken.size(&id.client) as u64);
-        self.will_offers.remove(&(taken.next_offer, id.clone()));
+        self.forget_taken_will(id, &taken);
         Some(taken)
+    }
+
+    fn forget_taken_will(&mut self, id: &WillId, taken: &TakenWill) {
+        let (user, bytes) = taken.charge(&id.client);
+        self.clients.stored.will_bytes.remove(user, bytes);
+        self.will_offers.remove(&(taken.next_offer, id.clone()));
     }
 
     /// The client's oldest taken will whose publisher is not `origin`. Events do not count.
@@ -337,244 +293,76 @@ impl CoreTables {
     }
 
     /// Makes orphans of the clients of `origin`, which has gone down or restarted, and forgets the
-    /// references to its reader routes. Visits neither.
+    /// references to its reader routes. Visits none of the clients.
     pub(super) fn end_incarnation(&mut self, origin: Origin) {
-        if self.clients_by_owner.contains_key(&origin) {
+        if self.has_clients(origin) {
             self.ended_owners.insert(origin);
         } else {
             self.rows.reactor_cursors.remove_node(origin);
         }
-        let refs = self.sessions.take_route_refs(origin.node.reader());
-        self.dropped_refs.extend(refs);
+        let route_refs = &mut self.clients.stored.route_refs;
+        route_refs.remove_holder(origin.node.reader());
     }
 
     pub(super) fn has_orphans(&self) -> bool {
         !self.ended_owners.is_empty()
     }
 
-    /// Must precede a command that takes over or inspects the client's will or session.
-    pub(super) fn release_if_orphan(
-        &mut self,
-        client: &ClientId,
-        view: &ViewTables,
-        time: Timestamp,
-    ) {
-        if self.has_orphans()
-            && let Some(owner) = self.rows.owners.get(client)
-            && self.has_ended(owner)
-        {
-            self.release_orphan(client, view, time);
-        }
-    }
-
-    fn release_orphan(&mut self, client: &ClientId, view: &ViewTables, time: Timestamp) {
-        self.announce_lost_connection(client, view, time);
-        self.abandon(client, time);
-    }
-
     /// Queues the `disconnected` event that a failed owner cannot publish, if the client was connected.
     pub(super) fn announce_lost_connection(
         &mut self,
-        client: &ClientId,
+        client: &Client,
         view: &ViewTables,
         time: Timestamp,
     ) {
-        if let Some(owner) = self.rows.owners.get(client)
+        if let Some(owner) = &client.owner
             && owner.is_connected
             && view.routes.has_disconnect_subscribers()
         {
-            let (id, will) = node_down_event(client, owner, view, time);
+            let (id, will) = node_down_event(&client.id, owner, view, time);
             self.set_taken_will(id, will);
         }
     }
 
-    /// Does one entry's share of the work that `end_incarnation` has left. The order depends only
-    /// on the rows, so a core that has restored a snapshot releases the same orphans.
-    pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) {
+    /// Releases one entry's share of the orphans, and returns their number. The order depends only
+    /// on the rows, so a core that has restored a snapshot releases the same ones.
+    pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) -> usize {
         let mut count = 0;
         let mut bytes = 0;
         while count < MAX_SWEPT_PER_ENTRY
             && bytes < MAX_SWEPT_BYTES_PER_ENTRY
-            && let Some(client) = self.first_orphan()
+            && let Some(origin) = self.ended_owners.first()
+            && let Some(id) = self.client_table().first_owned_by(*origin)
         {
-            let session = self.rows.sessions.get(&client);
-            bytes += session.map_or(0, |session| session.size(&client));
-            bytes += self.will(&client).map_or(0, |stored| stored.size(&client));
+            let released = self.load_client(&id, view, time);
+            bytes += released.session.map_or(0, |session| session.size(&id));
+            let will_bytes = self.client_table().will_bytes(&id);
+            bytes += will_bytes.map_or(0, |will_bytes| Will::row_size(&id, will_bytes));
             count += 1;
-            self.release_orphan(&client, view, time);
         }
-        for _ in 0..MAX_SWEPT_PER_ENTRY {
-            let Some(refs) = self.dropped_refs.last_mut() else {
-                break;
-            };
-            if refs.pop_first().is_none() {
-                self.dropped_refs.pop();
-            }
-        }
-    }
-
-    fn first_orphan(&self) -> Option<ClientId> {
-        let origin = self.ended_owners.first()?;
-        self.clients_by_owner.get(origin)?.first().cloned()
+        count
     }
 
     /// Releases a client that its owner no longer serves, and starts its will delay and session
-    /// expiry at `time`.
-    pub(super) fn abandon(&mut self, client: &ClientId, time: Timestamp) {
-        self.stop_following(client);
-        self.release(client);
-        if let Some(stored) = self.will(client).cloned()
+    /// expiry at `time`. The caller stores the client.
+    pub(super) fn abandon(&mut self, client: &mut Client, time: Timestamp) {
+        client.owner = None;
+        if let Some(mut stored) = self.client_table().will(&client.id)
             && stored.due.is_none()
         {
             let delay_ms = u64::from(stored.will.delay_s) * 1_000;
-            let due = Some(time.plus_millis(delay_ms));
-            self.set_will(client, StoredWill { due, ..stored });
+            stored.due = Some(time.plus_millis(delay_ms));
+            self.clients.replace_will(&client.id, Some(&stored));
         }
+        let Some(session) = &mut client.session else {
+            return;
+        };
+        self.rows.reactor_cursors.detach(session);
         // A session without an expiry time was still connected, so the lost owner never recorded
         // which messages it had sent to the client.
-        self.update_session(client, |session| {
-            if session.expires.is_none() {
-                session.mark_owner_lost(time);
-                session.start_expiry(time);
-            }
-        });
-    }
-
-    /// Copies the cursor of the reactor that the session follows, if any, into the session.
-    pub(super) fn stop_following(&mut self, client: &ClientId) {
-        let session = self.rows.sessions.get(client);
-        if let Some(mut session) = session.filter(|session| session.follows.is_some()).cloned() {
-            self.rows.reactor_cursors.detach(&mut session);
-            self.set_session(client, session);
-        }
-    }
-
-    /// The node that holds the session's reader routes: its owner, even while the client is
-    /// offline, so that disconnecting and reconnecting change no routes.
-    pub(super) fn reader_node(&self, client: &ClientId) -> Option<NodeId> {
-        self.rows.sessions.get(client)?;
-        self.owner(client).map(|owner| owner.node)
-    }
-
-    /// The size of the client's subscriptions. Counting stops once the size exceeds `limit`.
-    pub(super) fn subscription_bytes(&self, client: &ClientId, limit: usize) -> usize {
-        if !self.rows.sessions.contains(client) {
-            return 0;
-        }
-        let mut subscriptions = self.subscriptions_of(client);
-        let mut bytes = 0;
-        while bytes <= limit
-            && let Some(subscription) = subscriptions.next()
-        {
-            bytes += PersistentSubscription::size(client, &subscription.filter);
-        }
-        bytes
-    }
-
-    pub(super) fn subscription(
-        &self,
-        client: &ClientId,
-        filter: &TopicFilter,
-    ) -> Option<PersistentSubscription> {
-        let key = (client.clone(), filter.clone());
-        self.rows.subscriptions.get(&key).copied()
-    }
-
-    pub(super) fn subscriptions_of(
-        &self,
-        client: &ClientId,
-    ) -> impl Iterator<Item = Subscription> + use<'_> {
-        let client = client.clone();
-        let from = (client.clone(), TopicFilter::min_value());
-        let rows = self.rows.subscriptions.range(from..);
-        let rows = rows.take_while(move |((row_client, _), _)| *row_client == client);
-        rows.map(|((_, filter), subscription)| subscription.with_filter(filter))
-    }
-
-    pub(super) fn logged_filters(
-        &self,
-        client: &ClientId,
-    ) -> impl Iterator<Item = TopicFilter> + use<'_> {
-        let subscriptions = self.subscriptions_of(client);
-        let logged = subscriptions.filter(Subscription::is_logged);
-        logged.map(|subscription| subscription.filter)
-    }
-
-    pub(super) fn set_subscription(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-        subscription: PersistentSubscription,
-    ) {
-        let key = (self.intern_client_id(client), filter.clone());
-        self.sessions.set_reader(&key.0, filter, subscription);
-        if self.rows.subscriptions.insert(key, subscription).is_none() {
-            let user = self
-                .rows
-                .sessions
-                .get(client)
-                .and_then(PersistentSession::user);
-            self.sessions.add_subscription(user, client, filter);
-        }
-    }
-
-    pub(super) fn remove_subscription(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-    ) -> Option<PersistentSubscription> {
-        let key = (client.clone(), filter.clone());
-        let removed = self.rows.subscriptions.remove(&key)?;
-        self.sessions.readers.remove(client, filter);
-        let user = self
-            .rows
-            .sessions
-            .get(client)
-            .and_then(PersistentSession::user);
-        self.sessions.remove_subscription(user, client, filter);
-        Some(removed)
-    }
-
-    pub(super) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
-        let client = self.intern_client_id(client);
-        let previous = self.rows.sessions.get(&client);
-        let by_user = &mut self.sessions.by_user;
-        by_user.update(&client, previous, Some(&session));
-        if let Some(previous) = previous {
-            self.sessions.remove_session(&client, previous);
-            // A principal that adopts an anonymous session takes on its subscriptions too.
-            if previous.user != session.user
-                && let bytes @ 1.. = self.subscription_bytes(&client, usize::MAX) as u64
-            {
-                self.sessions.bytes.remove(previous.user(), bytes);
-                self.sessions.bytes.add(session.user(), bytes);
-            }
-        }
-        self.sessions.add_session(&client, &session);
-        self.rows.sessions.insert(client, session);
-    }
-
-    /// Returns an equal client ID that shares the allocation of the session's key, if there is one.
-    fn intern_client_id(&self, client: &ClientId) -> ClientId {
-        let stored = self.rows.sessions.stored_key(client);
-        stored.unwrap_or(client).clone()
-    }
-
-    pub(super) fn update_session(
-        &mut self,
-        client: &ClientId,
-        update: impl FnOnce(&mut PersistentSession),
-    ) {
-        if let Some(mut session) = self.rows.sessions.get(client).cloned() {
-            update(&mut session);
-            self.set_session(client, session);
-        }
-    }
-
-    pub(super) fn remove_session(&mut self, client: &ClientId) {
-        if let Some(removed) = self.rows.sessions.remove(client) {
-            self.sessions.remove_session(client, &removed);
-            self.sessions.by_user.update(client, Some(&removed), None);
+        if session.expires.is_none() {
+            session.mark_owner_lost(time);
+            session.start_expiry(time);
         }
     }
 
@@ -587,7 +375,12 @@ impl CoreTables {
     }
 
     pub(super) fn add_group(&mut self, filter: &TopicFilter, group: LoggedGroup) {
-        self.sessions.add_group(filter, &group);
+        let session_bytes = &mut self.clients.stored.session_bytes;
+        session_bytes.add(None, group.size(filter) as u64);
+        self.clients.totals.add_filter(filter);
+        self.group_expiries.insert((group.expires, filter.clone()));
+        self.group_readers
+            .insert((filter.unshared(), filter.clone()));
         let previous = self.rows.groups.insert(filter.clone(), group);
         assert!(previous.is_none(), "the group {filter} exists already");
     }
@@ -603,14 +396,32 @@ impl CoreTables {
         };
         let mut group = previous.clone();
         update(&mut group);
-        self.sessions.update_group(filter, previous, &group);
+        assert_eq!(previous.since, group.since, "a group is created only once");
+        let charge = |group: &LoggedGroup| Some((None, group.size(filter) as u64));
+        let session_bytes = &mut self.clients.stored.session_bytes;
+        session_bytes.replace(charge(previous), charge(&group));
+        self.group_expiries
+            .remove(&(previous.expires, filter.clone()));
+        self.group_expiries.insert((group.expires, filter.clone()));
         self.rows.groups.insert(filter.clone(), group);
     }
 
     pub(super) fn remove_group(&mut self, filter: &TopicFilter) -> Option<LoggedGroup> {
         let removed = self.rows.groups.remove(filter)?;
-        self.sessions.remove_group(filter, &removed);
+        let session_bytes = &mut self.clients.stored.session_bytes;
+        session_bytes.remove(None, removed.size(filter) as u64);
+        self.clients.totals.remove_filter(filter);
+        self.group_expiries
+            .remove(&(removed.expires, filter.clone()));
+        self.group_readers
+            .remove(&(filter.unshared(), filter.clone()));
         Some(removed)
+    }
+
+    /// The group that expired first, if any has expired by `time`.
+    pub(super) fn oldest_expired_group(&self, time: Timestamp) -> Option<&TopicFilter> {
+        let (expires, filter) = self.group_expiries.first()?;
+        (*expires <= time).then_some(filter)
     }
 
     pub(super) fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
@@ -640,13 +451,15 @@ impl CoreTables {
     /// Panics if a table or a derived index is inconsistent with the rows.
     pub(super) fn validate(&self, view: &ViewTables) {
         self.rows.validate();
-        let derived = Self::from_rows(self.rows.clone(), view);
-        assert_eq!(self.clients, derived.clients);
-        assert_eq!(self.will_bytes, derived.will_bytes);
-        assert_eq!(self.due_wills, derived.due_wills);
+        self.client_table().validate();
+        let stored = self.clients.stored.clone();
+        let totals = check_clients(view, &self.rows, &stored);
+        assert_eq!(totals.as_ref(), Ok(&self.clients.totals));
+        let totals = totals.unwrap_or_default();
+        let derived = Self::from_rows(self.rows.clone(), Clients { stored, totals }, view);
         assert_eq!(self.will_offers, derived.will_offers);
-        assert_eq!(self.sessions, derived.sessions);
-        assert_eq!(self.clients_by_owner, derived.clients_by_owner);
+        assert_eq!(self.group_expiries, derived.group_expiries);
+        assert_eq!(self.group_readers, derived.group_readers);
         assert_eq!(self.ended_owners, derived.ended_owners);
     }
 }

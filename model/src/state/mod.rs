@@ -16,15 +16,17 @@
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
-//! - `session_index`, `readers`, `user_sessions`, `ended_readers`, `session_scan`: derived data and
-//!   queries for sessions and groups.
+//! - `clients`: the packed rows of owners, sessions, wills and subscriptions.
+//! - `ended_readers`, `session_scan`: derived data and queries for sessions and groups.
 //! - `client_scan`: searches the owners of clients.
-//! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
+//! - `snapshot`, `consistency`, `client_check`: snapshots, and the invariants checked on restore.
 //! - `rebuild`: starting over from a backup or from surviving cores.
 
 pub(crate) mod apply;
 pub mod change;
+mod client_check;
 mod client_scan;
+mod clients;
 pub mod command;
 pub mod command_size;
 mod consistency;
@@ -32,16 +34,13 @@ mod core_tables;
 mod ended_readers;
 pub mod notice;
 pub mod permissions;
-mod readers;
 mod rebuild;
 pub mod reply;
 pub(crate) mod schema;
-mod session_index;
 mod session_scan;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
-mod user_sessions;
 pub mod view;
 
 use std::collections::BTreeSet;
@@ -51,7 +50,7 @@ use crate::admin::{AuditEntry, Operator};
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
-use crate::ids::{Digest, Incarnation, NodeId, Origin, Revision, Timestamp, TokenId};
+use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::session::ReactorCursor;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
@@ -61,6 +60,7 @@ use crate::state::apply::session_drops;
 use crate::state::apply::sessions::EXPIRY_GRACE_MS;
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
+use crate::state::clients::StoredClients;
 use crate::state::command::{Batch, Request};
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::reply::{Applied, Replies, RequestOutcome, RequestRejection};
@@ -77,7 +77,7 @@ pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
 pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
 pub use snapshot::writer::StateSnapshot;
-pub(crate) use snapshot::writer::{PendingChunks, pages};
+pub(crate) use snapshot::writer::{PendingChunks, row_batches};
 
 /// How long an expired retained message stays in the state before it is removed.
 pub const RETAINED_EXPIRY_GRACE_MS: u64 = 60_000;
@@ -94,6 +94,10 @@ pub struct ClusterState {
     core: CoreTables,
     /// Persistent sessions created by the current entry so far; used to derive unique session IDs.
     sessions_created: u64,
+    /// See [`Self::work`].
+    work: u64,
+    /// See [`Self::discard_clients`].
+    is_complete: bool,
     hash_seed: u64,
 }
 
@@ -121,10 +125,10 @@ impl Progress {
 }
 
 impl ClusterState {
-    /// Creates an empty state. `hash_seed` seeds the topic index and does not affect results.
+    /// Creates an empty state. `hash_seed` seeds the caches of topics and does not affect results.
     pub fn new(hash_seed: u64) -> Self {
         let view = ClusterView::new(hash_seed);
-        let core = CoreTables::from_rows(CoreRows::default(), &view.tables);
+        let core = CoreTables::default();
         Self::from_parts(Progress::default(), view, core, hash_seed)
     }
 
@@ -144,6 +148,8 @@ impl ClusterState {
             view,
             core,
             sessions_created: 0,
+            work: 0,
+            is_complete: true,
             hash_seed,
         }
     }
@@ -153,9 +159,30 @@ impl ClusterState {
         self.view.set_local_node(node);
     }
 
-    /// Excludes the message log's routes from topic lookups, for a node that serves no clients.
-    pub fn exclude_log_routes(&mut self) {
-        self.view.exclude_log_routes();
+    /// Gives up the rows of clients to make room for a snapshot that will replace this state. From
+    /// now on, the state must not be applied to or copied, nor asked about a client. The result may
+    /// take long to drop.
+    #[must_use]
+    pub fn discard_clients(&mut self) -> Box<dyn Send> {
+        self.is_complete = false;
+        Box::new(std::mem::take(&mut self.core.clients.stored))
+    }
+
+    /// False after [`Self::discard_clients`].
+    pub const fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// A reader that took discarded clients for deleted ones would delete their messages.
+    #[track_caller]
+    fn assert_complete(&self) {
+        assert!(self.is_complete, "the clients have been discarded");
+    }
+
+    /// Counts the commands that were applied since the state was created or restored, and the rows
+    /// that were processed in bulk. A restart takes a few microseconds to replay each.
+    pub const fn work(&self) -> u64 {
+        self.work
     }
 
     /// Whether a `CommitReportedCursors` with `cursor` would change the state.
@@ -194,8 +221,16 @@ impl ClusterState {
                 applied.waiting_nodes.push(request.origin.node);
             }
         }
-        self.core.sweep(&self.view.tables, self.progress.time);
+        let released = self.core.sweep(&self.view.tables, self.progress.time);
         self.delete_dropped_sessions(&mut applied);
+        let commands: usize = batch
+            .requests
+            .iter()
+            .map(|request| request.commands.len())
+            .sum();
+        // One command can expire thousands of sessions or offer as many wills.
+        let effects = applied.changes.len().max(applied.notices.len());
+        self.work += (released + commands.max(effects)) as u64;
         applied
     }
 
@@ -206,10 +241,7 @@ impl ClusterState {
             changes: &mut applied.changes,
             notices: &mut applied.notices,
             // No node has requested this, and deleting a session does not depend on the sender.
-            origin: Origin {
-                node: NodeId::LOG,
-                incarnation: Incarnation::default(),
-            },
+            origin: Origin::of_pseudo_node(NodeId::LOG),
             revision: applied.revision,
             time: self.progress.time,
             claimed_bytes: 0,
@@ -277,6 +309,7 @@ impl ClusterState {
     }
 
     fn advance(&mut self, revision: Revision, entry: &[u8]) {
+        self.assert_complete();
         self.progress.advance(revision, entry);
         self.view.advance(revision);
     }
@@ -352,7 +385,7 @@ impl ClusterState {
 
     /// A hash of all tables, equal on all cores at the same revision.
     pub fn digest(&self) -> Digest {
-        self.view.digest().with(self.core.rows.digest())
+        self.view.digest().with(self.core.digest())
     }
 
     pub fn view(&self) -> &ClusterView {
@@ -360,19 +393,25 @@ impl ClusterState {
     }
 
     /// The node that currently serves the client ID, and the details of its ownership.
-    pub fn owner(&self, client: &ClientId) -> Option<&Owner> {
+    pub fn owner(&self, client: &ClientId) -> Option<Owner> {
+        self.assert_complete();
         self.core.owner(client)
     }
 
     /// Takes a point-in-time copy of the owners, which can be scanned without blocking the state
     /// machine.
     pub fn owners_snapshot(&self) -> OwnersSnapshot {
-        self.core.owners_snapshot()
+        self.assert_complete();
+        OwnersSnapshot {
+            clients: self.core.client_table().clone(),
+            live: self.core.live_owners(),
+        }
     }
 
     /// Whether any will is due at `now` and must be offered to a node for publishing.
     pub fn has_due_wills(&self, now: Timestamp) -> bool {
-        self.core.oldest_due_will(now).is_some() || self.core.oldest_overdue_will(now).is_some()
+        self.core.client_table().oldest_due_will(now).is_some()
+            || self.core.oldest_overdue_will(now).is_some()
     }
 
     /// Whether clients of a node that has gone down or restarted remain to be released. Their will
@@ -393,50 +432,63 @@ impl ClusterState {
     }
 
     pub fn owner_count(&self) -> usize {
-        self.core.owner_count()
+        self.core
+            .live_owners()
+            .values()
+            .map(|count| count.clients)
+            .sum()
     }
 
     /// The estimated memory of all persistent sessions, their subscriptions and the logged groups.
     pub const fn session_bytes(&self) -> u64 {
-        self.core.sessions.bytes.total()
+        self.core.clients.stored.session_bytes.total()
     }
 
     /// The estimated memory of all wills.
     pub const fn will_bytes(&self) -> u64 {
-        self.core.will_bytes.total()
+        self.core.clients.stored.will_bytes.total()
     }
 
     /// The number of complex filter shapes that persistent sessions and logged groups use.
     pub const fn complex_shape_count(&self) -> usize {
-        self.core.sessions.complex_shapes.complex_count()
+        self.core.clients.totals.complex_shapes.complex_count()
     }
 
     /// The number of persistent sessions and logged groups, which the admin API lists together.
     pub fn session_count(&self) -> usize {
-        self.core.rows.sessions.len() + self.core.rows.groups.len()
+        self.core.clients.totals.sessions + self.core.rows.groups.len()
     }
 
     /// Whether any session or group is past its expiry and grace period, so that `ExpireSessions`
     /// should be proposed.
     pub fn has_expired_sessions(&self, now: Timestamp) -> bool {
         let cutoff = now.minus_millis(EXPIRY_GRACE_MS);
-        let index = &self.core.sessions;
-        index.oldest_expired(cutoff).is_some() || index.oldest_expired_group(cutoff).is_some()
+        self.core.client_table().oldest_expired(cutoff).is_some()
+            || self.core.oldest_expired_group(cutoff).is_some()
     }
 
     /// Takes a point-in-time copy of all sessions and logged groups, which can be scanned without
     /// blocking the state machine.
     pub fn sessions_snapshot(&self) -> SessionsSnapshot {
+        self.assert_complete();
         SessionsSnapshot {
-            sessions: self.core.rows.sessions.clone(),
-            subscriptions: self.core.rows.subscriptions.clone(),
+            clients: self.core.client_table().clone(),
+            session_count: self.core.clients.totals.sessions,
             reactor_cursors: self.core.rows.reactor_cursors.clone(),
-            by_user: self.core.sessions.by_user.clone(),
-            readers: self.core.sessions.readers.clone(),
             groups: self.core.rows.groups.clone(),
-            group_readers: self.core.sessions.group_readers.clone(),
+            group_readers: self.core.group_readers.clone(),
+            digest: self.sessions_digest(),
             ended_readers: self.core.ended_readers.clone(),
         }
+    }
+
+    /// Changes whenever a subscription or a position in the message log does.
+    pub fn sessions_digest(&self) -> Digest {
+        let rows = &self.core.rows;
+        let clients = self.core.client_table().rows().digest();
+        clients
+            .with(rows.reactor_cursors.digest())
+            .with(rows.groups.digest())
     }
 
     /// The group's position in `shard`, or `None` if the group is not served from the log.
@@ -499,9 +551,16 @@ impl ClusterState {
 
     /// Takes a point-in-time copy of the state in constant time.
     pub fn snapshot(&self) -> StateSnapshot {
+        self.assert_complete();
         let view = &self.view.tables;
         let core = &self.core.rows;
-        StateSnapshot::new(self.progress, view, core, self.digest())
+        StateSnapshot::new(
+            self.progress,
+            view,
+            core,
+            &self.core.clients.stored,
+            self.digest(),
+        )
     }
 
     /// Takes a point-in-time copy of the view alone, to initialise a replicant. It omits the
@@ -509,7 +568,13 @@ impl ClusterState {
     pub fn view_snapshot(&self) -> StateSnapshot {
         let view = &self.view.tables;
         let core = &CoreRows::default();
-        StateSnapshot::new(self.progress, view, core, view.digest())
+        StateSnapshot::new(
+            self.progress,
+            view,
+            core,
+            &StoredClients::default(),
+            view.digest(),
+        )
     }
 
     /// Asserts all invariants of the state. Visits every row.

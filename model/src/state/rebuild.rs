@@ -10,10 +10,10 @@ use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
-use crate::session::client_id::ClientId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
 use crate::state::change::Change;
+use crate::state::client_check::check_clients;
 use crate::state::core_tables::CoreRows;
 use crate::state::{ClusterState, RestoreError, StateSnapshot, consistency};
 use crate::table::Table;
@@ -56,20 +56,30 @@ pub enum RebuildKind {
 impl ClusterState {
     /// Like [`Self::snapshot`], but without the CA keys and join tokens, which a restore replaces.
     pub fn backup_snapshot(&self) -> StateSnapshot {
+        self.assert_complete();
+        let clients = &self.core.clients.stored;
         let core = CoreRows {
             authorities: Table::default(),
             tokens: Table::default(),
             ..self.core.rows.clone()
         };
-        let digest = self.view.digest().with(core.digest());
-        StateSnapshot::new(self.progress, &self.view.tables, &core, digest)
+        let digest = self
+            .view
+            .digest()
+            .with(core.digest())
+            .with(clients.digest());
+        StateSnapshot::new(self.progress, &self.view.tables, &core, clients, digest)
     }
 
     /// The furthest offset in `shard` that any session or group has reached.
     pub fn highest_cursor(&self, shard: u8) -> Offset {
         let rows = &self.core.rows;
-        let sessions = rows.sessions.iter();
-        let positions = sessions.map(|(_, session)| rows.reactor_cursors.position(session, shard));
+        let sessions = self
+            .core
+            .client_table()
+            .iter()
+            .filter_map(|client| client.session);
+        let positions = sessions.map(|session| rows.reactor_cursors.position(&session, shard));
         let groups = rows.groups.iter();
         let group_positions = groups.map(|(_, group)| group.cursors.next(shard));
         positions.chain(group_positions).max().unwrap_or_default()
@@ -122,6 +132,8 @@ impl ClusterState {
             }
             RebuildKind::Recover { .. } => {}
         }
+        check_clients(view, core, &self.core.clients.stored)
+            .map_err(|detail| inconsistent(&detail))?;
         match consistency::find_violation(&self.progress, view, core) {
             Some(detail) => Err(inconsistent(&detail)),
             None => Ok(self.snapshot()),
@@ -160,11 +172,26 @@ fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
 /// A new epoch invalidates the copies of sessions that nodes hold in memory.
 fn reset_sessions(tx: &mut Transaction<'_>) {
     let epoch = Epoch::new(tx.revision);
-    let sessions = tx.core.rows.sessions.iter();
-    let clients: Vec<ClientId> = sessions.map(|(client, _)| client.clone()).collect();
-    for client in clients {
-        tx.core
-            .update_session(&client, |session| session.epoch = epoch);
+    let mut from = String::new();
+    loop {
+        // Reading from a copy of the table instead would end with every page in memory twice.
+        let batch: Vec<_> = tx
+            .core
+            .client_table()
+            .starting_at(&from)
+            .take(1_000)
+            .collect();
+        let Some(last) = batch.last() else {
+            return;
+        };
+        from = format!("{}\u{1}", last.id);
+        for stored in batch {
+            let mut client = stored.clone();
+            if let Some(session) = &mut client.session {
+                session.epoch = epoch;
+            }
+            tx.core.clients.store(&stored, &client);
+        }
     }
 }
 

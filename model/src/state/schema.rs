@@ -17,11 +17,8 @@ use crate::cluster::member::{Liveness, Member};
 use crate::cluster::token::Token;
 use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
-use crate::session::client_id::ClientId;
 use crate::session::group::LoggedGroup;
-use crate::session::owner::Owner;
-use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
-use crate::session::{PersistentSession, PersistentSubscription};
+use crate::session::will::{PreviousWill, TakenWill, Will, WillId};
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
 use crate::topic::filter::TopicFilter;
@@ -29,8 +26,6 @@ use crate::topic::filter::TopicFilter;
 pub(crate) struct Members;
 pub(crate) struct Bans;
 pub(crate) struct Settings;
-/// The node that owns each client ID.
-pub(crate) struct Owners;
 /// Removed nodes, with the revision of their removal.
 pub(crate) struct Tombstones;
 /// The last applied request of each node, to deduplicate retries.
@@ -39,10 +34,7 @@ pub(crate) struct Tokens;
 /// Certificate authorities by serial.
 pub(crate) struct Authorities;
 pub(crate) struct Events;
-pub(crate) struct Wills;
 pub(crate) struct TakenWills;
-pub(crate) struct Sessions;
-pub(crate) struct Subscriptions;
 /// The principals whose sessions are being deleted: those that they got before the revision.
 pub(crate) struct SessionDrops;
 /// The users that an import removes, until their sessions have been dropped.
@@ -116,26 +108,6 @@ impl Schema for Settings {
 
     fn row_bytes(key: &String, value: &String) -> usize {
         16 + key.len() + value.len()
-    }
-}
-
-impl Schema for Owners {
-    const TAG: u8 = 6;
-    type Key = ClientId;
-    type Value = Owner;
-
-    fn hash(client: &ClientId, owner: &Owner, hasher: &mut RowHasher) {
-        hasher.write_str(client.as_str());
-        hasher.write_u64(owner.node.get());
-        hasher.write_u64(owner.incarnation.get());
-        hasher.write_u64(owner.epoch.revision().get());
-        hash_user(owner.user.as_ref(), hasher);
-        hasher.write_u64(u64::from(owner.is_connected));
-        hash_waiters(&owner.waiters, hasher);
-    }
-
-    fn row_bytes(client: &ClientId, owner: &Owner) -> usize {
-        48 + client.as_str().len() + owner.user.as_ref().map_or(0, |user| user.as_str().len())
     }
 }
 
@@ -271,23 +243,6 @@ impl Schema for Events {
     }
 }
 
-impl Schema for Wills {
-    const TAG: u8 = 13;
-    type Key = ClientId;
-    type Value = StoredWill;
-
-    fn hash(client: &ClientId, stored: &StoredWill, hasher: &mut RowHasher) {
-        hasher.write_str(client.as_str());
-        hasher.write_u64(stored.epoch.revision().get());
-        hasher.write_option(stored.due.map(|due| due.get()));
-        hash_will(&stored.will, hasher);
-    }
-
-    fn row_bytes(client: &ClientId, stored: &StoredWill) -> usize {
-        stored.size(client)
-    }
-}
-
 impl Schema for TakenWills {
     const TAG: u8 = 31;
     type Key = WillId;
@@ -306,21 +261,6 @@ impl Schema for TakenWills {
 
     fn row_bytes(id: &WillId, taken: &TakenWill) -> usize {
         taken.size(&id.client)
-    }
-}
-
-impl Schema for Sessions {
-    const TAG: u8 = 16;
-    type Key = ClientId;
-    type Value = PersistentSession;
-
-    fn hash(client: &ClientId, session: &PersistentSession, hasher: &mut RowHasher) {
-        hasher.write_str(client.as_str());
-        session.hash(hasher);
-    }
-
-    fn row_bytes(client: &ClientId, session: &PersistentSession) -> usize {
-        session.size(client)
     }
 }
 
@@ -350,27 +290,6 @@ impl Schema for RemovedUsers {
 
     fn row_bytes(user: &UserName, (): &()) -> usize {
         16 + user.as_str().len()
-    }
-}
-
-/// Keyed by client first, so that the subscriptions of one session are contiguous.
-impl Schema for Subscriptions {
-    const TAG: u8 = 17;
-    type Key = (ClientId, TopicFilter);
-    type Value = PersistentSubscription;
-
-    fn hash(
-        (client, filter): &(ClientId, TopicFilter),
-        subscription: &PersistentSubscription,
-        hasher: &mut RowHasher,
-    ) {
-        hasher.write_str(client.as_str());
-        hasher.write_str(filter.as_str());
-        subscription.hash(hasher);
-    }
-
-    fn row_bytes((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
-        PersistentSubscription::size(client, filter)
     }
 }
 

@@ -6,21 +6,27 @@ use std::collections::BinaryHeap;
 use std::iter;
 use std::ops::Range;
 
+use imbl::OrdSet;
+
 use crate::access::UserName;
 use crate::ids::{Digest, Offset, Revision, SessionId};
+use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
 use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
-use crate::session::{Cursor, PersistentSession, PersistentSubscription, Subscription, is_logged};
-use crate::state::client_scan::OwnersSnapshot;
+use crate::session::{Cursor, PersistentSession, Subscription, is_logged};
+use crate::state::client_scan::{self, OwnersSnapshot};
+use crate::state::clients::rows::{self, ClientSummary};
+use crate::state::clients::table::ClientTable;
 use crate::state::ended_readers::{EndedReader, EndedReaders};
-use crate::state::readers::Readers;
-use crate::state::schema::{Groups, Sessions, Subscriptions};
-use crate::state::user_sessions::UserSessions;
+use crate::state::schema::Groups;
 use crate::table::Table;
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
+
+/// How many clients `most_lagging` examines.
+const MAX_RANKED_CLIENTS: usize = 250_000;
 
 /// Where one subscription reads a shard of the message log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,24 +47,27 @@ impl ReadPosition {
 /// A point-in-time copy of all persistent sessions and logged groups, taken in constant time.
 #[derive(Clone, Debug)]
 pub struct SessionsSnapshot {
-    pub(super) sessions: Table<Sessions>,
-    pub(super) subscriptions: Table<Subscriptions>,
+    pub(super) clients: ClientTable,
+    pub(super) session_count: usize,
     pub(super) reactor_cursors: Table<ReactorCursors>,
-    pub(super) by_user: UserSessions,
-    pub(super) readers: Readers<ClientId>,
     pub(super) groups: Table<Groups>,
-    pub(super) group_readers: Readers<TopicFilter>,
+    pub(super) group_readers: OrdSet<(TopicFilter, TopicFilter)>,
+    pub(super) digest: Digest,
     pub(super) ended_readers: EndedReaders,
 }
 
 impl SessionsSnapshot {
     pub fn ids(&self) -> impl Iterator<Item = SessionId> + Send {
-        self.sessions.iter().map(|(_, session)| session.id)
+        self.clients.select("", |client| client.session)
+    }
+
+    fn session(&self, client: &ClientId) -> Option<PersistentSession> {
+        self.clients.get(client).session
     }
 
     /// The number of the principal's sessions. The work is proportional to it.
     pub fn count_of(&self, user: &UserName) -> usize {
-        self.by_user.count(user)
+        self.clients.count_sessions_of(user)
     }
 
     /// The sessions and groups that were deleted after `revision`, and may have left a backlog.
@@ -68,28 +77,26 @@ impl SessionsSnapshot {
 
     /// Differs between two copies unless they have the same subscriptions and positions.
     pub fn digest(&self) -> Digest {
-        let sessions = self.sessions.digest();
-        sessions
-            .with(self.subscriptions.digest())
-            .with(self.reactor_cursors.digest())
-            .with(self.groups.digest())
+        self.digest
     }
 
     /// The principal to which the backlog of a session or group is charged.
-    pub fn user_of(&self, reader: &ReaderId) -> Option<&UserName> {
+    pub fn user_of(&self, reader: &ReaderId) -> Option<UserName> {
         match reader {
-            ReaderId::Session(client) => self.sessions.get(client)?.user.as_ref(),
-            ReaderId::Group(filter) => self.groups.get(filter)?.user.as_ref(),
+            ReaderId::Session(client) => self.session(client)?.user,
+            ReaderId::Group(filter) => self.groups.get(filter)?.user.clone(),
         }
     }
 
     /// The position of every session in every shard.
     pub fn cursors(&self) -> impl Iterator<Item = (SessionId, Cursor)> + '_ {
-        self.sessions.iter().flat_map(move |(_, session)| {
-            session.cursors.iter().map(move |cursor| {
-                let next = self.reactor_cursors.position(session, cursor.shard);
+        let sessions = self.clients.iter().filter_map(|client| client.session);
+        sessions.flat_map(|session| {
+            let cursors = session.cursors.iter().map(|cursor| {
+                let next = self.reactor_cursors.position(&session, cursor.shard);
                 (session.id, Cursor { next, ..cursor })
-            })
+            });
+            Vec::from_iter(cursors)
         })
     }
 
@@ -103,32 +110,33 @@ impl SessionsSnapshot {
 
     /// The number of sessions and groups.
     pub fn count(&self) -> usize {
-        self.sessions.len() + self.groups.len()
+        self.session_count + self.groups.len()
     }
 
     /// Returns up to `limit` sessions and groups in order, starting at the name `from`, whose name
     /// or user name contains `search`. Also returns their total number.
     pub fn search(&self, search: &str, from: &str, limit: usize) -> (Vec<ReaderId>, usize) {
-        let contains = |text: &str| contains_ignore_case(text, search);
-        let selected_sessions = |from| {
-            self.sessions
-                .starting_at(from)
-                .filter(move |(client, session)| {
-                    contains(client.as_str()) || session.user().is_some_and(contains)
-                })
+        let contains = |text: &[u8]| contains_ignore_case(text, search);
+        let select = |client: ClientSummary<'_>| {
+            let session = client.session?;
+            (contains(client.id) || client.session_user.is_some_and(contains)).then_some(session)
         };
+        let known_total = search.is_empty().then_some(self.session_count);
+        let (sessions, total) = client_scan::page(&self.clients, from, limit, known_total, select);
         let selected_groups = |from| {
             let groups = self.groups.starting_at(from);
-            groups.filter(move |(filter, _)| contains(filter.as_str()))
+            groups.filter(move |(filter, _)| contains(filter.as_str().as_bytes()))
         };
-        let sessions = selected_sessions(from).map(|(client, _)| ReaderId::Session(client.clone()));
+        let sessions = sessions
+            .into_iter()
+            .map(|(client, _)| ReaderId::Session(client));
         let groups = selected_groups(from).map(|(filter, _)| ReaderId::Group(filter.clone()));
-        let mut page: Vec<ReaderId> = sessions.take(limit).chain(groups.take(limit)).collect();
+        let mut page: Vec<ReaderId> = sessions.chain(groups.take(limit)).collect();
         page.sort();
         page.truncate(limit);
         let total = match search {
             "" => self.count(),
-            _ => selected_sessions("").count() + selected_groups("").count(),
+            _ => total + selected_groups("").count(),
         };
         (page, total)
     }
@@ -141,22 +149,28 @@ impl SessionsSnapshot {
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<(ClientId, Subscription)>, usize) {
-        let mut selected = self.subscriptions.iter().filter(|((client, filter), _)| {
-            selector.selects(filter) && owners.node_of(client).is_none()
+        let unowned = self.clients.select("", |client| {
+            let is_unowned = owners.live_owner(client).is_none();
+            is_unowned.then(|| well_formed(rows::decode_id(client.id)))
         });
-        let page = selected.by_ref().take(limit);
-        let page = page.map(|((client, filter), row)| (client.clone(), row.with_filter(filter)));
-        let page: Vec<_> = page.collect();
+        let mut selected = unowned.flat_map(|client| {
+            let subscriptions = self.clients.subscriptions(&client);
+            let selected = subscriptions.filter(|(filter, _)| selector.selects(filter));
+            selected.map(move |(filter, row)| (client.clone(), row.with_filter(filter)))
+        });
+        let page: Vec<_> = selected.by_ref().take(limit).collect();
         let total = page.len() + selected.count();
         (page, total)
     }
 
     /// Returns up to `limit` sessions and groups that read the log, highest lag first.
-    /// `shard_ranges` holds the offsets that each shard stores.
+    /// `shard_ranges` holds the offsets that each shard stores. In a large fleet, only the first
+    /// clients are ranked: the result merely fills a list that a survey of the shards leaves short.
     pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ReaderId> {
-        let sessions = self.sessions.iter().map(|(client, session)| {
-            let lag = self.session_lag(session, shard_ranges);
-            (Reverse(lag), ReaderId::Session(client.clone()))
+        let clients = self.clients.iter().take(MAX_RANKED_CLIENTS);
+        let sessions = clients.filter_map(|client| {
+            let lag = self.session_lag(&client.session?, shard_ranges);
+            Some((Reverse(lag), ReaderId::Session(client.id)))
         });
         let groups = self.groups.iter().map(|(filter, group)| {
             let lag = lag(shard_ranges, |shard| group.cursors.next(shard));
@@ -197,13 +211,13 @@ impl SessionsSnapshot {
         shard_ranges: &[Range<Offset>],
         max_filters: usize,
     ) -> Option<SessionReport> {
-        let session = self.sessions.get(client)?;
+        let session = self.session(client)?;
         let mut count = 0;
         let mut reads_log = false;
         let mut filters = Vec::new();
-        for (filter, subscription) in self.subscriptions_of(client) {
+        for (filter, subscription) in self.clients.subscriptions(client) {
             count += 1;
-            reads_log |= is_logged(filter, subscription.params);
+            reads_log |= is_logged(&filter, subscription.params);
             if filters.len() < max_filters {
                 filters.push(subscription.with_filter(filter));
             }
@@ -213,7 +227,7 @@ impl SessionsSnapshot {
             node: None,
             expires: session.expires,
             lag: if reads_log {
-                self.session_lag(session, shard_ranges)
+                self.session_lag(&session, shard_ranges)
             } else {
                 0
             },
@@ -247,35 +261,31 @@ impl SessionsSnapshot {
         })
     }
 
-    fn subscriptions_of<'a>(
-        &'a self,
-        client: &'a ClientId,
-    ) -> impl Iterator<Item = (&'a TopicFilter, &'a PersistentSubscription)> {
-        let from = (client.clone(), TopicFilter::min_value());
-        let rows = self.subscriptions.range(from..);
-        let rows = rows.take_while(move |((row_client, _), _)| row_client == client);
-        rows.map(|((_, filter), subscription)| (filter, subscription))
-    }
-
     /// The groups and sessions that read `filter` from the log, with their positions in `shard`.
     pub fn readers<'a>(
         &'a self,
         filter: &TopicFilter,
         shard: u8,
     ) -> impl Iterator<Item = (ReaderId, ReadPosition)> + Send + use<'a> {
-        let groups = self.group_readers.subscribers(filter);
-        let groups = groups.filter_map(move |(group, &since)| {
-            let next = self.groups.get(group)?.cursors.next(shard);
-            Some((ReaderId::Group(group.clone()), ReadPosition { next, since }))
+        let plain = filter.clone();
+        let groups = self
+            .group_readers
+            .range((plain.clone(), TopicFilter::min_value())..);
+        let groups = groups.take_while(move |(read, _)| *read == plain);
+        let groups = groups.filter_map(move |(_, shared)| {
+            let group = self.groups.get(shared)?;
+            let position = ReadPosition {
+                next: group.cursors.next(shard),
+                since: group.since,
+            };
+            Some((ReaderId::Group(shared.clone()), position))
         });
-        let sessions = self.readers.subscribers(filter);
-        let sessions = sessions.filter_map(move |(client, &since)| {
-            let session = self.sessions.get(client)?;
-            let next = self.reactor_cursors.position(session, shard);
-            Some((
-                ReaderId::Session(client.clone()),
-                ReadPosition { next, since },
-            ))
+        let sessions = self.clients.readers(filter);
+        let sessions = sessions.filter_map(move |(client, since)| {
+            let next = self
+                .reactor_cursors
+                .position(&self.session(&client)?, shard);
+            Some((ReaderId::Session(client), ReadPosition { next, since }))
         });
         groups.chain(sessions)
     }
@@ -288,16 +298,12 @@ impl SessionsSnapshot {
     ) -> Box<dyn Iterator<Item = (TopicFilter, ReadPosition)> + Send + 'a> {
         match reader {
             ReaderId::Session(client) => {
-                let Some(session) = self.sessions.get(client) else {
+                let Some(session) = self.session(client) else {
                     return Box::new(iter::empty());
                 };
-                let next = self.reactor_cursors.position(session, shard);
-                let subscriptions = self.subscriptions_of(client);
-                let logged = subscriptions.filter(|(filter, row)| is_logged(filter, row.params));
-                Box::new(logged.map(move |(filter, row)| {
-                    let since = row.since;
-                    (filter.clone(), ReadPosition { next, since })
-                }))
+                let next = self.reactor_cursors.position(&session, shard);
+                let logged = self.clients.logged_filters(client);
+                Box::new(logged.map(move |(filter, since)| (filter, ReadPosition { next, since })))
             }
             ReaderId::Group(filter) => {
                 let Some(group) = self.groups.get(filter) else {
@@ -317,7 +323,7 @@ impl SessionsSnapshot {
         let ReaderId::Session(client) = reader else {
             return false;
         };
-        let session = self.sessions.get(client);
+        let session = self.session(client);
         session.is_some_and(|session| session.expires.is_some())
     }
 
@@ -325,8 +331,7 @@ impl SessionsSnapshot {
         let ReaderId::Session(client) = reader else {
             return true;
         };
-        let mut subscriptions = self.subscriptions_of(client);
-        subscriptions.any(|(filter, subscription)| is_logged(filter, subscription.params))
+        self.clients.logged_filters(client).next().is_some()
     }
 
     fn session_lag(&self, session: &PersistentSession, shard_ranges: &[Range<Offset>]) -> u64 {

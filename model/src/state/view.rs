@@ -7,7 +7,6 @@
 
 use std::net::IpAddr;
 use std::ops;
-use std::sync::OnceLock;
 
 use crate::access::tables::AccessTables;
 use crate::access::{Cidr, Policy};
@@ -30,41 +29,29 @@ use crate::retained::replaced::ReplacedMessages;
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::{RetainedTotals, RetainedUsage};
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
-use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteKey, RouteTable, Routes};
+use crate::routing::route_table::{RouteTable, Section, Target};
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, Settings};
 use crate::table::{SingleRow, Table};
 use crate::topic::filter::TopicFilter;
-use crate::topic::index::MatchCache;
+use crate::topic::index::{CacheVersions, MatchCache};
 use crate::topic::name::TopicName;
 
 /// Hashed together with the cluster's identity, so that the digest cannot confuse that identity
 /// with a table row.
 const CLUSTER_TAG: u8 = 0;
-/// `drop_routes` only hides routes. This many of them are freed each time the revision advances.
-const SWEEP_BATCH_SIZE: usize = 512;
 
 #[derive(Debug)]
 pub struct ClusterView {
     pub(crate) tables: ViewTables,
-    /// Finds the routes that match a topic. The index takes more memory than the routes themselves,
-    /// and a node without clients may never need it, so it is built only on the first lookup or
-    /// when a route held by a pseudo node is added.
-    route_index: OnceLock<RouteIndex>,
-    /// Routes that were dropped while there was no index to sweep them, and are not yet freed.
-    dropped_routes: Vec<Table<Routes>>,
+    route_versions: CacheVersions,
     /// The last Raft entry whose changes have all been applied.
     revision: Revision,
-    /// The node on which this copy of the view lives. That node's routes are not indexed, since its
+    /// The node on which this copy of the view lives. Lookups omit that node's routes, since its
     /// broker matches topics against the local subscriptions itself.
     local_node: Option<NodeId>,
-    /// Whether the message log's routes are left out of the index, because no client publishes on
-    /// this node.
-    excludes_log_routes: bool,
-    hash_seed: u64,
     retained_totals: RetainedTotals,
     replaced_usage: RetainedUsage,
     /// The number of members that are not cores.
@@ -97,7 +84,7 @@ pub(crate) struct ViewTables {
 
 impl ClusterView {
     /// Creates an empty view. `hash_seed` prevents clients from choosing topics that collide in the
-    /// index; it does not affect results.
+    /// caches; it does not affect results.
     pub fn new(hash_seed: u64) -> Self {
         Self::from_tables(ViewTables::default(), hash_seed)
     }
@@ -108,12 +95,9 @@ impl ClusterView {
         let replicant_count = tables.count_replicants();
         Self {
             tables,
-            route_index: OnceLock::new(),
-            dropped_routes: Vec::new(),
+            route_versions: CacheVersions::new(hash_seed),
             revision: Revision::default(),
             local_node: None,
-            excludes_log_routes: false,
-            hash_seed,
             retained_totals,
             replaced_usage,
             replicant_count,
@@ -128,17 +112,7 @@ impl ClusterView {
     /// Sets the node on which this view lives, and excludes that node's routes from topic lookups.
     pub fn set_local_node(&mut self, node: NodeId) {
         self.local_node = Some(node);
-        self.route_index = OnceLock::new();
-    }
-
-    pub const fn excludes_log_routes(&self) -> bool {
-        self.excludes_log_routes
-    }
-
-    /// Excludes the message log's routes from topic lookups, which saves memory.
-    pub fn exclude_log_routes(&mut self) {
-        self.excludes_log_routes = true;
-        self.route_index = OnceLock::new();
+        self.route_versions.invalidate_all();
     }
 
     /// The last Raft entry whose changes have all been applied.
@@ -149,21 +123,7 @@ impl ClusterView {
     /// Records that all changes up to `revision` have been applied.
     pub fn advance(&mut self, revision: Revision) {
         self.revision = revision;
-        if let Some(index) = self.route_index.get_mut() {
-            index.sweep(SWEEP_BATCH_SIZE);
-        }
-        self.free_dropped_routes(SWEEP_BATCH_SIZE);
-    }
-
-    fn free_dropped_routes(&mut self, limit: usize) {
-        for _ in 0..limit {
-            let Some(routes) = self.dropped_routes.last_mut() else {
-                return;
-            };
-            if routes.pop_first().is_none() {
-                self.dropped_routes.pop();
-            }
-        }
+        self.tables.routes.sweep();
     }
 
     /// The hints that other nodes hold for `node`, or have lost.
@@ -176,19 +136,18 @@ impl ClusterView {
         self.tables.routes.has_holder(NodeId::LOG)
     }
 
-    /// Whether routes of `holder` belong in the index. The local node's do not, nor do the message
-    /// log's if they are excluded.
-    fn is_indexed(&self, holder: NodeId) -> bool {
-        let is_local = self.local_node.is_some_and(|node| is_held_by(holder, node));
-        let is_excluded_log = self.excludes_log_routes && holder == NodeId::LOG;
-        !is_local && !is_excluded_log
+    /// Whether `holder` is the local node or its reader of the message log.
+    fn is_local(&self, holder: NodeId) -> bool {
+        self.local_node == Some(holder.reader_owner())
+    }
+
+    fn invalidate_matches(&mut self, holder: NodeId, filter: &TopicFilter) {
+        if !self.is_local(holder) {
+            self.route_versions.invalidate(filter.pattern());
+        }
     }
 
     pub fn apply_change(&mut self, change: &Change) {
-        let is_indexed = match change {
-            Change::RouteAdded { origin, .. } => self.is_indexed(origin.node),
-            _ => false,
-        };
         let tables = &mut self.tables;
         match change.clone() {
             Change::ClusterSet(cluster) => tables.cluster = Some(cluster),
@@ -213,32 +172,17 @@ impl ClusterView {
                 };
             }
             Change::RouteAdded { origin, filter } => {
-                let node = origin.node;
-                if let Some(index) = self.route_index.get_mut()
-                    && is_indexed
-                {
-                    index.insert(&filter, node);
-                }
-                tables
-                    .routes
-                    .insert(RouteKey { node, filter }, origin.incarnation);
-                // Memory must not grow while dropped routes remain.
-                self.free_dropped_routes(1);
-                if is_indexed && !node.is_real_node() {
-                    // A pseudo node's route means that a persistent session is using the message
-                    // log, so lookups will follow. Build the index now and keep it up to date.
-                    // Callers share the view behind a lock, so building the index later from many
-                    // routes would block them.
-                    self.route_index();
-                }
+                tables.routes.insert(origin, &filter);
+                self.invalidate_matches(origin.node, &filter);
             }
             Change::RouteRemoved { node, filter } => {
-                if let Some(index) = self.route_index.get_mut() {
-                    index.remove(&filter, node);
-                }
-                tables.routes.remove(&RouteKey { node, filter });
+                tables.routes.remove(node, &filter);
+                self.invalidate_matches(node, &filter);
             }
-            Change::RoutesDropped { node } => self.drop_routes(node),
+            Change::RoutesDropped { node } => {
+                tables.routes.drop_routes(node);
+                self.route_versions.invalidate_all();
+            }
             Change::RetainedSet { topic, retained } => {
                 // Remove the old message first: both may have the same expiry time, and thus the
                 // same key in the expiry index.
@@ -302,16 +246,6 @@ impl ClusterView {
         }
     }
 
-    /// Removes all routes of `node` at once. They are freed gradually, in `advance`.
-    fn drop_routes(&mut self, node: NodeId) {
-        if let Some(routes) = self.tables.routes.remove_holder(node) {
-            match self.route_index.get_mut() {
-                Some(index) => index.drop_holder(node, routes),
-                None => self.dropped_routes.push(routes),
-            }
-        }
-    }
-
     pub fn cluster(&self) -> Option<&Cluster> {
         self.tables.cluster.as_ref()
     }
@@ -358,12 +292,17 @@ impl ClusterView {
         self.replicant_count > 0
     }
 
-    /// All routes, ordered by holder and then by filter. A pseudo node's incarnation is 0.
-    pub fn routes(&self) -> impl Iterator<Item = (NodeId, &TopicFilter, Incarnation)> {
-        self.tables
-            .routes
-            .iter()
-            .map(|(key, incarnation)| (key.node, &key.filter, *incarnation))
+    /// All routes, in an order that is the same on every node. A pseudo node's incarnation is 0.
+    pub fn routes(&self) -> impl Iterator<Item = (NodeId, TopicFilter, Incarnation)> {
+        let rows = Section::ALL.into_iter().flat_map(|section| {
+            self.tables.routes.scan(section, "", |row| {
+                let holders = row.holders();
+                Vec::from_iter(
+                    holders.map(|holder| (holder.node, row.filter(), holder.incarnation)),
+                )
+            })
+        });
+        rows.flatten()
     }
 
     pub fn route_count(&self) -> usize {
@@ -434,14 +373,19 @@ impl ClusterView {
     }
 
     pub fn has_route(&self, node: NodeId, filter: &TopicFilter) -> bool {
-        let filter = filter.clone();
-        self.tables.routes.contains(&RouteKey { node, filter })
+        self.tables.routes.contains(node, filter)
     }
 
     /// Calls `visit` with the targets of every filter that matches `topic`. A target is a route's
     /// holder or a shared subscription group. A node is visited once per matching filter.
     pub fn for_each_target(&self, topic: &TopicName, visit: impl FnMut(Target<'_>)) {
-        self.route_index().for_each_target(topic.as_str(), visit);
+        self.visit_targets(topic.as_str(), visit);
+    }
+
+    fn visit_targets(&self, topic: &str, mut visit: impl FnMut(Target<'_>)) {
+        self.tables.routes.for_each_match(topic, &mut |row| {
+            row.for_each_target(|holder| !self.is_local(*holder), &mut visit);
+        });
     }
 
     /// Like `for_each_target`, but caches the results of `map_target` until a matching route
@@ -450,9 +394,11 @@ impl ClusterView {
         &self,
         topic: &str,
         cache: &'cache mut MatchCache<R>,
-        map_target: impl FnMut(Target<'_>) -> R,
+        mut map_target: impl FnMut(Target<'_>) -> R,
     ) -> &'cache [R] {
-        self.route_index().cached_targets(topic, cache, map_target)
+        self.route_versions.get_or_compute(cache, topic, |results| {
+            self.visit_targets(topic, |target| results.push(map_target(target)));
+        })
     }
 
     pub fn retained(&self, topic: &TopicName) -> Option<&Retained> {
@@ -608,46 +554,7 @@ impl ClusterView {
         let totals = RetainedTotals::from_rows(tables.retained.iter());
         assert_eq!(self.retained_totals, totals);
         assert_eq!(self.replaced_usage, tables.replaced_usage());
-        if let Some(index) = self.route_index.get() {
-            index.validate(self.indexed_routes());
-        }
     }
-
-    /// Builds the route index now if this node will need it. For a restored view that is not shared
-    /// yet: built on demand, the index would block the view's other users for seconds.
-    pub fn prepare_route_index(&self) {
-        let has_pseudo_routes = || self.indexed_routes().any(|(_, node)| !node.is_real_node());
-        if !self.excludes_log_routes || has_pseudo_routes() {
-            self.route_index();
-        }
-    }
-
-    /// `index` must hold exactly the routes that belong in the index.
-    pub(in crate::state) fn set_route_index(&mut self, index: RouteIndex) {
-        self.route_index = OnceLock::from(index);
-    }
-
-    fn route_index(&self) -> &RouteIndex {
-        self.route_index.get_or_init(|| {
-            let mut index = RouteIndex::new(self.hash_seed);
-            for (filter, node) in self.indexed_routes() {
-                index.insert(filter, node);
-            }
-            index
-        })
-    }
-
-    /// The routes that belong in the index.
-    fn indexed_routes(&self) -> impl Iterator<Item = (&TopicFilter, NodeId)> {
-        let routes = self.tables.routes.iter();
-        let indexed = routes.filter(|(key, _)| self.is_indexed(key.node));
-        indexed.map(|(key, _)| (&key.filter, key.node))
-    }
-}
-
-/// Whether `holder` is `node` itself or its reader of the message log.
-pub(in crate::state) fn is_held_by(holder: NodeId, node: NodeId) -> bool {
-    holder == node || holder == node.reader()
 }
 
 impl ViewTables {
@@ -662,10 +569,7 @@ impl ViewTables {
         match alarm {
             LogAlarm::FullDisk(node) => self.members.contains(node),
             LogAlarm::LargeBacklog(_) | LogAlarm::NoReserve => true,
-            LogAlarm::RefusedFilter(filter) => self.routes.contains(&RouteKey {
-                node: NodeId::LOG,
-                filter: filter.clone(),
-            }),
+            LogAlarm::RefusedFilter(filter) => self.routes.contains(NodeId::LOG, filter),
         }
     }
 

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use crate::topic::filter::pattern_is_wildcard;
 
 /// A pattern with more levels than this, not counting `#`, is *deep*. All other shapes are simple.
@@ -64,7 +66,7 @@ impl Shape {
     /// Replaces `pattern` with the only pattern of this deep shape that matches `topic`. Returns
     /// false if there is none of about `max_bytes` or less. `ends` holds the offset at which each
     /// level of the topic ends, so that the text between two wildcards is copied in one piece.
-    pub(super) fn write_match(
+    fn write_match(
         &self,
         topic: &str,
         ends: &[usize],
@@ -101,7 +103,7 @@ impl Shape {
 }
 
 /// The distinct shapes of a collection of patterns.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShapeSet {
     /// The number of patterns with each shape.
     patterns: BTreeMap<Shape, usize>,
@@ -146,9 +148,53 @@ impl ShapeSet {
     }
 
     /// The shapes that may match a topic with this many levels.
-    pub(super) fn up_to(&self, levels: usize) -> impl Iterator<Item = &Shape> {
+    fn up_to(&self, levels: usize) -> impl Iterator<Item = &Shape> {
         let shapes = self.patterns.keys();
         shapes.take_while(move |shape| shape.levels <= levels)
+    }
+}
+
+/// Summarises the deep wildcard patterns of a table, so that a topic finds them by exact lookups.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeepPatterns {
+    shapes: ShapeSet,
+    /// An upper bound on their length.
+    max_bytes: usize,
+}
+
+impl DeepPatterns {
+    pub(crate) const fn shapes(&self) -> &ShapeSet {
+        &self.shapes
+    }
+
+    /// Ignores any other pattern, as does `remove`.
+    pub(crate) fn add(&mut self, pattern: &str) {
+        if is_deep_wildcard(pattern) {
+            self.shapes.add(Shape::of(pattern));
+            self.max_bytes = self.max_bytes.max(pattern.len());
+        }
+    }
+
+    pub(crate) fn remove(&mut self, pattern: &str) {
+        if is_deep_wildcard(pattern) {
+            self.shapes.remove(&Shape::of(pattern));
+        }
+    }
+
+    /// Visits the patterns that match `topic` and may be in the table: at most one per shape.
+    pub(crate) fn for_each_candidate(&self, topic: &str, mut visit: impl FnMut(&str)) {
+        if self.shapes.is_empty() {
+            return;
+        }
+        let separators = (0..topic.len()).filter(|&offset| topic.as_bytes()[offset] == b'/');
+        let ends: SmallVec<[usize; 2 * MAX_SHALLOW_LEVELS]> =
+            separators.chain([topic.len()]).collect();
+        let mut pattern = String::new();
+        for shape in self.shapes.up_to(ends.len()) {
+            if shape.write_match(topic, &ends, self.max_bytes, &mut pattern) {
+                visit(&pattern);
+            }
+        }
     }
 }
 

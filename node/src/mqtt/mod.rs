@@ -9,7 +9,6 @@ mod broker_metrics;
 mod descriptors;
 mod drain;
 mod file_reload;
-mod memory;
 mod monitor;
 mod statistics;
 

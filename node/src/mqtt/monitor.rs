@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_broker::{Broker, Metrics, Monitor, Pressure};
 use quorate_conf::MemoryLimit;
 
-use super::memory::MemoryMeter;
+use crate::memory::MemoryMeter;
 use crate::process;
 
 /// Clients on a fast network can fill this much memory in a second.

@@ -234,12 +234,12 @@ impl Limits {
 }
 
 impl<'a> Round<'a> {
-    /// `None` while there is no log, or this core's limits are outdated.
+    /// `None` while there is no log, or this core's state or limits are outdated.
     fn new(log: &'a LogServer, state: &ClusterState) -> Option<Self> {
         let core = log.peers.core();
         let view = state.view();
         let layout = view.log_layout()?;
-        if !core.config().has_current_limits(view) {
+        if !state.is_complete() || !core.config().has_current_limits(view) {
             return None;
         }
         let mut by_core = BTreeMap::<NodeId, Vec<u8>>::new();
@@ -471,7 +471,7 @@ impl<'a> Round<'a> {
                         messages += span.size.messages;
                     }
                 }
-                dropped.add(consumer, self.sessions.user_of(consumer), messages);
+                dropped.add(consumer, self.sessions.user_of(consumer).as_ref(), messages);
             }
             self.advance_cursors(shards, cursors).await?;
             self.log.shards.drops.record(cause, &dropped);

@@ -350,7 +350,7 @@ impl Inputs {
         let expiry_progress = expiry_progress.sum();
         core.read_local(|cluster| Self {
             last_applied: state.last_applied(),
-            sessions: cluster.sessions_snapshot().digest(),
+            sessions: cluster.sessions_digest(),
             members_version: cluster.view().members_version(),
             is_short_of_space,
             kept_from,

@@ -35,6 +35,8 @@ pub struct Stale<T> {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
+    #[error("this core is installing a snapshot")]
+    InstallingSnapshot,
     #[error("no leader confirmed the read in time")]
     Timeout,
     #[error("too many pending reads; try again later")]

@@ -19,8 +19,9 @@ use crate::limits::MAX_CLAIM_BYTES;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId, WillKind};
-use crate::state::apply::sessions;
 use crate::state::apply::transaction::{CommandResult, Transaction};
+use crate::state::apply::{quotas, sessions};
+use crate::state::clients::Client;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
 
@@ -32,10 +33,13 @@ const WILL_REOFFER_DELAY_MS: u64 = 3_000;
 /// session.
 pub(super) fn claim(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     expected_epoch: Option<Epoch>,
     will: Option<&Will>,
 ) -> CommandResult {
+    if let Some(will) = will {
+        quotas::check_will(tx, &client.id, will)?;
+    }
     check_user(tx, client, None, false)?;
     if let Some(holder) = request_handover(tx, client, expected_epoch) {
         return Ok(Reply::HandoverPending { holder });
@@ -48,18 +52,21 @@ pub(super) fn claim(
 /// Checks that the client ID is free, or held by `user` through a session or a connection.
 pub(super) fn check_user(
     tx: &Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     user: Option<&UserName>,
     adopts_anonymous: bool,
 ) -> Result<(), Rejection> {
-    let may_claim = match tx.core.rows.sessions.get(client) {
+    let may_claim = match client.session.as_ref() {
         Some(session) => {
             let is_abandoned = session.user.is_none() && session.expires.is_some();
             session.user.as_ref() == user
                 || tx.core.has_session_ended(session, tx.time)
                 || is_abandoned && adopts_anonymous
         }
-        None => (tx.core.owner(client)).is_none_or(|owner| owner.user.as_ref() == user),
+        None => client
+            .owner
+            .as_ref()
+            .is_none_or(|owner| owner.user.as_ref() == user),
     };
     may_claim.then_some(()).ok_or(Rejection::UserMismatch)
 }
@@ -68,27 +75,26 @@ pub(super) fn check_user(
 /// that expects the wrong epoch disturbs no connection, and is left for `check_claim` to reject.
 pub(super) fn request_handover(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     expected_epoch: Option<Epoch>,
 ) -> Option<Origin> {
-    let owner = tx.core.owner(client);
-    let requester = tx.origin.node;
-    if !rules::may_claim(owner, expected_epoch, tx.revision) {
+    if !rules::may_claim(client.owner.as_ref(), expected_epoch, tx.revision) {
         return None;
     }
-    let connected = owner.filter(|owner| needs_handover(tx, owner));
-    let Some(mut owner) = connected.cloned() else {
-        return await_will(tx, client);
+    let Some(owner) = client
+        .owner
+        .as_mut()
+        .filter(|owner| needs_handover(tx, owner))
+    else {
+        return await_will(tx, &client.id);
     };
-    let node = owner.node;
-    let incarnation = owner.incarnation;
-    let epoch = owner.epoch;
-    add_waiter(&mut owner.waiters, requester);
-    tx.core.set_owner(client, owner);
-    let client = client.clone();
-    let notice = Notice::HandoverRequested { client, epoch };
-    tx.notices.push((node, notice));
-    Some(Origin { node, incarnation })
+    add_waiter(&mut owner.waiters, tx.origin.node);
+    let notice = Notice::HandoverRequested {
+        client: client.id.clone(),
+        epoch: owner.epoch,
+    };
+    tx.notices.push((owner.node, notice));
+    Some(owner.origin())
 }
 
 /// Whether another node than the sender may be serving the client.
@@ -106,14 +112,14 @@ pub(super) fn check_publisher(
         return Ok(());
     };
     let owner = tx.core.owner(client);
-    let has_moved = match owner {
+    let has_moved = match &owner {
         Some(owner) if owner.node == tx.origin.node => false,
         Some(owner) if tx.view.is_active(owner.origin()) => true,
         // The new connection may have come and gone. It would have taken over the sender's will.
         _ => !tx.view.is_active(tx.origin) && !tx.core.has_taken_will(client, tx.origin),
     };
     if has_moved {
-        return Err(claim_lost(owner));
+        return Err(claim_lost(owner.as_ref()));
     }
     Ok(())
 }
@@ -148,12 +154,12 @@ fn add_waiter(waiters: &mut Box<[NodeId]>, node: NodeId) {
 
 /// Tells the `waiters` to claim the client again. A node that fails notifies none of them:
 /// they see that in their view.
-pub(super) fn complete_handover(tx: &mut Transaction<'_>, client: &ClientId, waiters: &[NodeId]) {
+pub(super) fn complete_handover(tx: &mut Transaction<'_>, client: &Client, waiters: &[NodeId]) {
     for node in waiters {
         let notice = Notice::HandoverComplete {
-            client: client.clone(),
+            client: client.id.clone(),
             revision: tx.revision,
-            current: tx.core.owner(client).map(|owner| owner.epoch),
+            current: client.owner_epoch(),
         };
         tx.notices.push((*node, notice));
     }
@@ -161,20 +167,18 @@ pub(super) fn complete_handover(tx: &mut Transaction<'_>, client: &ClientId, wai
 
 /// Records that the owner has closed the client's connection. Returns the nodes that were waiting
 /// for that, which the caller must pass to `complete_handover`.
-pub(super) fn disconnect(tx: &mut Transaction<'_>, client: &ClientId) -> Box<[NodeId]> {
-    let Some(mut owner) = tx.core.owner(client).cloned() else {
+pub(super) fn disconnect(client: &mut Client) -> Box<[NodeId]> {
+    let Some(owner) = &mut client.owner else {
         return Box::default();
     };
     owner.is_connected = false;
-    let waiters = mem::take(&mut owner.waiters);
-    tx.core.set_owner(client, owner);
-    waiters
+    mem::take(&mut owner.waiters)
 }
 
 /// Grants a claim without a session. The reply carries the previous connection's will, if any.
 pub(super) fn grant_without_session(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     user: Option<&UserName>,
     will: Option<&Will>,
 ) -> Reply {
@@ -194,19 +198,20 @@ pub(super) fn grant_without_session(
 /// them to another node or deletes them.
 pub(super) fn check_claim(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     expected_epoch: Option<Epoch>,
     touches_subscriptions: bool,
 ) -> Result<(), Rejection> {
-    let current_owner = tx.core.owner(client);
+    let current_owner = client.owner.as_ref();
     if !rules::may_claim(current_owner, expected_epoch, tx.revision) {
         return Err(claim_lost(current_owner));
     }
+    let table = tx.core.client_table();
     // The size of the previous connection's will.
-    let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
+    let will_bytes = table.will_bytes(&client.id).unwrap_or(0);
     let budget = MAX_CLAIM_BYTES.saturating_sub(tx.claimed_bytes);
-    let claim_bytes = if touches_subscriptions {
-        will_bytes + tx.core.subscription_bytes(client, budget)
+    let claim_bytes = if touches_subscriptions && client.session.is_some() {
+        will_bytes + table.subscription_bytes(&client.id, budget)
     } else {
         will_bytes
     };
@@ -223,19 +228,19 @@ pub(super) fn check_claim(
 /// new epoch and the will of the previous connection, which the requesting node thereby takes.
 pub(super) fn transfer_ownership(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     user: Option<&UserName>,
     will: Option<&Will>,
 ) -> (Epoch, Option<PreviousWill>) {
     let epoch = Epoch::new(tx.revision);
-    let current_owner = tx.core.owner(client);
+    let current_owner = client.owner.as_ref();
     if let Some(previous) = current_owner {
         assert_replaceable(tx, previous, epoch);
     }
     let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     if let Some(previous) = current_owner.filter(|previous| previous.node != tx.origin.node) {
         let notice = Notice::TakenOver {
-            client: client.clone(),
+            client: client.id.clone(),
             epoch,
         };
         tx.notices.push((previous.node, notice));
@@ -250,21 +255,20 @@ pub(super) fn transfer_ownership(
         is_connected: true,
         waiters: Box::default(),
     };
-    tx.core.set_owner(client, owner);
+    client.owner = Some(owner);
     // The waiters asked for the previous epoch, which the owner no longer answers for.
     complete_handover(tx, client, &waiters);
-    let previous_will = tx.core.remove_will(client).map(|mut stored| {
+    let new_will = will.map(|will| StoredWill::new(will, tx.revision));
+    let replaced = tx.core.clients.replace_will(&client.id, new_will.as_ref());
+    let previous_will = replaced.map(|mut stored| {
         if stored.due.is_some_and(|due| due <= tx.time) {
             stored.will.delay_s = 0;
         }
         let StoredWill { epoch, will, .. } = stored;
-        let id = WillId::of_client(client.clone(), epoch);
+        let id = WillId::of_client(client.id.clone(), epoch);
         assign_will(tx, id, will.clone(), Box::default());
         PreviousWill { epoch, will }
     });
-    if let Some(will) = will {
-        tx.core.set_will(client, StoredWill::new(will, tx.revision));
-    }
     (epoch, previous_will)
 }
 
@@ -280,15 +284,19 @@ fn assert_replaceable(tx: &Transaction<'_>, previous: &Owner, epoch: Epoch) {
 
 /// Releases a claim and deletes the client's session and will. If the will is to be published,
 /// the owner must take it (`take_will`) before releasing the claim.
-pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch) -> CommandResult {
-    let current_owner = tx.core.owner(client);
+pub(super) fn release(
+    tx: &mut Transaction<'_>,
+    client: &mut Client,
+    epoch: Epoch,
+) -> CommandResult {
+    let current_owner = client.owner.as_ref();
     if !rules::may_release(current_owner, tx.origin, epoch) {
         return Err(claim_lost(current_owner));
     }
     let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     sessions::delete_session(tx, client);
-    tx.core.release(client);
-    tx.core.remove_will(client);
+    client.owner = None;
+    tx.core.clients.replace_will(&client.id, None);
     complete_handover(tx, client, &waiters);
     Ok(Reply::Done)
 }
@@ -324,7 +332,10 @@ pub(super) fn remove_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResul
         return Err(Rejection::NoSuchWill);
     }
     match tx.core.remove_taken_will(id) {
-        Some(taken) => complete_handover(tx, &id.client, &taken.waiters),
+        Some(taken) if taken.waiters.is_empty() => {}
+        Some(taken) => tx.with_client(&id.client, |tx, client| {
+            complete_handover(tx, client, &taken.waiters)
+        }),
         None => _ = remove_stored_will(tx, id)?,
     }
     Ok(Reply::Done)
@@ -337,15 +348,16 @@ fn remove_stored_will(tx: &mut Transaction<'_>, id: &WillId) -> Result<StoredWil
     if id.kind != WillKind::Client {
         return Err(Rejection::NoSuchWill);
     }
-    let client = &id.client;
-    let stored = tx.core.will(client);
+    let client = tx.core.load_client(&id.client, &tx.view.tables, tx.time);
+    let stored = tx.core.client_table().will(&client.id);
     let stored = stored.filter(|stored| stored.epoch == id.epoch);
-    let owner = tx.core.owner(client);
+    let owner = client.owner.as_ref();
     let is_owner = owner.is_some_and(|owner| owner.node == tx.origin.node);
     if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
         return Err(Rejection::NoSuchWill);
     }
-    tx.core.remove_will(client).ok_or(Rejection::NoSuchWill)
+    let removed = tx.core.clients.replace_will(&client.id, None);
+    removed.ok_or(Rejection::NoSuchWill)
 }
 
 /// Offers a bounded number of wills and schedules them to be offered again. A will whose publisher
@@ -360,14 +372,16 @@ pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult
     let mut count = 0;
     let mut bytes = 0;
     while count < MAX_WILLS_PER_OFFER && bytes < MAX_CLAIM_BYTES {
-        if let Some((client, mut stored)) = tx.core.oldest_due_will(tx.time) {
+        if let Some(client) = tx.core.client_table().oldest_due_will(tx.time)
+            && let Some(mut stored) = tx.core.client_table().will(&client)
+        {
             bytes += stored.size(&client);
             // From now on, `due` is the time of the next offer, and a reconnect is too late.
             stored.due = Some(next_offer);
             stored.will.delay_s = 0;
             let id = WillId::of_client(client, stored.epoch);
             tx.notices.push((to, offer(&id, &stored.will)));
-            tx.core.set_will(&id.client, stored);
+            tx.core.clients.replace_will(&id.client, Some(&stored));
         } else if let Some((id, mut taken)) = tx.core.oldest_overdue_will(tx.time) {
             bytes += taken.size(&id.client);
             let recipient = if tx.view.is_active(taken.publisher) {
@@ -395,16 +409,16 @@ fn offer(id: &WillId, will: &Will) -> Notice {
 
 /// Tells the node that owns the client, if any, to disconnect it and end its session. The session
 /// of an offline client is deleted here.
-pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult {
-    let Some(owner) = tx.core.owner(client) else {
-        if !tx.core.rows.sessions.contains(client) {
+pub(super) fn kick(tx: &mut Transaction<'_>, client: &mut Client) -> CommandResult {
+    let Some(owner) = client.owner.as_ref() else {
+        if client.session.is_none() {
             return Err(Rejection::NoSuchClient);
         }
         sessions::delete_session(tx, client);
         return Ok(Reply::Done);
     };
     let notice = Notice::Kicked {
-        client: client.clone(),
+        client: client.id.clone(),
         epoch: owner.epoch,
     };
     tx.notices.push((owner.node, notice));

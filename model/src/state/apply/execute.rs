@@ -1,11 +1,10 @@
 //! Dispatches each command of a request to its handler. A handler validates before it writes, so a
 //! rejected command changes nothing.
 
-use crate::session::will::WillId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
     access, admin, alarms, authorities, bans_and_settings, clients, clock, groups, hints, leases,
-    membership, placement, quotas, rebalance, routes_and_retained, session_drops, sessions, tokens,
+    membership, placement, rebalance, routes_and_retained, session_drops, sessions, tokens,
     upgrade,
 };
 use crate::state::change::Change;
@@ -17,24 +16,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     if !origin_may_act(tx, command) {
         let node = tx.origin.node;
         return Reply::Rejected(Rejection::NotAMember { node });
-    }
-    // The other commands about a client come from its owner, so they are rejected for an orphan.
-    if let Command::Claim { client, .. }
-    | Command::ClaimWithWill { client, .. }
-    | Command::ClaimSession { client, .. }
-    | Command::TakeWill {
-        id: WillId { client, .. },
-    }
-    | Command::RemoveWill {
-        id: WillId { client, .. },
-    }
-    | Command::Kick { client } = command
-    {
-        tx.core.release_if_orphan(client, &tx.view.tables, tx.time);
-    }
-    if let Err(exceeded) = quotas::check(tx, command) {
-        tx.was_previous_accepted = false;
-        return Reply::Rejected(exceeded.into());
     }
     let result = match command {
         Command::Form { id, name, founders } => membership::form(tx, *id, name, founders),
@@ -88,13 +69,19 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::Claim {
             client,
             expected_epoch,
-        } => clients::claim(tx, client, *expected_epoch, None),
+        } => tx.with_client(client, |tx, client| {
+            clients::claim(tx, client, *expected_epoch, None)
+        }),
         Command::ClaimWithWill {
             client,
             will,
             expected_epoch,
-        } => clients::claim(tx, client, *expected_epoch, Some(will)),
-        Command::Release { client, epoch } => clients::release(tx, client, *epoch),
+        } => tx.with_client(client, |tx, client| {
+            clients::claim(tx, client, *expected_epoch, Some(will))
+        }),
+        Command::Release { client, epoch } => {
+            tx.with_client(client, |tx, client| clients::release(tx, client, *epoch))
+        }
         Command::Retain {
             topic,
             message,
@@ -134,24 +121,34 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::TakeWill { id } => clients::take_will(tx, id),
         Command::RemoveWill { id } => clients::remove_will(tx, id),
         Command::OfferWills { to } => clients::offer_wills(tx, *to),
-        Command::Kick { client } => clients::kick(tx, client),
-        Command::ClaimSession { client, request } => sessions::claim_session(tx, client, request),
-        Command::Subscribe { client, request } => sessions::subscribe(tx, client, request),
+        Command::Kick { client } => tx.with_client(client, |tx, client| clients::kick(tx, client)),
+        Command::ClaimSession { client, request } => tx.with_client(client, |tx, client| {
+            sessions::claim_session(tx, client, request)
+        }),
+        Command::Subscribe { client, request } => tx.with_client(client, |tx, client| {
+            sessions::subscribe(tx, client, request)
+        }),
         Command::Unsubscribe {
             client,
             epoch,
             filter,
-        } => sessions::unsubscribe(tx, client, *epoch, filter),
+        } => tx.with_client(client, |tx, client| {
+            sessions::unsubscribe(tx, client, *epoch, filter)
+        }),
         Command::CommitCursors {
             client,
             epoch,
             checkpoint,
-        } => sessions::commit_cursors(tx, client, *epoch, checkpoint),
+        } => tx.with_client(client, |tx, client| {
+            sessions::commit_cursors(tx, client, *epoch, checkpoint)
+        }),
         Command::LeaveSession {
             client,
             epoch,
             expiry_s,
-        } => sessions::leave_session(tx, client, *epoch, *expiry_s),
+        } => tx.with_client(client, |tx, client| {
+            sessions::leave_session(tx, client, *epoch, *expiry_s)
+        }),
         Command::CommitReportedCursors { cursors } => {
             sessions::commit_reported_cursors(tx, cursors)
         }

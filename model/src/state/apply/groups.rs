@@ -10,13 +10,13 @@
 
 use crate::access::UserName;
 use crate::ids::{NodeId, Timestamp};
-use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::group::LoggedGroup;
 use crate::session::reader_id::ReaderId;
 use crate::session::{Cursor, PersistentSubscription, is_logged_for_group};
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::apply::{quotas, routes_and_retained, sessions};
+use crate::state::clients::Client;
 use crate::state::ended_readers::EndedReader;
 use crate::state::reply::Reply;
 use crate::topic::filter::TopicFilter;
@@ -70,21 +70,28 @@ pub(super) fn remove_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> Co
 /// Whether the group is logged but has no members of any kind.
 fn is_abandoned(tx: &Transaction<'_>, filter: &TopicFilter) -> bool {
     tx.view.has_route(NodeId::LOG, filter)
-        && !tx.core.sessions.has_extra_refs(NodeId::LOG, filter)
+        && !has_persistent_members(tx, filter)
         && nodes_with_route(tx, filter).next().is_none()
+}
+
+fn has_persistent_members(tx: &Transaction<'_>, filter: &TopicFilter) -> bool {
+    let route_refs = &tx.core.clients.stored.route_refs;
+    route_refs.has_extra(NodeId::LOG, filter)
 }
 
 /// The nodes on which the group has members.
 fn nodes_with_route(tx: &Transaction<'_>, filter: &TopicFilter) -> impl Iterator<Item = NodeId> {
-    let nodes = tx.view.members().map(|member| member.id);
-    nodes.filter(move |node| tx.view.has_route(*node, filter))
+    let holders = tx.view.tables.routes.holders_of(filter);
+    holders
+        .map(|holder| holder.node)
+        .filter(|node| node.is_real_node())
 }
 
 /// Joins or leaves the group for `filter` after a client's subscription changed from `old` to
 /// `new`.
 pub(super) fn update_group_membership(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     filter: &TopicFilter,
     old: Option<PersistentSubscription>,
     new: Option<PersistentSubscription>,
@@ -99,17 +106,17 @@ pub(super) fn update_group_membership(
     }
 }
 
-fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
+fn join_group(tx: &mut Transaction<'_>, client: &Client, filter: &TopicFilter) {
     if tx.core.rows.groups.contains(filter) {
         // If the last persistent member left earlier, the group is due to expire: keep it.
         tx.core
             .update_group(filter, |group| group.expires = Timestamp::NEVER);
     } else {
-        let member = tx.core.rows.sessions.get(client);
+        let member = client.session.as_ref();
         let group = LoggedGroup {
             user: member.and_then(|member| member.user.clone()),
             since: tx.revision,
-            cursors: CompactCursors::new(&initial_cursors(tx, client)),
+            cursors: CompactCursors::new(&initial_cursors(client)),
             expires: Timestamp::NEVER,
         };
         create_group(tx, filter, group);
@@ -119,8 +126,8 @@ fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter)
 
 /// A new group's cursors: those of its first persistent member, which are known not to be past the
 /// end of the log.
-fn initial_cursors(tx: &Transaction<'_>, client: &ClientId) -> Vec<Cursor> {
-    let member = tx.core.rows.sessions.get(client);
+fn initial_cursors(client: &Client) -> Vec<Cursor> {
+    let member = client.session.as_ref();
     let cursors = member
         .into_iter()
         .flat_map(|session| session.cursors.iter());
@@ -163,7 +170,7 @@ fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
 /// last persistent member, so the group becomes due to expire.
 fn leave_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
     sessions::remove_route_ref(tx, NodeId::LOG, filter);
-    if !tx.core.sessions.has_extra_refs(NodeId::LOG, filter) {
+    if !has_persistent_members(tx, filter) {
         let time = tx.time;
         tx.core.update_group(filter, |group| group.expires = time);
     }

@@ -1,4 +1,4 @@
-//! Checks claims and subscriptions against the quotas before their handlers run. The tables keep
+//! Checks claims and subscriptions against the quotas before anything is changed. The tables keep
 //! the usage up to date as rows come and go.
 
 use crate::access::UserName;
@@ -12,20 +12,9 @@ use crate::session::{
     PersistentSession, PersistentSubscription, SessionRequest, Subscription, is_logged_for_group,
 };
 use crate::state::apply::transaction::Transaction;
-use crate::state::command::Command;
+use crate::state::clients::Client;
 use crate::topic::filter::TopicFilter;
 use crate::topic::shape::Shape;
-
-pub(super) fn check(tx: &Transaction<'_>, command: &Command) -> Result<(), Exceeded> {
-    match command {
-        Command::ClaimWithWill { client, will, .. } => check_will(tx, client, will),
-        Command::ClaimSession { client, request } => check_claim(tx, client, request),
-        Command::Subscribe { client, request } => {
-            check_subscription(tx, client, &request.subscription)
-        }
-        _ => Ok(()),
-    }
-}
 
 /// Checks only the ceiling. A route serves all subscribers on its node, so the brokers enforce the
 /// principals' shares.
@@ -43,54 +32,59 @@ pub(super) fn check_new_group(tx: &Transaction<'_>, filter: &TopicFilter) -> Res
 
 /// Checks that the quota of sessions has room for a group's row of `size` bytes.
 pub(super) fn check_group_row(tx: &Transaction<'_>, size: usize) -> Result<(), Exceeded> {
-    let total = tx.core.sessions.bytes.total() + size as u64;
+    let total = tx.core.clients.stored.session_bytes.total() + size as u64;
     (tx.view.quotas()).check_growth(Resource::SessionBytes, total, size as u64)
 }
 
-fn check_claim(
+pub(super) fn check_claim(
     tx: &Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     request: &SessionRequest,
 ) -> Result<(), Exceeded> {
     let user = request.user.as_ref().map(UserName::as_str);
-    let owner = tx.core.owner(client);
+    let owner = client.owner.as_ref();
     if let Some(user) = user
         && owner.is_none_or(|owner| owner.user() != Some(user))
     {
-        let clients = tx.core.clients.of(user) + 1;
+        let clients = tx.core.clients.stored.owned.of(user) + 1;
         (tx.view.quotas()).check(Resource::ClientsPerPrincipal, Scope::Ceiling, clients)?;
     }
     if let Some(will) = &request.will {
-        check_will(tx, client, will)?;
+        check_will(tx, &client.id, will)?;
     }
     let may_create = request.expiry_s > 0 || request.has_local_state;
-    if may_create && !tx.core.rows.sessions.contains(client) {
-        let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len();
-        check_session_growth(tx, user, client, size)?;
+    if may_create && client.session.is_none() {
+        let size = PersistentSession::min_size(&client.id);
+        check_session_growth(tx, user, &client.id, size)?;
     }
     Ok(())
 }
 
 /// A will that is no larger than the one it replaces is always accepted.
-fn check_will(tx: &Transaction<'_>, client: &ClientId, will: &Will) -> Result<(), Exceeded> {
-    let size = will.row_size(client) as u64;
-    let freed = tx.core.will(client).map_or(0, |stored| stored.size(client)) as u64;
+pub(super) fn check_will(
+    tx: &Transaction<'_>,
+    client: &ClientId,
+    will: &Will,
+) -> Result<(), Exceeded> {
+    let (user, size) = will.charge(client);
+    let replaced = tx.core.client_table().will_bytes(client);
+    let freed = replaced.map_or(0, |bytes| Will::row_size(client, bytes)) as u64;
     if size <= freed {
         return Ok(());
     }
-    let usage = &tx.core.will_bytes;
+    let usage = &tx.core.clients.stored.will_bytes;
     let growth = size - freed;
-    let own = will.user().map_or(size, |user| usage.of(user) + growth);
+    let own = user.map_or(size, |user| usage.of(user) + growth);
     (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
 }
 
-fn check_subscription(
+pub(super) fn check_subscription(
     tx: &Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     subscription: &Subscription,
+    previous: Option<PersistentSubscription>,
 ) -> Result<(), Exceeded> {
     let filter = &subscription.filter;
-    let previous = tx.core.subscription(client, filter);
     let needs_routes = subscription.is_logged() || is_logged_for_group(filter, subscription.params);
     if needs_routes && previous.is_none_or(|previous| previous.params.qos < subscription.params.qos)
     {
@@ -102,23 +96,22 @@ fn check_subscription(
     if previous.is_some() {
         return Ok(());
     }
-    let shapes = &tx.core.sessions.complex_shapes;
+    let shapes = &tx.core.clients.totals.complex_shapes;
     if Shape::if_complex(filter.pattern()).is_some_and(|shape| !shapes.contains(&shape)) {
-        let is_first = || is_small_and_simple(tx, client);
+        let is_first = || is_small_and_simple(tx, &client.id);
         (tx.view.quotas()).check_new_shape(shapes.complex_count(), is_first)?;
     }
-    let session = tx.core.rows.sessions.get(client);
-    let size = PersistentSubscription::size(client, filter);
-    check_session_growth(tx, session.and_then(PersistentSession::user), client, size)
+    let (user, size) = client.subscription_charge(filter);
+    check_session_growth(tx, user, &client.id, size as usize)
 }
 
 /// Whether the session has no complex shape. A large session is assumed to have one, which bounds
 /// the work.
 fn is_small_and_simple(tx: &Transaction<'_>, client: &ClientId) -> bool {
-    let mut subscriptions = tx.core.subscriptions_of(client);
+    let mut subscriptions = tx.core.client_table().subscriptions(client);
     let mut bytes = 0;
-    subscriptions.all(|Subscription { filter, .. }| {
-        bytes += PersistentSubscription::size(client, &filter) as u64;
+    subscriptions.all(|(filter, _)| {
+        bytes += PersistentSubscription::size(client, filter.as_str().len()) as u64;
         bytes <= SMALL_USAGE_BYTES && Shape::if_complex(filter.pattern()).is_none()
     })
 }
@@ -129,7 +122,7 @@ fn check_session_growth(
     client: &ClientId,
     growth: usize,
 ) -> Result<(), Exceeded> {
-    let usage = &tx.core.sessions.bytes;
+    let usage = &tx.core.clients.stored.session_bytes;
     let quotas = tx.view.quotas();
     let total = usage.total() + growth as u64;
     let mut own = user.map_or(0, |user| usage.of(user)) + growth as u64;
@@ -140,12 +133,8 @@ fn check_session_growth(
             .check(Resource::SessionBytes, Scope::Reserve, total)
             .is_err()
     {
-        let mut subscriptions = tx.core.subscriptions_of(client);
-        while own <= SMALL_USAGE_BYTES
-            && let Some(subscription) = subscriptions.next()
-        {
-            own += PersistentSubscription::size(client, &subscription.filter) as u64;
-        }
+        let limit = SMALL_USAGE_BYTES as usize;
+        own += tx.core.client_table().subscription_bytes(client, limit) as u64;
     }
     quotas.check_growth(Resource::SessionBytes, total, own)
 }

@@ -1,6 +1,5 @@
 //! Command handlers for routes and retained messages.
 
-use crate::retained::replaced::RetainedId;
 use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
@@ -61,18 +60,8 @@ fn keep_if_unacknowledged(tx: &mut Transaction<'_>, topic: &TopicName) {
         return;
     };
     let id = (topic.clone(), retained.revision);
-    if tx.core.sessions.is_unacknowledged(&id) && tx.view.has_room_to_keep(topic, retained) {
+    if tx.core.clients.totals.is_unacknowledged(&id) && tx.view.has_room_to_keep(topic, retained) {
         let topic = topic.clone();
         tx.emit(Change::RetainedKept { topic });
-    }
-}
-
-/// Removes those of the kept messages `ids` that no session refers to any more.
-pub(super) fn release_replaced(tx: &mut Transaction<'_>, ids: Vec<RetainedId>) {
-    for id in ids {
-        if tx.view.tables.replaced.contains(&id) && !tx.core.sessions.is_unacknowledged(&id) {
-            let (topic, revision) = id;
-            tx.emit(Change::RetainedReleased { topic, revision });
-        }
     }
 }

@@ -10,9 +10,9 @@
 //! claim gives a principal a session.
 
 use crate::access::UserName;
-use crate::session::client_id::ClientId;
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::Transaction;
+use crate::state::clients::Client;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
 use crate::state::view::ClusterView;
@@ -27,8 +27,8 @@ const MAX_BYTES_PER_ENTRY: usize = 1024 * 1024;
 
 /// Drops the sessions that `user` got before this entry.
 pub(super) fn drop_sessions(tx: &mut Transaction<'_>, user: &UserName) {
-    let by_user = &tx.core.sessions.by_user;
-    if by_user.oldest_before(user, tx.revision).is_some() {
+    let clients = tx.core.client_table();
+    if clients.oldest_session_before(user, tx.revision).is_some() {
         tx.core.rows.session_drops.insert(user.clone(), tx.revision);
     }
 }
@@ -62,22 +62,24 @@ pub(in crate::state) fn sweep(tx: &mut Transaction<'_>) {
         && let Some((user, before)) = tx.core.rows.session_drops.first()
     {
         rows += 1;
-        let Some(client) = tx.core.sessions.by_user.oldest_before(user, *before) else {
+        let Some(client) = tx.core.client_table().oldest_session_before(user, *before) else {
             tx.core.rows.session_drops.pop_first();
             continue;
         };
-        bytes += client.as_str().len() + tx.core.subscription_bytes(&client, MAX_BYTES_PER_ENTRY);
-        rows += delete(tx, &client);
+        bytes += client.as_str().len()
+            + tx.core
+                .client_table()
+                .subscription_bytes(&client, MAX_BYTES_PER_ENTRY);
+        rows += tx.with_client(&client, delete);
     }
 }
 
 /// Deletes a session, and tells its owner to discard its copy. Returns the number of subscriptions.
-fn delete(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
-    tx.core.release_if_orphan(client, &tx.view.tables, tx.time);
+fn delete(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
     let subscriptions = sessions::delete_session(tx, client);
-    if let Some(owner) = tx.core.owner(client).cloned() {
+    if let Some(owner) = &client.owner {
         let notice = Notice::Kicked {
-            client: client.clone(),
+            client: client.id.clone(),
             epoch: owner.epoch,
         };
         tx.notices.push((owner.node, notice));

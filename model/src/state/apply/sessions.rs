@@ -15,12 +15,11 @@
 //!   whole. The owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 
+use crate::access::UserName;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::rules;
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
-use crate::retained::replaced::RetainedId;
-use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::reactor_cursor::{ReactorCursor, ReactorId};
 use crate::session::reader_id::ReaderId;
@@ -31,8 +30,9 @@ use crate::session::{
     is_logged_for_group,
 };
 use crate::state::apply::transaction::{CommandResult, Transaction};
-use crate::state::apply::{clients, groups, routes_and_retained, session_drops};
+use crate::state::apply::{clients, groups, quotas, routes_and_retained, session_drops};
 use crate::state::change::Change;
+use crate::state::clients::Client;
 use crate::state::ended_readers::EndedReader;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
@@ -50,11 +50,11 @@ const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 /// `HandoverPending`, the sender must claim again once the handover has finished.
 pub(super) fn claim_session(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     request: &SessionRequest,
 ) -> CommandResult {
     let user = request.user.as_ref();
-    let will = request.will.as_ref();
+    quotas::check_claim(tx, client, request)?;
     if let Some(user) = user {
         session_drops::drop_if_removed(tx, user);
     }
@@ -62,52 +62,58 @@ pub(super) fn claim_session(
     if let Some(holder) = clients::request_handover(tx, client, request.expected) {
         return Ok(Reply::HandoverPending { holder });
     }
-    let existing = tx.core.rows.sessions.get(client);
-    let existing = existing
-        .filter(|session| !tx.core.has_session_ended(session, tx.time))
-        .cloned();
-    let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
+    let existing = client.session.as_ref();
+    let existing = existing.filter(|session| !tx.core.has_session_ended(session, tx.time));
     // The sender's copy in memory is valid only if the epoch has not changed since.
-    let origin_has_session =
-        request.has_local_state && existing_epoch.is_some() && existing_epoch == request.expected;
+    let origin_has_session = request.has_local_state
+        && existing.is_some_and(|session| Some(session.epoch) == request.expected);
     // A session with an expiry interval of zero ends with its connection, so only a node that
     // still holds it can resume it.
-    let resumed = existing
-        .filter(|resumed| !request.clean_start && (origin_has_session || resumed.expiry_s > 0));
-    let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
+    let resumes = !request.clean_start
+        && existing.is_some_and(|session| origin_has_session || session.expiry_s > 0);
     // The sender also still owns the client, so no subscriptions or routes have to move.
-    let resumes_in_place = resumed.is_some()
-        && origin_has_session
-        && tx.core.reader_node(client) == Some(tx.origin.node);
+    let resumes_in_place =
+        resumes && origin_has_session && client.reader_node() == Some(tx.origin.node);
     clients::check_claim(tx, client, request.expected, !resumes_in_place)?;
-    // The subscriptions to return to the sender, which needs them unless it has a valid copy.
-    let subscriptions = if resumed.is_some() && !origin_has_session {
-        tx.core.subscriptions_of(client).collect()
-    } else {
-        Vec::new()
-    };
-    // Without a session to resume, a new one is needed only if it would outlive the connection. A
-    // sender with local state is already serving the session, which is therefore created again.
-    let needs_session = request.expiry_s > 0 || request.has_local_state;
-    if resumed.is_none() {
+    if !resumes {
         replace_session(tx, client);
+        // A new session is needed only if it would outlive the connection. A sender with local state
+        // is already serving the session, which is therefore created again.
+        if request.expiry_s == 0 && !request.has_local_state {
+            let will = request.will.as_ref();
+            return Ok(clients::grant_without_session(tx, client, user, will));
+        }
     }
-    if resumed.is_none() && !needs_session {
-        return Ok(clients::grant_without_session(tx, client, user, will));
+    let mut subscriptions = Vec::new();
+    if resumes && !resumes_in_place {
+        subscriptions.extend(tx.core.client_table().subscriptions(&client.id));
     }
-    for subscription in subscriptions
-        .iter()
-        .filter(|subscription| !subscription.is_logged())
-    {
-        // Give the new owner its own route for each subscription that is not logged, so that
-        // messages reach it as soon as the client is connected. If the route limit is reached,
-        // the owner gets the error later, when it adds the route itself.
-        let _ = routes_and_retained::add_route(tx, &subscription.filter);
+    move_reader_routes(tx, client, &subscriptions);
+    let mut grant = grant_session(tx, client, request);
+    if !origin_has_session {
+        hand_over_subscriptions(tx, &mut grant, subscriptions);
     }
-    let previous_reader = tx.core.reader_node(client);
-    let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
-    let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
-    tx.core.rows.reactor_cursors.detach(&mut session);
+    Ok(Reply::SessionClaimed(grant))
+}
+
+/// Makes the sender the owner of the client's session, which is created if there is none.
+fn grant_session(
+    tx: &mut Transaction<'_>,
+    client: &mut Client,
+    request: &SessionRequest,
+) -> SessionGrant {
+    let user = request.user.as_ref();
+    let user_name = user.map(UserName::as_str);
+    let previous_epoch = client.session.as_ref().map(|session| session.epoch);
+    let previous_reader = client.reader_node();
+    if client.session.is_some() && client.session_user() != user_name {
+        tx.core.clients.transfer_subscriptions(client, user_name);
+    }
+    let (epoch, will) = clients::transfer_ownership(tx, client, user, request.will.as_ref());
+    let session = client
+        .session
+        .get_or_insert_with(|| new_session(tx, &request.cursors));
+    tx.core.rows.reactor_cursors.detach(session);
     // A session that is still connected elsewhere has a suspended owner, and no final checkpoint.
     if session.expires.is_none() && previous_reader != Some(tx.origin.node) {
         session.mark_owner_lost(tx.time);
@@ -119,48 +125,45 @@ pub(super) fn claim_session(
     session.epoch = epoch;
     session.expiry_s = request.expiry_s;
     session.expires = None;
-    let grant = SessionGrant {
+    SessionGrant {
         epoch,
         session: session.id,
         previous_epoch,
         checkpoint: session.checkpoint(),
         sent_until: session.sent_until,
-        replays: unfinished_replays(tx, client, &session, &subscriptions),
-        subscriptions,
-        will: previous_will,
-    };
-    tx.core.set_session(client, session);
-    if previous_reader != Some(tx.origin.node) {
-        if let Some(previous_reader) = previous_reader {
-            remove_reader_routes(tx, client, previous_reader);
-        }
-        add_reader_routes(tx, client, tx.origin.node);
+        subscriptions: Vec::new(),
+        replays: Vec::new(),
+        will,
     }
-    Ok(Reply::SessionClaimed(grant))
 }
 
-/// The replays of `subscriptions` that the session's checkpoint has not passed, in order.
-fn unfinished_replays(
-    tx: &Transaction<'_>,
-    client: &ClientId,
-    session: &PersistentSession,
-    subscriptions: &[Subscription],
-) -> Vec<ReplayKey> {
-    let replay = session.replay.as_ref();
-    let Some(position) = replay.and_then(|replay| replay.position.as_ref()) else {
-        return Vec::new();
-    };
-    let keys = subscriptions
-        .iter()
-        .filter_map(|Subscription { filter, .. }| {
-            Some(ReplayKey {
-                requested_at: tx.core.subscription(client, filter)?.retained_requested_at,
+/// Adds the subscriptions to the grant of a sender that has no valid copy of them, along with the
+/// replays that the session's checkpoint has not passed.
+fn hand_over_subscriptions(
+    tx: &mut Transaction<'_>,
+    grant: &mut SessionGrant,
+    subscriptions: Vec<(TopicFilter, PersistentSubscription)>,
+) {
+    let replay = grant.checkpoint.replay.as_ref();
+    let position = replay.and_then(|replay| replay.position.as_ref());
+    for (filter, row) in subscriptions {
+        if !is_logged(&filter, row.params) {
+            // Messages must reach the new owner as soon as the client is connected. If the route
+            // limit is reached, the owner gets the error later, when it adds the route itself.
+            let _ = routes_and_retained::add_route(tx, &filter);
+        }
+        if let Some(position) = position {
+            let key = ReplayKey {
+                requested_at: row.retained_requested_at,
                 filter: filter.clone(),
-            })
-        });
-    let mut unfinished: Vec<ReplayKey> = keys.filter(|key| *key >= position.key).collect();
-    unfinished.sort_unstable();
-    unfinished
+            };
+            if key >= position.key {
+                grant.replays.push(key);
+            }
+        }
+        grant.subscriptions.push(row.with_filter(filter));
+    }
+    grant.replays.sort_unstable();
 }
 
 /// An offline session with a new ID, which has no user and never expires.
@@ -180,16 +183,32 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
     }
 }
 
-fn add_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeId) {
-    let logged: Vec<TopicFilter> = tx.core.logged_filters(client).collect();
-    for filter in logged {
-        add_route_ref(tx, node.reader(), &filter);
+/// Moves the references to reader routes from the client's owner, if any, to the sender.
+fn move_reader_routes(
+    tx: &mut Transaction<'_>,
+    client: &Client,
+    subscriptions: &[(TopicFilter, PersistentSubscription)],
+) {
+    let previous = client.reader_node();
+    if previous == Some(tx.origin.node) {
+        return;
+    }
+    for (filter, row) in subscriptions {
+        if is_logged(filter, row.params) {
+            if let Some(previous) = previous {
+                remove_route_ref(tx, previous.reader(), filter);
+            }
+            add_route_ref(tx, tx.origin.node.reader(), filter);
+        }
     }
 }
 
-fn remove_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeId) {
-    let logged: Vec<TopicFilter> = tx.core.logged_filters(client).collect();
-    for filter in logged {
+fn remove_reader_routes(tx: &mut Transaction<'_>, client: &Client) {
+    let Some(node) = client.reader_node() else {
+        return;
+    };
+    let logged: Vec<_> = tx.core.client_table().logged_filters(&client.id).collect();
+    for (filter, _) in logged {
         remove_route_ref(tx, node.reader(), &filter);
     }
 }
@@ -198,12 +217,9 @@ fn remove_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeI
 /// first reference.
 pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
     if tx.view.has_route(holder, filter) {
-        tx.core.sessions.add_extra_ref(holder, filter);
+        tx.core.clients.stored.route_refs.add_extra(holder, filter);
     } else {
-        let origin = Origin {
-            node: holder,
-            incarnation: Incarnation::default(),
-        };
+        let origin = Origin::of_pseudo_node(holder);
         let filter = filter.clone();
         tx.emit(Change::RouteAdded { origin, filter });
     }
@@ -211,7 +227,9 @@ pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &T
 
 /// Removes a reference to a route, deleting the route if it was the last.
 pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
-    if !tx.core.sessions.remove_extra_ref(holder, filter) && tx.view.has_route(holder, filter) {
+    debug_assert!(tx.view.has_route(holder, filter));
+    let route_refs = &mut tx.core.clients.stored.route_refs;
+    if !route_refs.remove_extra(holder, filter) {
         if holder == NodeId::LOG && tx.view.refuses_filter(filter) {
             let alarm = LogAlarm::RefusedFilter(filter.clone());
             tx.emit(Change::AlarmCleared(alarm));
@@ -223,12 +241,12 @@ pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter:
 }
 
 /// Checks that the sender owns the client under `epoch` and that the session exists.
-fn check_owner(tx: &Transaction<'_>, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
-    let owner = tx.core.owner(client);
+fn check_owner(tx: &Transaction<'_>, client: &Client, epoch: Epoch) -> Result<(), Rejection> {
+    let owner = client.owner.as_ref();
     if rules::is_fenced(owner, tx.origin, epoch) {
         return Err(clients::claim_lost(owner));
     }
-    if tx.core.rows.sessions.contains(client) {
+    if client.session.is_some() {
         Ok(())
     } else {
         Err(Rejection::NoSuchClient)
@@ -240,12 +258,13 @@ fn check_owner(tx: &Transaction<'_>, client: &ClientId, epoch: Epoch) -> Result<
 /// the subscription changes kind (logged, logged for a group, or neither).
 pub(super) fn subscribe(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     request: &SubscriptionRequest,
 ) -> CommandResult {
     check_owner(tx, client, request.epoch)?;
     let Subscription { filter, params, .. } = &request.subscription;
-    let previous = tx.core.subscription(client, filter);
+    let previous = tx.core.client_table().subscription(&client.id, filter);
+    quotas::check_subscription(tx, client, &request.subscription, previous)?;
     let was_logged = previous.is_some_and(|previous| is_logged(filter, previous.params));
     let is_logged = is_logged(filter, *params);
     let was_for_group =
@@ -263,9 +282,11 @@ pub(super) fn subscribe(
         since: unchanged.map_or(tx.revision, |previous| previous.since),
         params: *params,
     };
-    tx.core.set_subscription(client, filter, subscription);
+    tx.core
+        .clients
+        .replace_subscription(client, filter, Some(subscription));
     groups::update_group_membership(tx, client, filter, previous, Some(subscription));
-    let reader = tx.core.reader_node(client).map(NodeId::reader);
+    let reader = client.reader_node().map(NodeId::reader);
     for holder in [NodeId::LOG].into_iter().chain(reader) {
         match (was_logged, is_logged) {
             (false, true) => add_route_ref(tx, holder, filter),
@@ -280,7 +301,7 @@ pub(super) fn subscribe(
 
 pub(super) fn unsubscribe(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &Client,
     epoch: Epoch,
     filter: &TopicFilter,
 ) -> CommandResult {
@@ -289,12 +310,12 @@ pub(super) fn unsubscribe(
     Ok(Reply::Done)
 }
 
-fn drop_subscription(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
-    let removed = tx.core.remove_subscription(client, filter);
+fn drop_subscription(tx: &mut Transaction<'_>, client: &Client, filter: &TopicFilter) {
+    let removed = tx.core.clients.replace_subscription(client, filter, None);
     groups::update_group_membership(tx, client, filter, removed, None);
     if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
         remove_route_ref(tx, NodeId::LOG, filter);
-        if let Some(node) = tx.core.reader_node(client) {
+        if let Some(node) = client.reader_node() {
             remove_route_ref(tx, node.reader(), filter);
         }
     }
@@ -303,31 +324,21 @@ fn drop_subscription(tx: &mut Transaction<'_>, client: &ClientId, filter: &Topic
 /// Stores a checkpoint from the session's owner.
 pub(super) fn commit_cursors(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     epoch: Epoch,
     checkpoint: &SessionCheckpoint,
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
-    tx.core.stop_following(client);
-    let time = tx.time;
-    let origin = tx.origin;
-    let follows = checkpoint
-        .follows
-        .map(|reactor| Box::new(ReactorId { origin, reactor }));
-    let unacknowledged = unacknowledged_retained(tx, client);
-    tx.core.update_session(client, |session| {
-        session.apply_checkpoint(checkpoint, time);
-        session.follows = follows.filter(|_| session.expires.is_none());
-    });
-    routes_and_retained::release_replaced(tx, unacknowledged);
+    let session = client.session.as_mut().ok_or(Rejection::NoSuchClient)?;
+    tx.core.rows.reactor_cursors.detach(session);
+    session.apply_checkpoint(checkpoint, tx.time);
+    if session.expires.is_none() {
+        let origin = tx.origin;
+        session.follows = checkpoint
+            .follows
+            .map(|reactor| ReactorId { origin, reactor });
+    }
     Ok(Reply::Done)
-}
-
-fn unacknowledged_retained(tx: &Transaction<'_>, client: &ClientId) -> Vec<RetainedId> {
-    let session = tx.core.rows.sessions.get(client);
-    session.map_or_else(Vec::new, |session| {
-        session.unacknowledged_retained().collect()
-    })
 }
 
 /// Commits the progress of all sessions that follow one of the sender's reactors.
@@ -364,27 +375,25 @@ pub(super) fn commit_reported_cursors(
 /// that is waiting for a handover. If `expiry_s` is `None`, the sender gives up ownership too.
 pub(super) fn leave_session(
     tx: &mut Transaction<'_>,
-    client: &ClientId,
+    client: &mut Client,
     epoch: Epoch,
     expiry_s: Option<u32>,
 ) -> CommandResult {
-    let owner = tx.core.owner(client);
+    let owner = client.owner.as_ref();
     if rules::is_fenced(owner, tx.origin, epoch) {
         return Err(clients::claim_lost(owner));
     }
     let time = tx.time;
-    let waiters = clients::disconnect(tx, client);
-    tx.core.stop_following(client);
-    tx.core.update_session(client, |session| {
+    let waiters = clients::disconnect(client);
+    if let Some(session) = &mut client.session {
+        tx.core.rows.reactor_cursors.detach(session);
         if expiry_s.is_some() || session.expires.is_none() {
             session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
             session.start_expiry(time);
         }
-    });
+    }
     if expiry_s.is_none() {
-        if let Some(reader) = tx.core.reader_node(client) {
-            remove_reader_routes(tx, client, reader);
-        }
+        remove_reader_routes(tx, client);
         // Leaves the client without an owner, and starts the delay of its will.
         tx.core.abandon(client, time);
     }
@@ -402,7 +411,10 @@ pub(super) fn advance_cursors(
     let epoch = Epoch::new(tx.revision);
     for (reader, next) in readers {
         match reader {
-            ReaderId::Session(client) => tx.core.update_session(client, |session| {
+            ReaderId::Session(client) => tx.with_client(client, |_, client| {
+                let Some(session) = &mut client.session else {
+                    return;
+                };
                 let has_moved = session.cursors.skip_to(shard, *next);
                 // A new epoch invalidates the owner's copy of an offline session. The owner cannot
                 // have this epoch already: a claim in this entry would have connected the session.
@@ -426,21 +438,17 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
     let mut bytes = 0;
     while rows < MAX_EXPIRED_ROWS
         && bytes < MAX_EXPIRED_BYTES
-        && let Some(client) = tx.core.sessions.oldest_expired(cutoff).cloned()
+        && let Some(client) = tx.core.client_table().oldest_expired(cutoff)
     {
-        bytes += client.as_str().len() + tx.core.subscription_bytes(&client, MAX_EXPIRED_BYTES);
-        rows += 1 + delete_session(tx, &client);
-        if let Some(owner) = tx.core.owner(&client).cloned() {
-            let client = client.clone();
-            let epoch = owner.epoch;
-            tx.notices
-                .push((owner.node, Notice::Kicked { client, epoch }));
-        }
-        tx.core.abandon(&client, tx.time);
+        bytes += client.as_str().len()
+            + tx.core
+                .client_table()
+                .subscription_bytes(&client, MAX_EXPIRED_BYTES);
+        rows += 1 + tx.with_client(&client, expire_session);
     }
     while rows < MAX_EXPIRED_ROWS
         && bytes < MAX_EXPIRED_BYTES
-        && let Some(filter) = tx.core.sessions.oldest_expired_group(cutoff).cloned()
+        && let Some(filter) = tx.core.oldest_expired_group(cutoff).cloned()
     {
         rows += 1;
         // Deleting a group removes two routes, whose filters are streamed to the replicants.
@@ -450,10 +458,24 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
     Ok(Reply::Done)
 }
 
+/// Returns the number of subscriptions deleted.
+fn expire_session(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
+    let subscriptions = delete_session(tx, client);
+    if let Some(owner) = &client.owner {
+        let notice = Notice::Kicked {
+            client: client.id.clone(),
+            epoch: owner.epoch,
+        };
+        tx.notices.push((owner.node, notice));
+    }
+    tx.core.abandon(client, tx.time);
+    subscriptions
+}
+
 /// Deletes the session of a client that connects without resuming it. The backlog counts as lost
 /// only if the client had no choice.
-pub(super) fn replace_session(tx: &mut Transaction<'_>, client: &ClientId) {
-    let session = tx.core.rows.sessions.get(client);
+pub(super) fn replace_session(tx: &mut Transaction<'_>, client: &mut Client) {
+    let session = client.session.as_ref();
     if session.is_some_and(|session| tx.core.has_session_ended(session, tx.time)) {
         record_lost_backlog(tx, client);
     }
@@ -462,44 +484,40 @@ pub(super) fn replace_session(tx: &mut Transaction<'_>, client: &ClientId) {
 
 /// Deletes a session and its subscriptions, but leaves the client's ownership unchanged.
 /// Returns the number of subscriptions deleted.
-pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
+pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
     record_lost_backlog(tx, client);
     remove_session(tx, client)
 }
 
 /// Leaves what the shards need to count the backlog of an offline session. The cursors of a
 /// connected one do not show its progress.
-fn record_lost_backlog(tx: &mut Transaction<'_>, client: &ClientId) {
-    let Some(session) = tx.core.rows.sessions.get(client) else {
+fn record_lost_backlog(tx: &mut Transaction<'_>, client: &Client) {
+    let Some(session) = client.session.as_ref() else {
         return;
     };
     let Some(expires) = session.expires else {
         return;
     };
-    let subscriptions = tx.core.subscriptions_of(client);
-    let logged = subscriptions.filter(Subscription::is_logged);
     let ended = EndedReader {
-        reader: ReaderId::Session(client.clone()),
+        reader: ReaderId::Session(client.id.clone()),
         revision: tx.revision,
         time: expires.min(tx.time),
         cursors: session.cursors.clone(),
-        filters: logged.map(|logged| (logged.filter, logged.since)).collect(),
+        filters: tx.core.client_table().logged_filters(&client.id).collect(),
     };
     if !ended.filters.is_empty() {
         tx.core.ended_readers.push(ended);
     }
 }
 
-fn remove_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
-    if !tx.core.rows.sessions.contains(client) {
+fn remove_session(tx: &mut Transaction<'_>, client: &mut Client) -> usize {
+    if client.session.is_none() {
         return 0;
     }
-    let subscriptions: Vec<Subscription> = tx.core.subscriptions_of(client).collect();
-    for subscription in &subscriptions {
-        drop_subscription(tx, client, &subscription.filter);
+    let subscriptions: Vec<_> = tx.core.client_table().subscriptions(&client.id).collect();
+    for (filter, _) in &subscriptions {
+        drop_subscription(tx, client, filter);
     }
-    let unacknowledged = unacknowledged_retained(tx, client);
-    tx.core.remove_session(client);
-    routes_and_retained::release_replaced(tx, unacknowledged);
+    client.session = None;
     subscriptions.len()
 }

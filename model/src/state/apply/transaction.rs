@@ -4,7 +4,9 @@ use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::Member;
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
 use crate::limits::CommandLimit;
+use crate::session::client_id::ClientId;
 use crate::state::change::Change;
+use crate::state::clients::Client;
 use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
@@ -47,6 +49,33 @@ impl Transaction<'_> {
         }
         self.view.apply_change(&change);
         self.changes.push(change);
+    }
+
+    /// Decodes the client's row, lets `update` change it, and stores it. `update` never sees an
+    /// orphan, and must not read the row from the table, which is outdated until it returns.
+    pub(super) fn with_client<T>(
+        &mut self,
+        id: &ClientId,
+        update: impl FnOnce(&mut Self, &mut Client) -> T,
+    ) -> T {
+        let stored = self.core.load_client(id, &self.view.tables, self.time);
+        let mut client = stored.clone();
+        let result = update(self, &mut client);
+        self.core.store_client(&stored, &client);
+        self.release_replaced_retained(&stored);
+        result
+    }
+
+    /// Removes the replaced retained messages that were kept only for the client's previous row.
+    fn release_replaced_retained(&mut self, previous: &Client) {
+        for id in previous.unacknowledged_retained() {
+            if self.view.tables.replaced.contains(&id)
+                && !self.core.clients.totals.is_unacknowledged(&id)
+            {
+                let (topic, revision) = id;
+                self.emit(Change::RetainedReleased { topic, revision });
+            }
+        }
     }
 
     /// Asserts the invariants of [`Member`] against the row that `member` replaces, if any.

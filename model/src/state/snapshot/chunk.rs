@@ -1,8 +1,9 @@
 //! The chunks of a snapshot of the Raft-replicated cluster state, and validation of their order.
-//! Between the header and the end, each chunk holds rows of one table, as key-value pairs.
+//! Between the header and the end, each chunk holds rows of one table, as key-value pairs or as
+//! packed pages.
 //!
 //! ```text
-//! Header Members* Routes* ... Subscriptions* End(digest)
+//! Header Members* RouteSlots? Routes* ... Clients* End(digest)
 //! ```
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,17 +25,15 @@ use crate::cluster::rebalance::Rebalance;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
-use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
+use crate::ids::{ApiKeyId, Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
-use crate::routing::route_table::RouteKey;
-use crate::session::client_id::ClientId;
+use crate::routing::route_table::Section;
 use crate::session::group::LoggedGroup;
-use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
-use crate::session::will::{StoredWill, TakenWill, WillId};
-use crate::session::{PersistentSession, PersistentSubscription};
+use crate::session::will::{TakenWill, WillId};
+use crate::state::clients::ClientMap;
 use crate::state::schema::AppliedRequest;
 use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
@@ -52,7 +51,9 @@ pub(in crate::state) enum Chunk<H> {
     Header(H),
     Members(Vec<(NodeId, Member)>),
     Hints(Vec<(NodeId, Hints)>),
-    Routes(Vec<(RouteKey, Incarnation)>),
+    /// Precedes the routes.
+    RouteSlots(Vec<Option<Origin>>),
+    Routes(Section, Vec<Vec<u8>>),
     Retained(Vec<(TopicName, Retained)>),
     Bans(Vec<(BanSubject, Ban)>),
     LogLayout(LogLayout),
@@ -61,7 +62,7 @@ pub(in crate::state) enum Chunk<H> {
     Rebalance(Rebalance),
     ClockOffset(ClockOffset),
     Settings(Vec<(String, String)>),
-    Owners(Vec<(ClientId, Owner)>),
+    Clients(ClientMap, Vec<Vec<u8>>),
     Tombstones(Vec<(NodeId, Revision)>),
     Requests(Vec<(NodeId, AppliedRequest)>),
     Tokens(Vec<(TokenId, Token)>),
@@ -71,10 +72,7 @@ pub(in crate::state) enum Chunk<H> {
         /// A hash of the state, which the restored state must match.
         digest: Digest,
     },
-    Wills(Vec<(ClientId, StoredWill)>),
     TakenWills(Vec<(WillId, TakenWill)>),
-    Sessions(Vec<(ClientId, PersistentSession)>),
-    Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
     Groups(Vec<(TopicFilter, LoggedGroup)>),
     /// Precedes the users and rules.
     Access(AccessHeader),

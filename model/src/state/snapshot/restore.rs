@@ -4,17 +4,16 @@
 use crate::access::tables::AccessTables;
 use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
-use crate::routing::route_index::RouteIndex;
-use crate::routing::route_table::RouteKey;
-use crate::session::client_id::ClientId;
+use crate::routing::route_table::RouteTable;
 use crate::state::Progress;
+use crate::state::client_check::check_clients;
+use crate::state::clients::{Clients, StoredClients};
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::snapshot::chunk::{
     CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkOrder, Header, HeaderV1, is_v1,
 };
-use crate::state::view::{ClusterView, ViewTables, is_held_by};
-use crate::topic::filter::TopicFilter;
+use crate::state::view::{ClusterView, ViewTables};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
@@ -33,11 +32,10 @@ pub enum RestoreError {
     Inconsistent { detail: String },
 }
 
-/// Rebuilds a view from the chunks of `ClusterState::view_snapshot` as they arrive. The route
-/// index grows with each chunk, so that no step takes time in proportion to the number of routes.
+/// Rebuilds a view from the chunks of `ClusterState::view_snapshot` as they arrive. No step
+/// takes time in proportion to the number of routes.
 pub struct RestoringView {
     restorer: Restorer,
-    index: Box<RouteIndex>,
     hash_seed: u64,
     local_node: NodeId,
 }
@@ -54,22 +52,17 @@ pub struct RestoredView {
 }
 
 impl RestoringView {
-    /// `hash_seed` seeds the route index, which omits the routes of `local_node`.
+    /// Lookups in the view will omit the routes of `local_node`.
     pub fn new(hash_seed: u64, local_node: NodeId) -> Self {
         Self {
             restorer: Restorer::default(),
-            index: Box::new(RouteIndex::new(hash_seed)),
             hash_seed,
             local_node,
         }
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        self.restorer.push(bytes, &mut |route| {
-            if !is_held_by(route.node, self.local_node) {
-                self.index.insert(&route.filter, route.node);
-            }
-        })
+        self.restorer.push(bytes)
     }
 
     /// Checks that the snapshot is complete and matches its digest.
@@ -83,7 +76,7 @@ impl RestoringView {
         }
         let mut view = ClusterView::from_tables(restorer.view, self.hash_seed);
         view.set_local_node(self.local_node);
-        view.set_route_index(*self.index);
+
         view.advance(restorer.progress.revision);
         Ok(RestoredView {
             view,
@@ -101,20 +94,17 @@ struct Restorer {
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
+    clients: StoredClients,
     /// The digest recorded in the end chunk.
     digest: Digest,
 }
 
 impl Restorer {
-    fn push(
-        &mut self,
-        bytes: &[u8],
-        on_route: &mut dyn FnMut(&RouteKey),
-    ) -> Result<(), RestoreError> {
+    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         if is_v1(bytes) {
-            self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes), on_route)
+            self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes))
         } else {
-            self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes), on_route)
+            self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes))
         }
     }
 
@@ -133,17 +123,28 @@ impl Restorer {
     fn insert<H: Into<Header>>(
         &mut self,
         chunk: Result<Chunk<H>, FrameError>,
-        on_route: &mut dyn FnMut(&RouteKey),
     ) -> Result<(), RestoreError> {
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
         self.order.push(chunk.kind())?;
         match chunk {
             Chunk::Header(header) => self.set_header(header.into()),
             Chunk::Members(rows) => self.view.members.extend(rows),
-            Chunk::Routes(rows) => {
-                for (key, incarnation) in rows {
-                    on_route(&key);
-                    self.view.routes.insert(key, incarnation);
+            Chunk::RouteSlots(slots) => {
+                self.view.routes = RouteTable::with_slots(slots).ok_or_else(malformed_page)?;
+            }
+            Chunk::Routes(section, pages) => {
+                for page in pages {
+                    self.view
+                        .routes
+                        .append_page(section, &page)
+                        .ok_or_else(malformed_page)?;
+                }
+            }
+            Chunk::Clients(map, pages) => {
+                for page in pages {
+                    self.clients
+                        .append_page(map, &page)
+                        .ok_or_else(malformed_page)?;
                 }
             }
             Chunk::Retained(rows) => self.view.retained.extend(rows),
@@ -155,21 +156,12 @@ impl Restorer {
             Chunk::ClockOffset(offset) => self.view.clock_offset.set(Some(offset)),
             Chunk::Rebalance(rebalance) => self.view.rebalance.set(Some(rebalance)),
             Chunk::Settings(rows) => self.view.settings.extend(rows),
-            Chunk::Owners(rows) => self.core.owners.extend(rows),
             Chunk::Tombstones(rows) => self.core.tombstones.extend(rows),
             Chunk::Requests(rows) => self.core.requests.extend(rows),
             Chunk::Tokens(rows) => self.core.tokens.extend(rows),
             Chunk::Authorities(rows) => self.core.authorities.extend(rows),
             Chunk::Events(rows) => self.core.events.extend(rows),
-            Chunk::Wills(rows) => self.core.wills.extend(rows),
             Chunk::TakenWills(rows) => self.core.taken_wills.extend(rows),
-            Chunk::Sessions(rows) => self.core.sessions.extend(rows),
-            Chunk::Subscriptions(rows) => {
-                for ((client, filter), subscription) in rows {
-                    let key = self.intern_key(client, filter);
-                    self.core.subscriptions.insert(key, subscription);
-                }
-            }
             Chunk::SessionDrops(rows) => self.core.session_drops.extend(rows),
             Chunk::RemovedUsers(rows) => self.core.removed_users.extend(rows),
             Chunk::Groups(rows) => self.core.groups.extend(rows),
@@ -193,35 +185,33 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns a subscription key that shares its strings with rows already restored, to save
-    /// memory: the client ID with the session, and the filter with the route that sends matching
-    /// messages to the message log (`NodeId::LOG`).
-    fn intern_key(&self, client: ClientId, filter: TopicFilter) -> (ClientId, TopicFilter) {
-        let stored_client = self.core.sessions.stored_key(&client).cloned();
-        let route = RouteKey {
-            node: NodeId::LOG,
-            filter,
-        };
-        let stored_route = self.view.routes.stored_key(&route).cloned();
-        let filter = stored_route.unwrap_or(route).filter;
-        (stored_client.unwrap_or(client), filter)
-    }
-
     fn finish(self, hash_seed: u64) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
         self.order.finish()?;
         let recorded = self.digest;
-        let computed = self.view.digest().with(self.core.digest());
+        let computed = self
+            .view
+            .digest()
+            .with(self.core.digest())
+            .with(self.clients.digest());
         if recorded != computed {
             return Err(RestoreError::DigestMismatch { recorded, computed });
         }
         if let Some(detail) = find_violation(&self.progress, &self.view, &self.core) {
             return Err(RestoreError::Inconsistent { detail });
         }
+        let stored = self.clients;
+        let totals = check_clients(&self.view, &self.core, &stored)
+            .map_err(|detail| RestoreError::Inconsistent { detail })?;
         let mut view = ClusterView::from_tables(self.view, hash_seed);
         view.advance(self.progress.revision);
-        let core = CoreTables::from_rows(self.core, &view.tables);
+        let core = CoreTables::from_rows(self.core, Clients { stored, totals }, &view.tables);
         Ok((self.progress, view, core))
     }
+}
+
+fn malformed_page() -> RestoreError {
+    let detail = String::from("a page of rows is malformed or out of order");
+    RestoreError::Inconsistent { detail }
 }
 
 pub(in crate::state) fn restore(
@@ -230,7 +220,7 @@ pub(in crate::state) fn restore(
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
     for bytes in chunks {
-        restorer.push(bytes.as_ref(), &mut |_| {})?;
+        restorer.push(bytes.as_ref())?;
     }
     restorer.finish(hash_seed)
 }
@@ -245,14 +235,21 @@ mod tests {
     use crate::cluster::token::{Token, TokenRole};
     use crate::ids::{Incarnation, Timestamp, TokenId};
     use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
-    use crate::routing::route_index::Target;
+    use crate::routing::route_table::Target;
     use crate::samples::{candidate, client, epoch, filter, member, origin, token};
     use crate::session::cursors::CompactCursors;
     use crate::session::group::LoggedGroup;
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
     use crate::state::change::Change;
+    use crate::state::clients::table::Index;
+    use crate::state::clients::{Client, ClientMap};
     use crate::topic::name::TopicName;
+
+    fn append_row(state: &mut ClusterState, map: ClientMap) {
+        let page = [0, 1, 1, b'c', 1];
+        state.core.clients.stored.append_page(map, &page).unwrap();
+    }
 
     fn set_token(state: &mut ClusterState, id: u64, token: Token) {
         state.core.rows.tokens.insert(TokenId::new(id), token);
@@ -311,7 +308,7 @@ mod tests {
     /// detect it.
     #[test]
     fn inconsistent_snapshot_is_rejected() {
-        let corruptions: [fn(&mut ClusterState); 14] = [
+        let corruptions: [fn(&mut ClusterState); 18] = [
             // A member that is also recorded as removed.
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
@@ -327,8 +324,18 @@ mod tests {
                     is_connected: true,
                     waiters: Box::default(),
                 };
-                state.core.set_owner(&client("c"), owner);
+                let old = Client::without_row(client("c"));
+                let new = Client {
+                    owner: Some(owner),
+                    ..old.clone()
+                };
+                state.core.store_client(&old, &new);
             },
+            // A row that cannot be decoded, and an index entry, a counter and a reference without a client.
+            |state| append_row(state, ClientMap::Rows),
+            |state| append_row(state, ClientMap::Index(Index::Owner)),
+            |state| append_row(state, ClientMap::WillBytes),
+            |state| append_row(state, ClientMap::RouteRefs(NodeId::LOG)),
             // A route added by an incarnation (run) of the node other than its current one.
             |state| {
                 let origin = origin(1, 7);

@@ -7,7 +7,10 @@ use std::{fmt, iter};
 use crate::access::Policy;
 use crate::frame;
 use crate::ids::{Digest, Revision};
+use crate::packed::Pages;
+use crate::routing::route_table::Section;
 use crate::state::Progress;
+use crate::state::clients::StoredClients;
 use crate::state::core_tables::CoreRows;
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkKind, Header};
 use crate::state::view::ViewTables;
@@ -39,6 +42,7 @@ impl StateSnapshot {
         progress: Progress,
         view: &ViewTables,
         core: &CoreRows,
+        clients: &StoredClients,
         digest: Digest,
     ) -> Self {
         let header = Header {
@@ -52,11 +56,11 @@ impl StateSnapshot {
         };
         let chunks: Box<dyn Iterator<Item = _> + Send + Sync> = match header.into_v1() {
             Ok(header) => {
-                let chunks = chunks(header, view, core, digest);
+                let chunks = chunks(header, view, core, clients, digest);
                 Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT_V1, &chunk))))
             }
             Err(header) => {
-                let chunks = chunks(*header, view, core, digest);
+                let chunks = chunks(*header, view, core, clients, digest);
                 Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT, &chunk))))
             }
         };
@@ -95,23 +99,32 @@ fn chunks<H>(
     header: H,
     view: &ViewTables,
     core: &CoreRows,
+    clients: &StoredClients,
     digest: Digest,
 ) -> impl Iterator<Item = Chunk<H>> + use<H> {
-    let routes = view.routes.clone();
-    let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));
+    let slots = Some(view.routes.slots()).filter(|slots| !slots.is_empty());
+    let routes = Section::ALL.map(|section| {
+        page_batches(view.routes.pages(section)).map(move |pages| Chunk::Routes(section, pages))
+    });
+    let clients = clients
+        .maps()
+        .into_iter()
+        .map(|(name, map)| page_batches(map.pages()).map(move |pages| Chunk::Clients(name, pages)));
+    let clients: Vec<_> = clients.collect();
     let draft = view.access.draft.as_ref();
     iter::once(Chunk::Header(header))
-        .chain(pages(&view.members).map(Chunk::Members))
-        .chain(routes.map(Chunk::Routes))
-        .chain(pages(&view.retained).map(Chunk::Retained))
-        .chain(pages(&view.replaced).map(Chunk::Replaced))
-        .chain(pages(&view.bans).map(Chunk::Bans))
+        .chain(row_batches(&view.members).map(Chunk::Members))
+        .chain(slots.map(Chunk::RouteSlots))
+        .chain(routes.into_iter().flatten())
+        .chain(row_batches(&view.retained).map(Chunk::Retained))
+        .chain(row_batches(&view.replaced).map(Chunk::Replaced))
+        .chain(row_batches(&view.bans).map(Chunk::Bans))
         .chain(view.log_layout.get().cloned().map(Chunk::LogLayout))
-        .chain(pages(&view.alarms).map(Chunk::Alarms))
+        .chain(row_batches(&view.alarms).map(Chunk::Alarms))
         .chain(view.quotas.get().copied().map(Chunk::Quotas))
         .chain(view.rebalance.get().copied().map(Chunk::Rebalance))
         .chain(view.clock_offset.get().copied().map(Chunk::ClockOffset))
-        .chain(pages(&view.settings).map(Chunk::Settings))
+        .chain(row_batches(&view.settings).map(Chunk::Settings))
         .chain(view.access.header().map(Chunk::Access))
         .chain(policy_chunks(&view.access.policy, false))
         .chain(
@@ -120,31 +133,28 @@ fn chunks<H>(
                 .into_iter()
                 .flatten(),
         )
-        .chain(pages(&view.hints).map(Chunk::Hints))
-        .chain(pages(&view.api_keys).map(Chunk::ApiKeys))
-        .chain(pages(&core.owners).map(Chunk::Owners))
-        .chain(pages(&core.tombstones).map(Chunk::Tombstones))
-        .chain(pages(&core.requests).map(Chunk::Requests))
-        .chain(pages(&core.tokens).map(Chunk::Tokens))
-        .chain(pages(&core.authorities).map(Chunk::Authorities))
-        .chain(pages(&core.events).map(Chunk::Events))
-        .chain(pages(&core.wills).map(Chunk::Wills))
-        .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
-        .chain(pages(&core.sessions).map(Chunk::Sessions))
-        .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
-        .chain(pages(&core.session_drops).map(Chunk::SessionDrops))
-        .chain(pages(&core.removed_users).map(Chunk::RemovedUsers))
-        .chain(pages(&core.groups).map(Chunk::Groups))
-        .chain(pages(&core.reactor_cursors).map(Chunk::ReactorCursors))
-        .chain(pages(&core.operators).map(Chunk::Operators))
-        .chain(pages(&core.audit_log).map(Chunk::AuditLog))
-        .chain(pages(&core.publish_audit_log).map(Chunk::PublishAuditLog))
+        .chain(row_batches(&view.hints).map(Chunk::Hints))
+        .chain(row_batches(&view.api_keys).map(Chunk::ApiKeys))
+        .chain(clients.into_iter().flatten())
+        .chain(row_batches(&core.tombstones).map(Chunk::Tombstones))
+        .chain(row_batches(&core.requests).map(Chunk::Requests))
+        .chain(row_batches(&core.tokens).map(Chunk::Tokens))
+        .chain(row_batches(&core.authorities).map(Chunk::Authorities))
+        .chain(row_batches(&core.events).map(Chunk::Events))
+        .chain(row_batches(&core.taken_wills).map(Chunk::TakenWills))
+        .chain(row_batches(&core.session_drops).map(Chunk::SessionDrops))
+        .chain(row_batches(&core.removed_users).map(Chunk::RemovedUsers))
+        .chain(row_batches(&core.groups).map(Chunk::Groups))
+        .chain(row_batches(&core.reactor_cursors).map(Chunk::ReactorCursors))
+        .chain(row_batches(&core.operators).map(Chunk::Operators))
+        .chain(row_batches(&core.audit_log).map(Chunk::AuditLog))
+        .chain(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog))
         .chain([Chunk::End { digest }])
 }
 
 fn policy_chunks<H>(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk<H>> + use<H> {
-    let users = pages(&policy.users).map(move |rows| Chunk::Users { is_draft, rows });
-    let rules = pages(&policy.rules).map(move |rows| {
+    let users = row_batches(&policy.users).map(move |rows| Chunk::Users { is_draft, rows });
+    let rules = row_batches(&policy.rules).map(move |rows| {
         let rows = rows.into_iter().map(|(_, rule)| Arc::unwrap_or_clone(rule));
         let rows = rows.collect();
         Chunk::Rules { is_draft, rows }
@@ -153,21 +163,29 @@ fn policy_chunks<H>(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chu
 }
 
 /// The rows that `table` holds now, one chunk's worth at a time.
-pub(crate) fn pages<S: Schema>(
+pub(crate) fn row_batches<S: Schema>(
     table: &Table<S>,
 ) -> impl Iterator<Item = Vec<(S::Key, S::Value)>> + use<S> {
     let table = table.clone();
-    paginate(move |last_key| table.rows_after(last_key, CHUNK_BYTES))
-}
-
-/// Calls `rows_after` with the last key of the previous page, until it returns no rows.
-fn paginate<K: Clone, V>(
-    rows_after: impl Fn(Option<&K>) -> Vec<(K, V)>,
-) -> impl Iterator<Item = Vec<(K, V)>> {
-    let mut last_key: Option<K> = None;
+    let mut last_key: Option<S::Key> = None;
     iter::from_fn(move || {
-        let rows = rows_after(last_key.as_ref());
+        let rows = table.rows_after(last_key.as_ref(), CHUNK_BYTES);
         last_key = Some(rows.last()?.0.clone());
         Some(rows)
+    })
+}
+
+/// The pages of a packed map, one chunk's worth at a time.
+fn page_batches(mut pages: Pages) -> impl Iterator<Item = Vec<Vec<u8>>> {
+    iter::from_fn(move || {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < CHUNK_BYTES
+            && let Some(page) = pages.next()
+        {
+            bytes += page.len();
+            batch.push(page);
+        }
+        (!batch.is_empty()).then_some(batch)
     })
 }

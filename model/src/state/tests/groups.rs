@@ -182,19 +182,3 @@ fn group_retains_messages_beside_a_session_with_the_same_filter() {
     let readers = sessions.readers(&filter("t"), 0).map(|(reader, _)| reader);
     assert!(readers.eq([group_reader(), session_reader("a")]));
 }
-
-/// To save memory, a node that serves no clients omits the message log (`Log`) from the results of
-/// its route lookups. The only target left is node 1, which reads the log for the session.
-#[test]
-fn view_can_omit_message_log_targets() {
-    let mut cluster = TestCluster::formed();
-    let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
-    cluster.run(subscribe("a", epoch, "t/1", QoS::AtLeastOnce));
-    cluster.state.exclude_log_routes();
-    cluster.run(subscribe("a", epoch, "t/2", QoS::AtLeastOnce));
-    for topic in ["t/1", "t/2"] {
-        assert_eq!(cluster.targets(topic), [reader(1)]);
-    }
-    cluster.run(unsubscribe("a", epoch, GROUP));
-    cluster.state.validate();
-}

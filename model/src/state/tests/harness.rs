@@ -14,8 +14,6 @@ pub(super) struct TestCluster {
 impl TestCluster {
     pub(super) fn unformed() -> Self {
         let state = ClusterState::new(7);
-        // Build the lazy route index, so that every later change updates it incrementally.
-        state.view().for_each_target(&topic("t"), |_| {});
         Self {
             state,
             time: 1_000,

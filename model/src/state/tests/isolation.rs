@@ -137,7 +137,10 @@ fn clients_of_a_dead_node_have_no_owner_at_once_and_are_released_in_bounded_step
     assert_eq!((listed.clients.len(), listed.total), (0, 0));
     assert_eq!(cluster.targets("t"), ["Log"]);
     for remaining in [2_500, 1_500, 500] {
-        assert_eq!(cluster.state.core.rows.owners.len(), remaining);
+        assert_eq!(
+            cluster.state.core.clients.stored.owned.total() as usize,
+            remaining
+        );
         assert!(cluster.state.has_orphans());
         // A core that restores a snapshot must release the same clients.
         let mut restored = cluster.snapshot_round_trip();

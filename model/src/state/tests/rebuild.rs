@@ -61,7 +61,7 @@ fn restore_keeps_the_data_but_no_member() {
     assert!(state.view().cluster().is_none());
     assert_eq!(state.view().members().count(), 0);
     assert_eq!(state.view.tables.retained.len(), 1);
-    assert_eq!(state.core.rows.sessions.len(), 1);
+    assert_eq!(state.session_count(), 1);
 }
 
 #[test]

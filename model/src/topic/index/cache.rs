@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use super::FilterIndex;
+use super::hashing::Hashing;
+use super::sharded::{SHARD_COUNT, shard_index};
+use crate::topic::filter::pattern_is_wildcard;
 
 /// Longer topics are not cached.
 const MAX_TOPIC_BYTES: usize = 256;
@@ -57,15 +60,28 @@ impl<R> MatchCache<R> {
         topic: &str,
         compute: impl FnOnce(&mut Vec<R>),
     ) -> &[R] {
-        self.attach(index);
+        self.attach(&index.identity);
+        let stamp = || {
+            let hash = index.hash(topic);
+            (hash, index.version(hash))
+        };
+        self.lookup(topic, stamp, compute)
+    }
+
+    /// `stamp` returns the topic's hash and its current version.
+    fn lookup(
+        &mut self,
+        topic: &str,
+        stamp: impl FnOnce() -> (u64, u64),
+        compute: impl FnOnce(&mut Vec<R>),
+    ) -> &[R] {
         // An empty topic cannot be cached, because it marks a vacant slot.
         if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
             self.uncached.clear();
             compute(&mut self.uncached);
             return &self.uncached;
         }
-        let hash = index.hash(topic);
-        let version = index.version(hash);
+        let (hash, version) = stamp();
         let slot_index = hash as usize & (self.slots.len() - 1);
         let slot = &mut self.slots[slot_index];
         if slot.hash != hash || slot.version != version || slot.topic != topic {
@@ -84,14 +100,14 @@ impl<R> MatchCache<R> {
         &slot.results
     }
 
-    /// Clears the cache if `index` is not the one last used: the versions of different indexes are
+    /// Clears the cache if the index is not the one last used: the versions of different indexes are
     /// unrelated.
-    fn attach<V>(&mut self, index: &FilterIndex<V>) {
+    fn attach(&mut self, identity: &Arc<()>) {
         let current = self.index_identity.as_ref();
-        if current.is_some_and(|current| Arc::ptr_eq(current, &index.identity)) {
+        if current.is_some_and(|current| Arc::ptr_eq(current, identity)) {
             return;
         }
-        self.index_identity = Some(Arc::clone(&index.identity));
+        self.index_identity = Some(Arc::clone(identity));
         self.slots.iter_mut().for_each(|slot| *slot = Slot::empty());
     }
 }
@@ -102,6 +118,56 @@ impl<V: Clone> MatchCache<V> {
         self.get_or_compute(index, topic, |results| {
             index.for_each_match(topic, |value| results.push(value.clone()));
         })
+    }
+}
+
+/// Lets a [`MatchCache`] serve a table of patterns that is not a [`FilterIndex`].
+#[derive(Debug)]
+pub(crate) struct CacheVersions {
+    identity: Arc<()>,
+    hashing: Hashing,
+    /// Counts the changes that may affect any topic.
+    all: u64,
+    /// Counts the changes to patterns without wildcards, by their hash.
+    exact: Box<[u64; SHARD_COUNT]>,
+}
+
+impl CacheVersions {
+    pub(crate) fn new(hash_seed: u64) -> Self {
+        Self {
+            identity: Arc::new(()),
+            hashing: Hashing::new(hash_seed),
+            all: 0,
+            exact: Box::new([0; SHARD_COUNT]),
+        }
+    }
+
+    /// Makes the cached results stale for the topics that match `pattern`, and some others.
+    pub(crate) fn invalidate(&mut self, pattern: &str) {
+        if pattern_is_wildcard(pattern) {
+            self.invalidate_all();
+        } else {
+            self.exact[shard_index(self.hashing.text(pattern))] += 1;
+        }
+    }
+
+    pub(crate) const fn invalidate_all(&mut self) {
+        self.all += 1;
+    }
+
+    /// See [`MatchCache::get_or_compute`].
+    pub(crate) fn get_or_compute<'cache, R>(
+        &self,
+        cache: &'cache mut MatchCache<R>,
+        topic: &str,
+        compute: impl FnOnce(&mut Vec<R>),
+    ) -> &'cache [R] {
+        cache.attach(&self.identity);
+        let stamp = || {
+            let hash = self.hashing.text(topic);
+            (hash, self.all + self.exact[shard_index(hash)])
+        };
+        cache.lookup(topic, stamp, compute)
     }
 }
 

@@ -29,20 +29,20 @@ mod trie;
 use std::sync::Arc;
 use std::{fmt, mem};
 
+pub(crate) use cache::CacheVersions;
 pub use cache::MatchCache;
 use exact::ExactTable;
 use hashing::Hashing;
-use smallvec::SmallVec;
 use trie::WildcardTrie;
 
 use crate::topic::filter::{TopicFilter, check_pattern, pattern_is_wildcard};
-use crate::topic::shape::{MAX_SHALLOW_LEVELS, Shape, ShapeSet, is_deep_wildcard};
+use crate::topic::shape::{DeepPatterns, ShapeSet, is_deep_wildcard};
 
 /// The approximate memory that the trie needs for a literal level that no other pattern shares.
 const LITERAL_LEVEL_BYTES: usize = 96;
 const PLUS_LEVEL_BYTES: usize = 24;
 
-fn is_in_trie(pattern: &str) -> bool {
+pub(crate) fn is_in_trie(pattern: &str) -> bool {
     pattern_is_wildcard(pattern) && !is_deep_wildcard(pattern)
 }
 
@@ -69,10 +69,8 @@ pub struct FilterIndex<V> {
     hashing: Hashing,
     exact: ExactTable<V>,
     wildcards: WildcardTrie<V>,
-    /// The shapes of the wildcard patterns in `exact`.
-    deep_shapes: ShapeSet,
-    /// An upper bound on the length of the wildcard patterns in `exact`.
-    max_deep_bytes: usize,
+    /// The wildcard patterns in `exact`.
+    deep_patterns: DeepPatterns,
     /// Incremented on every change to a wildcard pattern, which makes all cached matches stale.
     /// `exact` has its own counters, selected by hash, so that other changes affect fewer topics.
     wildcard_generation: u64,
@@ -91,8 +89,7 @@ impl<V> FilterIndex<V> {
             exact: ExactTable::new(hashing.clone()),
             wildcards: WildcardTrie::new(hashing.clone()),
             hashing,
-            deep_shapes: ShapeSet::default(),
-            max_deep_bytes: 0,
+            deep_patterns: DeepPatterns::default(),
             wildcard_generation: 0,
             identity: Arc::new(()),
         }
@@ -109,7 +106,7 @@ impl<V> FilterIndex<V> {
 
     /// The shapes of the deep wildcard patterns, each of which can cost a match one lookup.
     pub const fn deep_shapes(&self) -> &ShapeSet {
-        &self.deep_shapes
+        self.deep_patterns.shapes()
     }
 
     pub fn get(&self, pattern: &str) -> Option<&V> {
@@ -166,8 +163,7 @@ impl<V> FilterIndex<V> {
                 return self.wildcards.entry(pattern, default);
             }
             if self.get(pattern).is_none() {
-                self.deep_shapes.add(Shape::of(pattern));
-                self.max_deep_bytes = self.max_deep_bytes.max(pattern.len());
+                self.deep_patterns.add(pattern);
             }
         }
         self.exact
@@ -194,9 +190,7 @@ impl<V> FilterIndex<V> {
             self.exact.remove(self.hash(pattern), pattern)
         }?;
         self.wildcard_generation += u64::from(pattern_is_wildcard(pattern));
-        if is_deep_wildcard(pattern) {
-            self.deep_shapes.remove(&Shape::of(pattern));
-        }
+        self.deep_patterns.remove(pattern);
         Some(value)
     }
 
@@ -206,29 +200,12 @@ impl<V> FilterIndex<V> {
         if let Some(value) = self.exact.get(self.hash(topic), topic) {
             on_match(value);
         }
-        if !self.deep_shapes.is_empty() {
-            self.for_each_deep_match(topic, &mut on_match);
-        }
-        self.wildcards.for_each_match(topic, on_match);
-    }
-
-    fn for_each_deep_match(&self, topic: &str, on_match: &mut dyn FnMut(&V)) {
-        let separators = (0..topic.len()).filter(|&offset| topic.as_bytes()[offset] == b'/');
-        let ends: SmallVec<[usize; 2 * MAX_SHALLOW_LEVELS]> =
-            separators.chain([topic.len()]).collect();
-        let mut pattern = String::new();
-        for shape in self.deep_shapes.up_to(ends.len()) {
-            if shape.write_match(topic, &ends, self.max_deep_bytes, &mut pattern)
-                && let Some(value) = self.exact.get(self.hash(&pattern), &pattern)
-            {
+        self.deep_patterns.for_each_candidate(topic, |pattern| {
+            if let Some(value) = self.exact.get(self.hash(pattern), pattern) {
                 on_match(value);
             }
-        }
-    }
-
-    /// Makes all cached matches stale.
-    pub(crate) const fn invalidate_caches(&mut self) {
-        self.wildcard_generation += 1;
+        });
+        self.wildcards.for_each_match(topic, on_match);
     }
 
     /// Asserts all internal invariants, in time proportional to the size of the index.

@@ -41,7 +41,7 @@ async fn list_routes(
     page: PageRequest,
 ) -> Result<Json<RoutePage>, Problem> {
     route_page(&node, page, move |list, from, limit| {
-        list.search((&search, false), from, limit)
+        list.search(&search, from, limit)
     })
     .await
     .map(Json)
@@ -59,7 +59,7 @@ async fn list_groups(
     page: PageRequest,
 ) -> Result<Json<GroupPage>, Problem> {
     let found = route_page(&node, page, move |list, from, limit| {
-        list.search((&search, true), from, limit)
+        list.search_groups(&search, from, limit)
     });
     let RoutePage {
         routes,
@@ -126,10 +126,7 @@ async fn match_routes(
         Problem::usage(error).with_hint("use a topic name without wildcards, like plant/7/heat")
     })?;
     let scan = move |list: &RouteList, from: Option<&TopicFilter>, limit| {
-        (
-            list.page(Some(&topic), from, limit),
-            list.count_matching(&topic),
-        )
+        list.matching(&topic, from, limit)
     };
     route_page(&node, page, scan).await.map(Json)
 }

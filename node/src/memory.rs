@@ -11,16 +11,24 @@ use quorate_conf::MemoryLimit;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
+/// The memory of which the automatic quotas are shares. Without a limit, it is the machine's.
+pub(crate) fn for_quotas(setting: MemoryLimit) -> u64 {
+    /// On systems that do not report their memory as Linux does.
+    const ASSUMED_BYTES: u64 = 8 << 30;
+    let meter = MemoryMeter::new(setting).or_else(|| MemoryMeter::new(MemoryLimit::Auto));
+    meter.map_or(ASSUMED_BYTES, |meter| meter.limit)
+}
+
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MemoryMeter {
-    pub(super) limit: u64,
+pub(crate) struct MemoryMeter {
+    pub(crate) limit: u64,
     /// The `memory.stat` file of the cgroup that sets the limit.
     cgroup_stat: Option<PathBuf>,
 }
 
 impl MemoryMeter {
     /// Returns `None` if there is no limit, or none can be found.
-    pub(super) fn new(setting: MemoryLimit) -> Option<Self> {
+    pub(crate) fn new(setting: MemoryLimit) -> Option<Self> {
         let fixed = |limit| Self {
             limit,
             cgroup_stat: None,
@@ -41,7 +49,7 @@ impl MemoryMeter {
         }
     }
 
-    pub(super) fn sample(&self) -> Option<MemoryUsage> {
+    pub(crate) fn sample(&self) -> Option<MemoryUsage> {
         let anonymous = read_field(Path::new("/proc/self/status"), "RssAnon:")? * 1024;
         let stat = self.cgroup_stat.as_deref();
         let sockets = stat.and_then(|stat| read_field(stat, "sock"));
