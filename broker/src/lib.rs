@@ -44,9 +44,10 @@ pub use internode::control_plane::{
     ProposalCallback, ReadCallback, Unavailable, WriteCallback,
 };
 pub use internode::peers::LinkFault;
-pub use quorate_listener::{CertificateError, Expiry, ListenerError};
+pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{
-    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SubscriptionReport,
+    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SteppedHandle,
+    SteppedReactor, SubscriptionReport,
 };
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;

@@ -35,6 +35,6 @@ pub use layers::{LayerCloseReason, Layers, LayersBuilder};
 pub use listener::{Listener, ListenerError};
 pub use output::{Output, WriteStatus};
 pub use quic::{QuicHost, QuicListener, QuicRefusal};
-pub use socket::{Peeked, Socket};
+pub use socket::{MemoryStream, Peeked, Socket};
 pub use tls::{CertificateError, ClientNames, CrlError, Expiry, LoadedTls, ReloadableTls};
 pub use token_bucket::TokenBucket;

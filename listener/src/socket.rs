@@ -1,5 +1,7 @@
-//! The non-blocking socket under a client connection: TCP, or a Unix socket bridged to QUIC.
+//! The non-blocking socket under a client connection: TCP, a Unix socket bridged to QUIC, or a
+//! stream in memory.
 
+use std::fmt::Debug;
 use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::Shutdown;
@@ -24,6 +26,13 @@ pub enum Socket {
         /// Dropping this tells the bridge that the reactor has released the connection.
         _drop_guard: oneshot::Sender<()>,
     },
+    Memory(Box<dyn MemoryStream>),
+}
+
+/// A non-blocking byte stream without a file descriptor. No poll reports its readiness, so its
+/// creator does, with the token that [`Source::register`] was given. Writes must not block.
+pub trait MemoryStream: Read + Write + Source + Debug + Send + Sync {
+    fn shutdown(&self, how: Shutdown) -> io::Result<()>;
 }
 
 /// The result of peeking at a socket's next byte.
@@ -31,7 +40,7 @@ pub enum Socket {
 pub enum Peeked {
     Byte(u8),
     Eof,
-    /// No data is available yet, or the socket is a bridge, which is not peeked.
+    /// No data is available yet, or the socket is not TCP and so is not peeked.
     Unknown,
 }
 
@@ -43,7 +52,7 @@ impl Socket {
 
     pub fn client_names(&self) -> Option<&ClientNames> {
         match self {
-            Self::Tcp(_) => None,
+            Self::Tcp(_) | Self::Memory(_) => None,
             Self::Bridge { client_names, .. } => client_names.as_deref(),
         }
     }
@@ -82,6 +91,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => stream.shutdown(how),
             Self::Bridge { stream, .. } => stream.shutdown(how),
+            Self::Memory(stream) => stream.shutdown(how),
         }
     }
 
@@ -89,6 +99,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => stream,
             Self::Bridge { stream, .. } => stream,
+            Self::Memory(stream) => &mut **stream,
         }
     }
 }
@@ -99,6 +110,7 @@ impl Read for Socket {
         match self {
             Self::Tcp(stream) => stream.read(buffer),
             Self::Bridge { stream, .. } => stream.read(buffer),
+            Self::Memory(stream) => stream.read(buffer),
         }
     }
 }
@@ -109,6 +121,7 @@ impl Write for Socket {
         match self {
             Self::Tcp(stream) => stream.write(bytes),
             Self::Bridge { stream, .. } => stream.write(bytes),
+            Self::Memory(stream) => stream.write(bytes),
         }
     }
 
@@ -117,6 +130,7 @@ impl Write for Socket {
         match self {
             Self::Tcp(stream) => stream.write_vectored(slices),
             Self::Bridge { stream, .. } => stream.write_vectored(slices),
+            Self::Memory(stream) => stream.write_vectored(slices),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The broker's threads, and the handles by which a node controls them.
 //!
-//! - `stepped` runs a broker without threads, for the simulator.
+//! - `stepped` runs a broker without threads, for the simulator and for benchmarks.
 //! - `handle` starts and stops a broker.
 //! - `admin` serves the admin API's requests about this node's clients.
 //! - `monitor` watches the broker's health and memory.
@@ -20,4 +20,4 @@ mod stepped;
 pub use admin::{BrokerAdmin, ClientReport, SubscriptionReport};
 pub use handle::{Broker, StartError};
 pub use monitor::Monitor;
-pub use stepped::SteppedBroker;
+pub use stepped::{SteppedBroker, SteppedHandle, SteppedReactor};

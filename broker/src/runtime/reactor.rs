@@ -301,8 +301,15 @@ impl Reactor {
         }
     }
 
+    /// Makes the next turn read a connection whose readiness the poll does not report.
+    pub(super) fn schedule_read(&mut self, token: Token) {
+        if let Some(key) = key_for_token(token) {
+            self.connections.schedule_read(key);
+        }
+    }
+
     /// Returns `None` to block until an event arrives.
-    fn poll_timeout(&self) -> Option<Duration> {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let reactor = self.turn.reactor();
         let has_room = |resource| !is_congested(&self.shared, resource, reactor);
         if self.connections.has_pending_input()

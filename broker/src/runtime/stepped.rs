@@ -1,5 +1,5 @@
-//! A broker without threads, for the deterministic simulator. It runs the production reactors, but
-//! each advances only when the caller steps it.
+//! A broker without threads, for the deterministic simulator and for benchmarks. It runs the
+//! production reactors, but each advances only when the caller steps it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,11 +7,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::Events;
-use quorate_listener::{Listener, Socket};
+use mio::{Events, Token};
+use quorate_listener::{Listener, MemoryStream, Socket};
 use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 
+use super::admin::BrokerAdmin;
 use super::handle::{StartError, create_polls};
 use super::reactor::Reactor;
 use crate::cluster::Peers;
@@ -78,20 +79,22 @@ impl SteppedBroker {
         // `Socket::Bridge` normally connects a reactor to a task that relays a QUIC connection.
         // There is no such task here, so nothing waits for the guard to be dropped.
         let (drop_guard, _) = oneshot::channel();
-        let config = &self.shared.listeners[0].config.common;
-        let timeout = config.first_packet_timeout.get();
-        let now = self.shared.clock.now();
-        self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
-            listener_index: 0,
-            socket: Socket::Bridge {
-                stream: mio::net::UnixStream::from_std(stream),
-                client_names: None,
-                _drop_guard: drop_guard,
-            },
-            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-            connect_deadline: now.plus_millis(timeout.as_millis() as u64),
-        }));
+        let socket = Socket::Bridge {
+            stream: mio::net::UnixStream::from_std(stream),
+            client_names: None,
+            _drop_guard: drop_guard,
+        };
+        post_socket(&self.shared, socket);
         Ok(())
+    }
+
+    /// Separates the reactors, so that each can be stepped on a thread of its own.
+    pub fn split(self) -> (SteppedHandle, Vec<SteppedReactor>) {
+        let reactors = self.reactors.into_iter().map(|reactor| SteppedReactor {
+            reactor,
+            events: Events::with_capacity(EVENT_CAPACITY),
+        });
+        (SteppedHandle(self.shared), reactors.collect())
     }
 
     pub const fn reactor_count(&self) -> usize {
@@ -118,4 +121,63 @@ impl SteppedBroker {
             && shared.proposals.is_empty()
             && shared.is_flushed()
     }
+}
+
+/// What remains of a [`SteppedBroker`] without its reactors.
+pub struct SteppedHandle(Arc<Shared>);
+
+impl SteppedHandle {
+    /// Serves `stream` as a client connection of the first listener. It counts towards the same
+    /// limits as a TCP connection.
+    pub fn accept(&self, stream: Box<dyn MemoryStream>) -> io::Result<()> {
+        let listener = &self.0.listeners[0];
+        if !listener.try_add_connection() {
+            return Err(io::Error::other("the listener is at max_connections"));
+        }
+        if !self.0.metrics.descriptors.try_acquire(1) {
+            listener.remove_connection();
+            return Err(io::Error::other("the broker is at max_descriptors"));
+        }
+        post_socket(&self.0, Socket::Memory(stream));
+        Ok(())
+    }
+
+    /// Ends the wait in a reactor's current or next turn.
+    pub fn wake(&self, reactor: usize) -> io::Result<()> {
+        self.0.mailboxes[reactor].wake()
+    }
+
+    pub fn admin(&self) -> BrokerAdmin {
+        BrokerAdmin(Arc::clone(&self.0))
+    }
+}
+
+pub struct SteppedReactor {
+    reactor: Reactor,
+    events: Events,
+}
+
+impl SteppedReactor {
+    /// Runs one iteration of the event loop, which waits for at most `max_wait` if it has no work.
+    /// `readable` are the tokens of the memory streams that have new input or have ended.
+    pub fn turn(&mut self, readable: &[Token], max_wait: Duration) -> io::Result<()> {
+        for token in readable {
+            self.reactor.schedule_read(*token);
+        }
+        let timeout = self.reactor.poll_timeout();
+        let timeout = timeout.map_or(max_wait, |timeout| timeout.min(max_wait));
+        self.reactor.run_turn(&mut self.events, Some(timeout))
+    }
+}
+
+fn post_socket(shared: &Shared, socket: Socket) {
+    let config = &shared.listeners[0].config.common;
+    let timeout = config.first_packet_timeout.get();
+    let now = shared.clock.now();
+    shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
+        listener_index: 0,
+        socket,
+        peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+        connect_deadline: now.plus_millis(timeout.as_millis() as u64),
+    }));
 }

@@ -579,6 +579,10 @@ impl Connections {
         readable.is_some_and(|connection| mem::take(&mut connection.needs_handshake))
     }
 
+    pub(crate) fn schedule_read(&mut self, key: ConnectionKey) {
+        self.readable.push(key);
+    }
+
     pub(crate) fn take_readable(&mut self) -> Vec<ConnectionKey> {
         mem::take(&mut self.readable)
     }

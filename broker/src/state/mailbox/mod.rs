@@ -145,6 +145,11 @@ impl Mailbox {
         is_congested
     }
 
+    /// Ends the reactor's current or next wait, without an event.
+    pub(crate) fn wake(&self) -> std::io::Result<()> {
+        self.waker.wake()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.contents.lock().events.is_empty()
     }
