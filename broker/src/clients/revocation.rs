@@ -21,48 +21,14 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Turn};
+use crate::util::Sweep;
 use crate::util::ids::{SessionHandle, SessionKey};
 
 /// Session slots that a sweep visits in one turn.
-const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
+pub(crate) const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
 /// Above this many filters, a session's review covers only the subscriptions that may have to be
 /// suspended, and each of its deliveries is checked against the rules instead.
 const MAX_REVIEWED_FILTERS: usize = 1_024;
-
-/// Walks the session table in a circle. A restart continues from the current slot, so that frequent
-/// changes cannot keep the last slots from being visited.
-#[derive(Debug, Default)]
-pub(crate) struct Sweep {
-    /// The size of the table at the last restart. Sessions added later are up to date.
-    slots: u32,
-    next_slot: u32,
-    remaining: u32,
-    /// Slots that may still be visited in this turn.
-    budget: u32,
-}
-
-impl Sweep {
-    pub(crate) const fn start_turn(&mut self) {
-        self.budget = SWEEP_SLOTS_PER_TURN;
-    }
-
-    pub(crate) const fn restart(&mut self, slots: u32) {
-        self.slots = slots;
-        self.remaining = slots;
-    }
-
-    pub(crate) const fn is_active(&self) -> bool {
-        self.remaining > 0
-    }
-
-    fn next(&mut self) -> Option<SessionKey> {
-        self.budget = self.budget.checked_sub(1).filter(|_| self.is_active())?;
-        let slot = self.next_slot % self.slots;
-        self.next_slot = slot + 1;
-        self.remaining -= 1;
-        Some(SessionKey(slot))
-    }
-}
 
 pub(crate) struct RevocationHandler<'a> {
     pub(crate) shared: &'a Shared,
@@ -76,8 +42,8 @@ impl RevocationHandler<'_> {
     /// Visits the next slot. Returns false if the sweep or this turn's share of it is complete.
     pub(crate) fn sweep_next(&mut self) -> bool {
         self.sweep
-            .next()
-            .map(|session| self.visit(session))
+            .next_slot()
+            .map(|slot| self.visit(SessionKey(slot)))
             .is_some()
     }
 

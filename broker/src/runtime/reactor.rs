@@ -41,7 +41,7 @@ use crate::clients::ingress::{
     AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
 };
 use crate::clients::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
-use crate::clients::revocation::{RevocationHandler, Sweep};
+use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, read_entries_while};
@@ -61,8 +61,8 @@ use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
-use crate::util::handler;
 use crate::util::ids::{ConnectionKey, LeasePeriod, ReactorNumber, SessionHandle, SessionKey};
+use crate::util::{Sweep, handler};
 
 /// Poll token of the mailbox's waker.
 pub(crate) const WAKER: Token = Token(usize::MAX);
@@ -80,6 +80,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
 /// Bounds the search of a client's old connection for a DISCONNECT, in reads of up to 64 KiB.
 const MAX_READS_BEFORE_TAKEOVER: usize = 16;
+/// The connections and sessions that one turn wakes after a change of the lease, in about 1 ms.
+const WAKE_UP_SLOTS_PER_TURN: u32 = 16_384;
 
 /// The components are listed from the lowest layer up.
 pub(crate) struct Reactor {
@@ -107,6 +109,9 @@ pub(crate) struct Reactor {
     claims: WaitingClaims,
     acceptor: Acceptor,
     sweep: Sweep,
+    /// Finds the connections and sessions that a change of the lease may have unblocked. Fencing
+    /// does not depend on it, because each packet is checked when it is handled or sent.
+    wake_ups: Sweep,
     shedder: Shedder,
     /// The latest period of the lease that the mailbox has announced.
     lease_period: LeasePeriod,
@@ -182,6 +187,7 @@ impl Reactor {
             claims: WaitingClaims::default(),
             acceptor: Acceptor::new(listeners, poll.registry())?,
             sweep: Sweep::default(),
+            wake_ups: Sweep::default(),
             shedder: Shedder::default(),
             lease_period: LeasePeriod::default(),
             reading: None,
@@ -238,7 +244,8 @@ impl Reactor {
     ) -> io::Result<()> {
         self.poll(events, timeout)?;
         self.replays.start_turn();
-        self.sweep.start_turn();
+        self.sweep.start_turn(SWEEP_SLOTS_PER_TURN);
+        self.wake_ups.start_turn(WAKE_UP_SLOTS_PER_TURN);
         self.waiting.admission.start_turn();
         self.turn.start();
         let yielded = self.connections.take_paused(PauseReason::Yielded);
@@ -261,6 +268,7 @@ impl Reactor {
         self.redispatch(postponed);
         self.replay_handler().advance_scheduled();
         self.run_effects();
+        self.advance_wake_ups();
         for key in self.connections.take_woken() {
             self.drain_packet_queue(key);
         }
@@ -320,6 +328,7 @@ impl Reactor {
             || self.sessions.has_due_announcements()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
+            || self.wake_ups.is_active()
             || self.has_unhandled_mail()
             || !self.postponed_redispatches.is_empty()
         {
@@ -1386,7 +1395,7 @@ impl Reactor {
             return;
         }
         // Queued packets may have waited for the lease, or may overtake others without it.
-        self.connections.wake_all();
+        self.restart_wake_ups();
         self.sessions.set_fenced(is_fenced);
         if is_fenced {
             let grace = self.shared.config.timing.lease();
@@ -1396,9 +1405,25 @@ impl Reactor {
         for event in mem::take(&mut self.withheld_events).into_iter().rev() {
             self.unhandled_events.push_front(event);
         }
-        for session in self.sessions.with_unsent_messages() {
-            if self.sessions.contains(session) {
-                self.on_writable(session.key);
+        // Makes room in the sessions' queues for the withheld messages.
+        self.advance_wake_ups();
+    }
+
+    fn restart_wake_ups(&mut self) {
+        self.wake_ups.restart(self.connections.slot_count());
+    }
+
+    fn advance_wake_ups(&mut self) {
+        while let Some(slot) = self.wake_ups.next_slot() {
+            let Some(key) = self.connections.key_at(slot) else {
+                continue;
+            };
+            self.connections.wake(key);
+            if !self.turn.is_fenced()
+                && let Some(session) = self.connections.session(key)
+                && self.sessions[session].session.has_unsent_messages()
+            {
+                self.on_writable(session);
             }
         }
     }
@@ -1411,7 +1436,7 @@ impl Reactor {
         let awaits_policy =
             self.turn.is_fenced() && policy.is_in_use() && !policy.is_outage_at(now);
         if self.turn.awaits_policy() && !awaits_policy {
-            self.connections.wake_all();
+            self.restart_wake_ups();
         }
         self.turn.set_awaits_policy(awaits_policy);
     }

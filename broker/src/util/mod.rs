@@ -2,6 +2,7 @@
 //!
 //! - `ids`: the identifiers of reactors, connections, sessions and publishes.
 //! - `slab`: the table that such identifiers index.
+//! - `sweep`: a walk over such a table that takes several turns.
 //! - `clock`: monotonic and wall-clock time.
 //! - `log_throttle`: limits how often a warning is logged.
 //! - `window`: a limit on outstanding work that adapts to its delay.
@@ -10,6 +11,7 @@ mod clock;
 pub(crate) mod ids;
 mod log_throttle;
 mod slab;
+mod sweep;
 mod window;
 
 pub(crate) use clock::{Clock, PreciseTime};
@@ -17,6 +19,7 @@ pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};
 pub(crate) use slab::Slab;
+pub(crate) use sweep::Sweep;
 pub(crate) use window::Window;
 
 /// Builds a handler by borrowing the fields of the same names from `$owner`, which is the reactor

@@ -205,6 +205,15 @@ impl Connections {
         self.get(key)?.session()
     }
 
+    /// An upper bound on the slots in use.
+    pub(crate) fn slot_count(&self) -> u32 {
+        self.slots.slot_count()
+    }
+
+    pub(crate) fn key_at(&self, slot: u32) -> Option<ConnectionKey> {
+        self.slots.get(slot).map(|connection| connection.key)
+    }
+
     pub(crate) fn keys_where(&self, keep: impl Fn(&Connection) -> bool) -> Vec<ConnectionKey> {
         let connections = self.slots.iter().filter(|(_, connection)| keep(connection));
         connections.map(|(_, connection)| connection.key).collect()
@@ -1015,11 +1024,6 @@ impl Connections {
         {
             self.woken.push(key);
         }
-    }
-
-    pub(crate) fn wake_all(&mut self) {
-        let waiting = self.keys_where(Connection::has_waiting_packet);
-        self.woken.extend(waiting);
     }
 
     pub(crate) fn take_woken(&mut self) -> Vec<ConnectionKey> {

@@ -419,15 +419,6 @@ impl Sessions {
         self.is_fenced = is_fenced;
     }
 
-    /// The connected sessions that have messages to send.
-    pub(crate) fn with_unsent_messages(&self) -> Vec<SessionHandle> {
-        let entries = self.entries.iter();
-        entries
-            .filter(|(_, entry)| entry.connection.is_some() && entry.session.has_unsent_messages())
-            .map(|(key, _)| self.handle(SessionKey(key)))
-            .collect()
-    }
-
     /// Returns up to `count` connected sessions, continuing where the previous call stopped.
     pub(crate) fn next_connected(&mut self, count: usize) -> Vec<SessionHandle> {
         let slots = (self.rotation..self.slot_count()).chain(0..self.rotation);
