@@ -24,8 +24,9 @@ use crate::util::ids::ConnectionKey;
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     /// The releases that are held back during a reclaim (a repeated claim of a session's client
-    /// ID), because they must carry the new claim's epoch.
-    deferred: Vec<Release>,
+    /// ID), because they must carry the new claim's epoch. Keyed by session number, because a
+    /// resync looks up every session.
+    deferred: BTreeMap<u64, Vec<Release>>,
     /// The wills that this node has taken or cancelled, until their removal has committed.
     wills: BTreeMap<WillId, HeldWill>,
 }
@@ -45,7 +46,6 @@ struct HeldWill {
 /// A will to publish, a claim to give up, or both.
 #[derive(Debug)]
 struct Release {
-    session_number: SessionNumber,
     client: ClientId,
     will: Option<ClientWill>,
     /// Set if the claim must be released too: the estimated work of applying that command, counted
@@ -126,14 +126,16 @@ impl Releases {
             message,
         });
         let release = Release {
-            session_number: entry.session.number(),
             client: client.clone(),
             will,
             release_cost,
         };
         match entry.stable_epoch() {
             Some(epoch) => release.propose(epoch, turn),
-            None => self.deferred.push(release),
+            None => {
+                let number = entry.session.number();
+                self.deferred.entry(number.0).or_default().push(release);
+            }
         }
     }
 
@@ -145,8 +147,8 @@ impl Releases {
         epoch: Option<Epoch>,
         turn: &mut Turn,
     ) {
-        let is_of_session = |release: &mut Release| release.session_number == session_number;
-        for release in self.deferred.extract_if(.., is_of_session) {
+        let releases = self.deferred.remove(&session_number.0);
+        for release in releases.unwrap_or_default() {
             if let Some(epoch) = epoch {
                 release.propose(epoch, turn);
             }
