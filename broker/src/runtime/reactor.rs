@@ -40,7 +40,9 @@ use crate::clients::connect::{
 use crate::clients::ingress::{
     AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
 };
-use crate::clients::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
+use crate::clients::ownership::{
+    self, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
+};
 use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
@@ -71,6 +73,8 @@ const MAX_EVENTS_PER_POLL: usize = 1024;
 const EXTRA_POLLS_PER_TURN: usize = 2;
 /// The work of handling a packet, apart from its deliveries, in the units of `Turn::add_work`.
 const PACKET_WORK: usize = 4;
+/// The work of ending a connection and detaching its session.
+const HANGUP_WORK: usize = 16;
 /// The length of topic that takes one unit of work to check and match.
 const TOPIC_BYTES_PER_WORK: usize = 32;
 /// How often to poll for conditions that have no wake-up, such as progress during shutdown.
@@ -103,6 +107,7 @@ pub(crate) struct Reactor {
     subscriptions: Subscriptions,
     deferred_batches: DeferredBatches,
     releases: Releases,
+    hangups: Hangups,
     ownership: Ownership,
     handshakes: Handshakes,
     waiting: WaitingConnections,
@@ -181,6 +186,7 @@ impl Reactor {
             subscriptions: Subscriptions::default(),
             deferred_batches: DeferredBatches::default(),
             releases: Releases::default(),
+            hangups: Hangups::new(shared.mailboxes.len()),
             ownership: Ownership::default(),
             handshakes: Handshakes::default(),
             waiting: WaitingConnections::new(&config.timing),
@@ -262,6 +268,7 @@ impl Reactor {
             self.handle_events(events, Vec::new());
         }
         self.run_expired_timers();
+        self.end_waiting_hangups();
         self.admit_waiting();
         self.advance_sweep();
         let postponed = mem::take(&mut self.postponed_redispatches);
@@ -329,6 +336,7 @@ impl Reactor {
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
             || self.wake_ups.is_active()
+            || self.has_due_hangups()
             || self.has_unhandled_mail()
             || !self.postponed_redispatches.is_empty()
         {
@@ -341,7 +349,8 @@ impl Reactor {
             next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
         // No event signals that the other reactors have drained, that a replay is unblocked, or
         // that a queue is no longer congested.
-        let has_waiters = self.connections.awaited_resources().next().is_some();
+        let has_waiters =
+            self.connections.awaited_resources().next().is_some() || self.hangups.has_waiting();
         let must_poll = self.turn.is_draining() || self.replays.has_blocked() || has_waiters;
         next_timer
             .into_iter()
@@ -678,6 +687,46 @@ impl Reactor {
         }
     }
 
+    /// Ends a connection whose client has gone, or queues it during a mass disconnect.
+    fn on_hangup(&mut self, key: ConnectionKey) {
+        let is_idle_client = self.connections.get(key).is_some_and(|connection| {
+            connection.session().is_some()
+                && !connection.is_paused()
+                && !connection.sequencer.has_queued_packets()
+        });
+        if !is_idle_client || !self.turn.may_yield() {
+            self.lifecycle_handler().abort(key);
+        } else if self.hangups.has_waiting() || !self.hangups.has_room(&self.shared.proposals) {
+            self.connections.pause(key, PauseReason::HungUp, &self.turn);
+            self.hangups.push(key);
+        } else {
+            self.end_hangup(key);
+        }
+    }
+
+    fn end_hangup(&mut self, key: ConnectionKey) {
+        self.lifecycle_handler().abort(key);
+        self.hangups.record_end(&self.shared.proposals);
+    }
+
+    /// A drain has detached the sessions already, and only the sockets remain.
+    fn has_due_hangups(&self) -> bool {
+        self.hangups.has_waiting()
+            && (self.turn.is_draining() || self.hangups.has_room(&self.shared.proposals))
+    }
+
+    fn end_waiting_hangups(&mut self) {
+        let started_at = self.turn.work();
+        while !self.turn.must_yield(started_at)
+            && self.has_due_hangups()
+            && let Some(key) = self.hangups.pop()
+        {
+            self.turn.add_work(HANGUP_WORK);
+            self.end_hangup(key);
+            self.run_effects();
+        }
+    }
+
     fn unpause(&mut self, reason: PauseReason) {
         for key in self.connections.take_paused(reason) {
             self.resume(key, reason);
@@ -754,7 +803,7 @@ impl Reactor {
         match effect {
             Effect::Close(key) => self.lifecycle_handler().close(key),
             Effect::Interrupt(key) => self.interrupt(key),
-            Effect::Abort(key) => self.lifecycle_handler().abort(key),
+            Effect::Abort(key) => self.on_hangup(key),
             Effect::Claim(key) => {
                 if self.admission_handler().admit_claim(key) {
                     self.claim(key);

@@ -9,9 +9,11 @@
 //!
 //! `lifecycle` ends connections and sessions, and `releases` gives up their claims and wills.
 //! `offline` chooses the offline sessions that are *unloaded*, that is, left to the cores.
+//! `hangups` paces a mass disconnect.
 //!
 //! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
+mod hangups;
 mod lifecycle;
 mod offline;
 mod releases;
@@ -19,6 +21,7 @@ mod releases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+pub(crate) use hangups::Hangups;
 pub(crate) use lifecycle::LifecycleHandler;
 use offline::OfflineSessions;
 use quorate_model::access::UserName;

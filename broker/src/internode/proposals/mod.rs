@@ -85,6 +85,8 @@ struct RouteHash(u32);
 #[derive(Debug, Default)]
 struct Queue {
     commands: VecDeque<QueuedCommand>,
+    /// How many commands have left `commands`, which is the position of its front.
+    submitted: u64,
     /// The size of `commands`.
     bytes: usize,
     /// `RemoveRoute` commands that fill the room left in proposals. Each filter has a route, or an
@@ -235,6 +237,17 @@ impl Proposals {
         self.queue.lock().is_empty()
     }
 
+    /// The position after the commands that are queued now.
+    pub(crate) fn end_position(&self) -> u64 {
+        let queue = self.queue.lock();
+        queue.submitted + queue.commands.len() as u64
+    }
+
+    /// Whether all commands before `position` have left the queue.
+    pub(crate) fn has_submitted(&self, position: u64) -> bool {
+        self.queue.lock().submitted >= position
+    }
+
     pub(crate) fn has_in_flight(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) > 0
     }
@@ -289,6 +302,7 @@ impl Queue {
         {
             cost += queued.cost;
             self.bytes -= queued.bytes;
+            self.submitted += 1;
             load.remove(queued.waiter.reactor, queued.cost);
             commands.push(queued.command);
             waiters.push(queued.waiter);

@@ -103,6 +103,8 @@ pub(crate) enum PauseReason {
     MemoryLow,
     /// The next packet must wait, and the connection's packet queue cannot take it.
     Stalled,
+    /// The client has gone in a mass disconnect, and the connection waits for its turn to end.
+    HungUp,
 }
 
 /// The lifecycle phase of a connection.

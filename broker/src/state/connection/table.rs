@@ -873,6 +873,7 @@ impl Connections {
                 // The caller keeps track of these connections.
                 PauseReason::AwaitingAdmission
                 | PauseReason::AwaitingTurn
+                | PauseReason::HungUp
                 | PauseReason::LinkBusy => {}
                 _ => self.paused.push((key, reason)),
             }
