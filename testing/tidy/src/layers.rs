@@ -42,7 +42,7 @@ const TOOLS: &[(&str, &str)] = &[
     ),
     (
         "benches",
-        "model mqtt raft-store transport auth core broker checkers abuse",
+        "model sync mqtt raft-store transport conf auth core broker wiring checkers abuse",
     ),
 ];
 
