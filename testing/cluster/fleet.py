@@ -22,7 +22,7 @@ class Fleet:
     def __init__(self, cluster, *arguments, **options):
         command = bench_command(cluster, "fleet", *arguments, **options)
         pipe = subprocess.PIPE
-        self.process = cluster.spawn(command, stdout=pipe, stderr=pipe, text=True)
+        self.process = cluster.spawn(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
     def wait_for_phase(self, phase):
         """Returns when `phase` begins."""

@@ -53,10 +53,13 @@ class Client:
     """A connection without keep-alive. Raises ConnectionError if the broker closes it.
 
     The constructor only sends CONNECT, so that many clients can connect at once. `connect` also
-    waits for the CONNACK. `will` is a topic and a payload.
+    waits for the CONNACK. `will` is a topic and a payload. If `deferred`, the CONNECT is left to
+    `send_connect`.
     """
 
-    def __init__(self, node, client_id, user=None, persistent=False, version=5, will=None):
+    def __init__(
+        self, node, client_id, user=None, persistent=False, version=5, will=None, deferred=False
+    ):
         self.client_id = client_id
         self.version = version
         self.socket = socket.create_connection((HOST, node.mqtt_port), timeout=TIMEOUT)
@@ -77,7 +80,9 @@ class Client:
             payload += prefixed(user) + prefixed(PASSWORD)
         header = prefixed("MQTT") + struct.pack("!BBH", 5 if version == 5 else 4, flags, 0)
         header += self.properties(NEVER_EXPIRES if persistent else b"")
-        self.send(CONNECT << 4, header + payload)
+        self.connect_body = header + payload
+        if not deferred:
+            self.send_connect()
 
     def __enter__(self):
         return self
@@ -92,6 +97,9 @@ class Client:
     def disconnect(self):
         """Returns once the broker has read all earlier packets and closed the connection."""
         self.send(DISCONNECT << 4, b"")
+        self.wait_closed()
+
+    def wait_closed(self):
         with self.socket:
             while self.socket.recv(1 << 16):
                 pass
@@ -156,6 +164,9 @@ class Client:
         if code >= FIRST_ERROR_CODE:
             raise Refused(f"a {request} of {self.client_id} was refused with {code:#x}")
 
+    def send_connect(self):
+        self.send(CONNECT << 4, self.connect_body)
+
     def connack(self):
         """Waits for the CONNACK, and returns whether the session was present."""
         flags, code = self.response(CONNACK)[:2]
@@ -163,8 +174,9 @@ class Client:
             raise Refused(f"the CONNECT of {self.client_id} was refused with {code:#x}")
         return bool(flags & 1)
 
-    def send_subscribe(self, topic_filter):
-        body = self.next_packet_id() + self.properties() + prefixed(topic_filter) + b"\x01"
+    def send_subscribe(self, *topic_filters):
+        body = self.next_packet_id() + self.properties()
+        body += b"".join(prefixed(topic_filter) + b"\x01" for topic_filter in topic_filters)
         self.send(SUBSCRIBE << 4 | 2, body)
 
     def suback(self):

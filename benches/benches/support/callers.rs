@@ -1,5 +1,7 @@
 //! Shared by the commit benchmarks: starts three cores (Raft members) and runs concurrent callers
 //! that propose commands to them. Any failure panics.
+//!
+//! This module is outside the library so that the load generator builds without the Raft crates.
 
 // Each benchmark uses only part of this module.
 #![allow(clippy::unwrap_used, dead_code)]

@@ -1,7 +1,7 @@
 //! Runs the node's MQTT broker: starts it once the node holds a lease, and stops it on shutdown.
 //!
 //! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
-//! admin API. `monitor` watches the broker's health, with the measurements of `memory`.
+//! admin API. `monitor` watches the broker's health and memory.
 //! `statistics` publishes `$SYS/broker/`, and `drain` moves clients to other nodes.
 //! `descriptors` decides how many connections the limit on open files allows.
 

@@ -42,8 +42,9 @@ const TOOLS: &[(&str, &str)] = &[
     ),
     (
         "benches",
-        "model sync mqtt raft-store transport conf auth core broker wiring checkers abuse",
+        "model mqtt raft-store transport auth core broker checkers abuse",
     ),
+("scale", "model sync mqtt raft-store transport conf core replicant broker wiring benches"),
 ];
 
 /// Any crate that is not pure may use these.

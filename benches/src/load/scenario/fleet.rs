@@ -65,6 +65,9 @@ pub struct Fleet {
     /// Duration of the traffic
     #[arg(long, default_value_t = 60)]
     seconds: u32,
+    /// Keep the traffic going until stdin closes
+    #[arg(long, conflicts_with_all = ["seconds", "kills"])]
+    until_stdin_closes: bool,
     /// Payload size; at least 16 bytes
     #[arg(long, default_value_t = 64, value_name = "BYTES")]
     payload: usize,
@@ -228,12 +231,19 @@ impl Fleet {
             run_shell_command(command)?;
         }
         workers.start_phase("traffic")?;
+        let start = Instant::now();
         let cpu_s = self.watch_traffic(&target.broker_pid, &mut report);
+        let duration = if self.until_stdin_closes {
+            workers.start_phase("stop")?;
+            start.elapsed()
+        } else {
+            self.duration()
+        };
         let mut acknowledged = 0_u64;
         for line in workers.finish_phase()? {
             acknowledged += line.parse::<u64>().context("invalid reply from a worker")?;
         }
-        let rate = acknowledged as f64 / f64::from(self.seconds);
+        let rate = acknowledged as f64 / duration.as_secs_f64();
         report.add_number("acknowledged_per_s", "acknowledged per second", rate, 0);
         add_broker_usage(&mut report, &target.broker_pid, &cpu_s, acknowledged);
 
@@ -259,7 +269,14 @@ impl Fleet {
         let cpus = CpuMeter::start(&ProcessSet::new(pids.to_vec()));
         let start = Instant::now();
         let mut elapsed = Duration::ZERO;
-        while elapsed < self.duration() {
+        let stdin_reader = self
+            .until_stdin_closes
+            .then(|| std::thread::spawn(|| std::io::stdin().lines().map_while(Result::ok).count()));
+        let has_ended = |elapsed: Duration| match &stdin_reader {
+            Some(reader) => reader.is_finished(),
+            None => elapsed >= self.duration(),
+        };
+        while !has_ended(elapsed) {
             std::thread::sleep(SAMPLE_INTERVAL);
             elapsed = start.elapsed();
             for (index, pid) in pids.iter().enumerate() {

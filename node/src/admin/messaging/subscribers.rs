@@ -93,7 +93,7 @@ pub(in crate::admin) async fn unowned_subscribers(
 ) -> Result<SubscriberList, Problem> {
     let (selector, limit) = parse(query)?;
     let copy = |state: &ClusterState| (state.sessions_snapshot(), state.owners_snapshot());
-    let (sessions, owners) = node.read_with(Consistency::Stale, copy).await?;
+    let (sessions, owners) = node.read_clients(copy)?;
     let scan = blocking(move || Ok(sessions.unowned_subscribers(&owners, &selector, limit)));
     let (found, total) = scan.await?;
     let to_info = |(client, subscription): &(ClientId, Subscription)| SubscriberInfo {

@@ -51,7 +51,8 @@ pub(super) fn run(options: &Fleet, target: &Target, index: usize) -> Result<Infa
     worker.complete("clients to connect", Clients::residents_offline)?;
     worker.reply("")?;
 
-    worker.publish(share.rate as u32, options.duration())?;
+    let duration = (!options.until_stdin_closes).then_some(options.duration());
+    worker.publish(share.rate as u32, duration)?;
     let acknowledged = worker.clients.ledger.acknowledged();
     worker.reply(&acknowledged.to_string())?;
 
@@ -120,11 +121,12 @@ impl Worker {
         }
     }
 
-    fn publish(&mut self, rate: u32, duration: Duration) -> Result<()> {
+    /// Without a duration, publishes until the next line from the parent.
+    fn publish(&mut self, rate: u32, duration: Option<Duration>) -> Result<()> {
         let mut now_ns = self.pool.now_ns();
-        let end_ns = now_ns + duration.as_nanos() as u64;
+        let end_ns = duration.map_or(u64::MAX, |duration| now_ns + duration.as_nanos() as u64);
         let mut schedule = Schedule::new(now_ns, rate);
-        while now_ns < end_ns {
+        while now_ns < end_ns && self.phase_starts.try_recv().is_err() {
             now_ns = self.pool.now_ns();
             while let Some((index, intended_ns)) = schedule.pop_due(now_ns.min(end_ns - 1)) {
                 self.clients.queue_command(index as usize, intended_ns);

@@ -1,13 +1,12 @@
-//! The command line of `quorate-scale-broker`.
+//! The command line of `quorate-scale broker`.
 
 use std::time::Duration;
 
-use clap::{Parser, value_parser};
+use clap::{Args, value_parser};
 
 /// Run one broker with millions of in-memory connections: connect, traffic and a mass disconnect
-#[derive(Clone, Copy, Debug, Parser)]
-#[command(name = "quorate-scale-broker")]
-pub struct Options {
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Options {
     /// Number of devices
     #[arg(long, default_value_t = 5_000_000, value_parser = value_parser!(u32).range(100..=100_000_000))]
     pub(super) connections: u32,

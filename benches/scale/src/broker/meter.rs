@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use super::node::REACTOR_THREAD_PREFIX;
-use crate::load::process::{ProcessSet, parse_cpu_ticks};
+use quorate_benches::load::process::{ProcessSet, parse_cpu_ticks};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {

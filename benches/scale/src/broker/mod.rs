@@ -1,4 +1,4 @@
-//! `quorate-scale-broker`: one broker with millions of connections, and its core, in one process.
+//! `quorate-scale broker`: one broker with millions of connections, and its core, in one process.
 //!
 //! ```text
 //! Fleet <-- MQTT bytes --> Network <--> reactors <-- ControlPlane --> core --> disk
@@ -10,10 +10,10 @@
 //! - `network`: the connections, which need no file descriptors.
 //! - `meter`: CPU time and memory.
 
-pub mod cli;
+pub(crate) mod cli;
 mod fleet;
 mod meter;
 mod network;
 mod node;
-pub mod options;
+pub(crate) mod options;
 mod platform;

@@ -143,9 +143,6 @@ fn load_config(clients: u32, reactors: u8) -> Result<Config> {
             format!("broker.threads={reactors}"),
             format!("listeners.tcp.default.max_connections={clients}"),
             format!("mqtt.max_sessions={clients}"),
-            String::from("quotas.max_route_bytes=1000GB"),
-            String::from("quotas.max_session_bytes=1000GB"),
-            String::from("quotas.max_will_bytes=1000GB"),
         ],
         ..Sources::default()
     };
@@ -155,8 +152,10 @@ fn load_config(clients: u32, reactors: u8) -> Result<Config> {
 }
 
 fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
+    /// The machine for which the default quotas are computed.
+    const QUOTA_MEMORY: u64 = 128 << 30;
     let storage = Arc::new(RwLock::new(StorageLimits {
-        quotas: config.quotas.values(),
+        quotas: config.quotas.values(QUOTA_MEMORY),
         ..StorageLimits::default()
     }));
     NodeSettings {

@@ -18,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Leaves the node running, so the process must exit afterwards.
-pub fn run(options: Options) -> Result<()> {
+pub(crate) fn run(options: Options) -> Result<()> {
     tracing_subscriber::fmt()
         .with_env_filter("warn")
         .with_writer(io::stderr)

@@ -1,0 +1,60 @@
+//! Times the steps of a phase on one thread, apart from the work of generating their input.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use quorate_benches::load::process::ProcessSet;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Phase {
+    name: &'static str,
+    busy: Duration,
+    longest_step: Duration,
+    next_progress: Instant,
+}
+
+impl Phase {
+    pub(crate) fn start(name: &'static str) -> Self {
+        Self {
+            name,
+            busy: Duration::ZERO,
+            longest_step: Duration::ZERO,
+            next_progress: Instant::now() + PROGRESS_INTERVAL,
+        }
+    }
+
+    pub(crate) fn step<T>(&mut self, step: impl FnOnce() -> T) -> T {
+        let started_at = Instant::now();
+        let result = step();
+        let elapsed = started_at.elapsed();
+        self.busy += elapsed;
+        self.longest_step = self.longest_step.max(elapsed);
+        result
+    }
+
+    pub(crate) fn progress(&mut self, done: u32, total: u32) {
+        if Instant::now() >= self.next_progress {
+            self.next_progress = Instant::now() + PROGRESS_INTERVAL;
+            eprintln!("{}: {done} of {total}", self.name);
+        }
+    }
+
+    pub(crate) fn finish(self, count: u32) {
+        let each_us = self.busy.as_secs_f64() * 1e6 / f64::from(count);
+        println!(
+            "{:<34}{count:>10} x {each_us:>9.2} µs = {:>8.1?}, longest step {:.1?}",
+            self.name, self.busy, self.longest_step
+        );
+    }
+}
+
+pub(crate) fn resident_bytes() -> Result<u64> {
+    ProcessSet::current().resident_bytes()
+}
+
+pub(crate) fn print_size(name: &str, bytes: u64, sessions: u32) {
+    let each = bytes as f64 / f64::from(sessions);
+    let megabytes = bytes / 1_000_000;
+    println!("{name:<34}{sessions:>10} x {each:>9.1} B  = {megabytes:>5} MB");
+}
