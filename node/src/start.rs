@@ -361,9 +361,9 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         client_count: Arc::new(move || metrics.client_count()),
         adjust_config: Box::new(move |core| CoreConfig {
             storage: Arc::clone(&storage),
-cluster: cluster.clone(),
-release_free_memory: crate::process::release_free_memory,
-..core
+            cluster: cluster.clone(),
+            release_free_memory: process::release_free_memory,
+            ..core
         }),
     }
 }

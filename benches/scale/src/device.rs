@@ -1,7 +1,7 @@
 //! The ID, subscriptions and will of a simulated client, which all follow from its number.
 
-use std::ops::Range;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -54,9 +54,11 @@ impl IdFormat {
 
 /// Divides devices into groups of about as many as one proposal has claims.
 pub(crate) fn batches(numbers: Range<u32>) -> impl Iterator<Item = Range<u32>> {
-const LEN: u32 = 500;
-let end = numbers.end;
-numbers.step_by(LEN as usize).map(move |start| start..end.min(start + LEN))
+    const LEN: u32 = 500;
+    let end = numbers.end;
+    numbers
+        .step_by(LEN as usize)
+        .map(move |start| start..end.min(start + LEN))
 }
 
 fn multiply(number: u32, factor: u64) -> u32 {

@@ -81,15 +81,26 @@ impl<'a> Bench<'a> {
         let state = ClusterState::new(1);
         let mut bench = Self { options, state };
         let quotas = quorate_conf::QuotasConfig::default().values(QUOTA_MEMORY);
-        let commands = vec![form_command(&NODES.map(NodeId::get))?, Command::SetQuotas(quotas)];
+        let commands = vec![
+            form_command(&NODES.map(NodeId::get))?,
+            Command::SetQuotas(quotas),
+        ];
         bench.commit(&mut Phase::start("form"), NODES[0], commands)?;
         Ok(bench)
     }
 
-    fn apply(&mut self, phase: &mut Phase, node: NodeId, commands: Vec<Command>) -> Result<Applied> {
+    fn apply(
+        &mut self,
+        phase: &mut Phase,
+        node: NodeId,
+        commands: Vec<Command>,
+    ) -> Result<Applied> {
         let revision = self.state.revision().next();
         let request = Request {
-            origin: Origin { node, incarnation: INCARNATION },
+            origin: Origin {
+                node,
+                incarnation: INCARNATION,
+            },
             sequence: Sequence::new(revision.get()),
             commands,
         };
@@ -104,14 +115,21 @@ impl<'a> Bench<'a> {
     }
 
     /// Like `apply`, but fails if a command is rejected.
-    fn commit(&mut self, phase: &mut Phase, node: NodeId, commands: Vec<Command>) -> Result<Vec<Reply>> {
+    fn commit(
+        &mut self,
+        phase: &mut Phase,
+        node: NodeId,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Reply>> {
         let replies = replies(self.apply(phase, node, commands)?)?;
         let accepted = replies.into_iter().map(Reply::into_result);
         Ok(accepted.collect::<Result<_, _>>()?)
     }
 
     fn clients(&self, numbers: Range<u32>) -> Result<Vec<ClientId>> {
-        numbers.map(|number| self.options.ids.client(number)).collect()
+        numbers
+            .map(|number| self.options.ids.client(number))
+            .collect()
     }
 
     fn claim(&self, client: &ClientId, expected: Option<Epoch>, is_local: bool) -> Result<Command> {
@@ -179,7 +197,11 @@ impl<'a> Bench<'a> {
                     checkpoint: SessionCheckpoint::default(),
                 });
                 let expiry_s = Some(EXPIRY_S);
-                commands.push(Command::LeaveSession { client, epoch, expiry_s });
+                commands.push(Command::LeaveSession {
+                    client,
+                    epoch,
+                    expiry_s,
+                });
             }
             self.commit(&mut phase, node, commands)?;
         }
@@ -212,9 +234,13 @@ impl<'a> Bench<'a> {
 
     fn next_command(&self, client: &ClientId, reply: Reply) -> Result<Option<Command>> {
         match reply {
-            Reply::Rejected(Rejection::ClaimLost { current }) => self.claim(client, current, false).map(Some),
+            Reply::Rejected(Rejection::ClaimLost { current }) => {
+                self.claim(client, current, false).map(Some)
+            }
             Reply::SessionClaimed(grant) if grant.previous_epoch.is_some() => {
-                let id = grant.will.map(|will| WillId::of_client(client.clone(), will.epoch));
+                let id = grant
+                    .will
+                    .map(|will| WillId::of_client(client.clone(), will.epoch));
                 Ok(id.map(|id| Command::RemoveWill { id }))
             }
             Reply::Done => Ok(None),
@@ -261,7 +287,11 @@ impl<'a> Bench<'a> {
     fn fail_node(&mut self, node: NodeId, survivor: NodeId, clients: u32) -> Result<()> {
         let mut phase = Phase::start("release a client and its will");
         let incarnation = INCARNATION;
-        self.commit(&mut phase, survivor, vec![Command::MemberDown { node, incarnation }])?;
+        self.commit(
+            &mut phase,
+            survivor,
+            vec![Command::MemberDown { node, incarnation }],
+        )?;
         let mut published = 0;
         while self.state.has_due_wills(self.state.time()) {
             phase.progress(published, clients);

@@ -195,7 +195,7 @@ impl Usage {
     }
 }
 
-pub(crate) fn parse_cpu_ticks(stat: &str) -> Option<u64> {
+pub fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     // Skip the second field, the process name, which may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     // `utime` and `stime` are the 12th and 13th of the remaining fields.

@@ -46,7 +46,7 @@ fn with_will(connect: Connect<'_>) -> Connect<'_> {
 
 fn owner(broker: &TestBroker) -> Option<Owner> {
     let control_plane = &broker.control_plane;
-    control_plane.read(|state| state.owner(&client_id()).cloned())
+    control_plane.read(|state| state.owner(&client_id()))
 }
 
 fn has_unfinished_wills(broker: &TestBroker) -> bool {

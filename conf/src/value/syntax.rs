@@ -100,7 +100,7 @@ impl<T: 'static> Syntax<T> {
                 return Ok((None, value.clone()));
             }
             let result = parser(value)
-                .map_err(|error| error.or_hint(format!("`{keyword}` is also accepted")));
+                .map_err(|error| error.or_hint(&format!("`{keyword}` is also accepted")));
             result.map(|(parsed, canonical)| (Some(parsed), canonical))
         })
     }

@@ -38,7 +38,7 @@ async fn leader_shares_proposed_strings_with_its_state() {
     for core in &cores {
         let read = core.read(|state| {
             let (_, stored_filter, _) = state.view().routes().next().unwrap();
-            stored_filter.clone()
+            stored_filter
         });
         let stored_filter = read.await.unwrap().value;
         assert_eq!(stored_filter, filter);

@@ -19,7 +19,6 @@ const MIN_CHILDREN_TO_SPLIT: usize = 8;
 #[derive(Clone, Default)]
 pub(crate) struct PackedMap {
     root: Arc<Branch>,
-    len: usize,
 }
 
 /// `children[i]` holds the keys from `separators[i - 1]` up to, but excluding, `separators[i]`. There
@@ -51,10 +50,6 @@ pub(crate) struct Pages {
 }
 
 impl PackedMap {
-    pub(crate) const fn len(&self) -> usize {
-        self.len
-    }
-
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let mut branch = &*self.root;
         loop {
@@ -105,7 +100,6 @@ impl PackedMap {
         key: &[u8],
         update: impl FnOnce(Option<&[u8]>) -> Option<V>,
     ) {
-        let len = &mut self.len;
         Arc::make_mut(&mut self.root).edit_page(key, |page| {
             let position = page.search(key);
             let old = page.value_at(&position);
@@ -116,8 +110,6 @@ impl PackedMap {
                 None if existed => page.remove(&position, key),
                 None => {}
             }
-            *len += usize::from(new.is_some());
-            *len -= usize::from(existed);
             new.is_none()
         });
         self.adjust_height();
@@ -149,9 +141,7 @@ impl PackedMap {
         check_row: impl FnMut(&[u8], &[u8]) -> Option<()>,
     ) -> Option<()> {
         let page = Page::parse(bytes, check_row)?;
-        let rows = page.rows();
         Arc::make_mut(&mut self.root).append_page(page)?;
-        self.len += rows;
         self.adjust_height();
         Some(())
     }
@@ -163,7 +153,6 @@ impl PackedMap {
             let is_found = |key: &[u8], _: &[u8]| self.get(key).map(drop);
             assert_eq!(copy.append_page(&page, is_found), Some(()));
         }
-        assert_eq!(copy.len, self.len);
     }
 }
 
@@ -342,6 +331,6 @@ impl Default for Branch {
 
 impl fmt::Debug for PackedMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PackedMap({} rows)", self.len)
+        f.write_str("PackedMap")
     }
 }

@@ -4,7 +4,6 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::PackedMap;
-use crate::stable_hash::content_hash;
 
 type Reference = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -81,7 +80,7 @@ proptest! {
 #[test]
 fn deep_tree_gives_up_its_pages_as_it_shrinks() {
     const ROWS: u32 = 40_000;
-    let key = |number: u32| format!("device/{:x}", content_hash(&number.to_le_bytes()));
+    let key = |number: u32| format!("device/{:x}", number.wrapping_mul(0x9e37_79b9));
     let mut map = PackedMap::default();
     let mut reference = Reference::new();
     for number in 0..ROWS {

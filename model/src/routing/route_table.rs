@@ -465,6 +465,10 @@ mod tests {
     use crate::samples::{filter, origin};
     use crate::topic::name::TopicName;
 
+    fn rows(table: &RouteTable) -> [usize; 2] {
+        Section::ALL.map(|section| table.scan(section, "", |_| ()).count())
+    }
+
     fn matches(table: &RouteTable, topic: &str) -> Vec<(u64, TopicFilter)> {
         let mut found = Vec::new();
         table.for_each_match(topic, &mut |row| {
@@ -533,7 +537,7 @@ mod tests {
         table.drop_routes(NodeId::new(1));
         assert_eq!(matches(&table, "999"), []);
         table.sweep();
-        assert_eq!(table.section(Section::Exact).len(), 2 * ROWS_PER_SWEEP);
+        assert_eq!(rows(&table), [2 * ROWS_PER_SWEEP, 1]);
 
         // A route of the node's next incarnation survives the sweeps.
         table.insert(origin(1, 2), &filter("999"));
@@ -542,7 +546,7 @@ mod tests {
             table.validate();
         }
         assert!(!table.holders.has_dropped_routes());
-        assert_eq!(table.sections.each_ref().map(PackedMap::len), [1, 0]);
+        assert_eq!(rows(&table), [1, 0]);
         assert_eq!(matches(&table, "999"), [(1, filter("999"))]);
     }
 }

@@ -28,7 +28,7 @@ use crate::ids::{Epoch, Incarnation, Offset};
 use crate::limits;
 use crate::protocol::wire;
 use crate::retained::{Message, QoS, RetainedOwner};
-use crate::routing::route_index::Target;
+use crate::routing::route_table::Target;
 use crate::samples::*;
 use crate::session::{Cursor, SessionCheckpoint, SessionGrant, SessionRequest};
 use crate::state::command::Command;

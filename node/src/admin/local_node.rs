@@ -210,14 +210,17 @@ impl LocalNode {
         Ok(core.read_stale(query).value)
     }
 
-/// A stale read that may ask about clients. Needs a core.
-pub(super) fn read_clients<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Result<T, Problem> {
-let core = self.core()?.core().ok_or_else(problems::not_in_cluster)?;
-match core.read_complete(query) {
-Ok(read) => Ok(read.value),
-Err(error) => Err(problems::from_query_error(&QueryError::Read(error))),
-}
-}
+    /// A stale read that may ask about clients. Needs a core.
+    pub(super) fn read_clients<T>(
+        &self,
+        query: impl FnOnce(&ClusterState) -> T,
+    ) -> Result<T, Problem> {
+        let core = self.core()?.core().ok_or_else(problems::not_in_cluster)?;
+        match core.read_complete(query) {
+            Ok(read) => Ok(read.value),
+            Err(error) => Err(problems::from_query_error(&QueryError::Read(error))),
+        }
+    }
 
     /// Describes a change for the audit log. `action` is like `user.add`.
     pub(super) fn audit_record(

@@ -44,7 +44,10 @@ const TOOLS: &[(&str, &str)] = &[
         "benches",
         "model mqtt raft-store transport auth core broker checkers abuse",
     ),
-("scale", "model sync mqtt raft-store transport conf core replicant broker wiring benches"),
+    (
+        "scale",
+        "model sync mqtt raft-store transport conf core replicant broker wiring benches",
+    ),
 ];
 
 /// Any crate that is not pure may use these.

@@ -14,9 +14,9 @@ use quorate_transport::{CookieKey, Environment, NoForwarding, TransportConfig};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-use crate::device::IdFormat;
 use super::host::Host;
 use super::{driver, input};
+use crate::device::IdFormat;
 
 /// Holds minutes of events while a proposal waits for a leader.
 const MAX_EVENTS: usize = 65_536;

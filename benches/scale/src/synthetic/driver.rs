@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, timeout_at};
 
-use crate::device::IdFormat;
 use super::host::Host;
 use super::input::{Event, Request};
 use super::log::LogReader;
 use super::sessions::{Action, FollowUp, Sessions};
+use crate::device::IdFormat;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 

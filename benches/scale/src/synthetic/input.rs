@@ -6,8 +6,8 @@ use quorate_model::state::notice::Notice;
 use rand::seq::SliceRandom;
 use tokio::sync::mpsc::Sender;
 
-use crate::device::MAX_DEVICES;
 use super::sessions::Action;
+use crate::device::MAX_DEVICES;
 
 pub(super) enum Event {
     Line(String),

@@ -334,7 +334,7 @@ pub(super) fn remove_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResul
     match tx.core.remove_taken_will(id) {
         Some(taken) if taken.waiters.is_empty() => {}
         Some(taken) => tx.with_client(&id.client, |tx, client| {
-            complete_handover(tx, client, &taken.waiters)
+            complete_handover(tx, client, &taken.waiters);
         }),
         None => _ = remove_stored_will(tx, id)?,
     }

@@ -17,7 +17,7 @@ use quorate_model::topic::name::TopicName;
 use utoipa_axum::routes;
 
 use crate::admin::access::blocking;
-use crate::admin::local_node::{Consistency, HandlerState, LocalNode, Router};
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 
 pub(super) fn router() -> Router {

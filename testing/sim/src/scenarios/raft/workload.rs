@@ -346,7 +346,7 @@ pub fn read_object(state: &ClusterState, object: Object) -> Response {
             let node = NodeId::new(node);
             Response::Value(
                 view.routes()
-                    .find(|(owner, route_filter, _)| *owner == node && **route_filter == filter)
+                    .find(|(owner, route_filter, _)| *owner == node && *route_filter == filter)
                     .map(|(_, _, incarnation)| incarnation.get()),
             )
         }
