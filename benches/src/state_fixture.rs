@@ -45,7 +45,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
     Ok(Member {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@localhost"))?,
-        roles: Roles::Core,
+        roles: Roles::Both,
         key: [0; 32],
         addresses: Vec::new(),
         max_version: 1,

@@ -39,7 +39,7 @@ impl Digest {
 /// Hashes the fields of one row. Variable-length fields are length-prefixed, so different rows
 /// never produce the same input bytes.
 pub(crate) struct RowHasher {
-    buffer: [u8; 128],
+    buffer: [u8; 240],
     buffered: usize,
     /// Created only when a row outgrows `buffer`, because the streaming state is costly to set up.
     streaming: Option<Box<Xxh3Default>>,
@@ -49,7 +49,7 @@ impl RowHasher {
     /// Starts a hash. `tag` identifies the kind of row, so that equal fields in different tables
     /// hash differently.
     pub(crate) fn new(tag: u8) -> Self {
-        let mut buffer = [0; 128];
+        let mut buffer = [0; 240];
         buffer[0] = tag;
         Self {
             buffer,

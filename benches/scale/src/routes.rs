@@ -70,9 +70,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
     apply(&mut view, "resume on another node", sample, |number| {
         let filter = options.filter(number)?;
-        let addition = added(node_of(number + 1).reader(), &filter);
-        let node = node_of(number).reader();
-        Ok([Change::RouteRemoved { node, filter }, addition])
+        let from = node_of(number).reader();
+        let to = node_of(number + 1).reader();
+        Ok([Change::RouteMoved { from, to, filter }])
     })?;
     match_topics(&view, options, sample, None)?;
 
@@ -94,11 +94,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Applies the changes of the first `count` devices.
-fn apply(
+fn apply<const N: usize>(
     view: &mut ClusterView,
     name: &'static str,
     count: u32,
-    changes_of: impl Fn(u32) -> Result<[Change; 2]>,
+    changes_of: impl Fn(u32) -> Result<[Change; N]>,
 ) -> Result<()> {
     let mut phase = Phase::start(name);
     for batch in device::batches(0..count) {

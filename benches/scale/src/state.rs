@@ -305,6 +305,7 @@ impl<'a> Bench<'a> {
                     published += 1;
                 }
             }
+            ensure!(!takes.is_empty(), "no will was offered");
             self.commit(&mut phase, survivor, takes)?;
             self.commit(&mut phase, survivor, removals)?;
         }

@@ -2,17 +2,23 @@
 
 use std::ops::Deref;
 
-use smallvec::SmallVec;
+/// With this size, the compiler moves a [`Writer`] without calling `memcpy`.
+const INLINE_BYTES: usize = 96;
 
 /// Builds a key or a value, on the stack unless it is long.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Writer(SmallVec<[u8; 128]>);
+pub(crate) struct Writer {
+    len: usize,
+    /// Holds the bytes while they fit, and `spilled` holds them otherwise.
+    inline: [u8; INLINE_BYTES],
+    spilled: Vec<u8>,
+}
 
 /// Reads what a [`Writer`] has written. Each method returns `None` if the input is malformed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(&'a [u8]);
 
 impl Writer {
+    #[inline]
     pub(crate) fn concat(parts: &[&[u8]]) -> Self {
         let mut writer = Self::default();
         for part in parts {
@@ -21,8 +27,9 @@ impl Writer {
         writer
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self, byte: u8) {
-        self.0.push(byte);
+        self.raw(&[byte]);
     }
 
     /// Up to eight booleans in one byte.
@@ -36,6 +43,7 @@ impl Writer {
     }
 
     /// Unsigned LEB128.
+    #[inline]
     pub(crate) fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.byte(value as u8 | 0x80);
@@ -49,8 +57,24 @@ impl Writer {
         self.raw(&value.to_be_bytes());
     }
 
+    #[inline]
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
+        let end = self.len + bytes.len();
+        match self.inline.get_mut(self.len..end) {
+            Some(spare) => spare.copy_from_slice(bytes),
+            None => self.spill(bytes),
+        }
+        self.len = end;
+    }
+
+    #[cold]
+    fn spill(&mut self, bytes: &[u8]) {
+        if let Some(inline) = self.inline.get(..self.len) {
+            self.spilled.clear();
+            self.spilled.reserve(2 * INLINE_BYTES + bytes.len());
+            self.spilled.extend_from_slice(inline);
+        }
+        self.spilled.extend_from_slice(bytes);
     }
 
     /// The length, followed by the bytes.
@@ -60,7 +84,22 @@ impl Writer {
     }
 
     pub(crate) fn truncate(&mut self, len: usize) {
-        self.0.truncate(len);
+        assert!(len <= self.len);
+        if self.len > INLINE_BYTES {
+            self.inline.copy_from_slice(&self.spilled[..INLINE_BYTES]);
+            self.spilled.truncate(len);
+        }
+        self.len = len;
+    }
+}
+
+impl Default for Writer {
+    fn default() -> Self {
+        Self {
+            len: 0,
+            inline: [0; INLINE_BYTES],
+            spilled: Vec::new(),
+        }
     }
 }
 
@@ -68,7 +107,7 @@ impl Deref for Writer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0
+        self.inline.get(..self.len).unwrap_or(&self.spilled)
     }
 }
 

@@ -17,16 +17,18 @@ use super::encoding::{Reader, Writer, common_prefix_len, well_formed};
 
 /// Only a page with a single row is larger. Larger pages would save memory, but a search scans half
 /// a page, and the first write after a snapshot copies all of it.
-const MAX_BYTES: usize = 1536;
-const MAX_ROWS: u32 = 48;
+const MAX_BYTES: usize = 6 * CAPACITY_STEP - ALLOCATION_OVERHEAD;
+const MAX_ROWS: u32 = 64;
 const CACHE_LINE_BYTES: usize = 64;
-/// Capacities are multiples of this, so that most writes need no allocation.
-const CAPACITY_STEP: usize = 64;
+/// Allocations are multiples of this, so that most writes need none, and a freed one is soon reused.
+const CAPACITY_STEP: usize = 256;
+/// The counts of an `Arc`, and the header of the system's allocator.
+const ALLOCATION_OVERHEAD: usize = 24;
 
 /// Clones share their bytes until one of them is written to.
 #[derive(Clone, Default)]
 pub(super) struct Page {
-    /// The rows, followed by less than three steps of spare capacity.
+    /// The rows, followed by less than two steps of spare capacity.
     buffer: Arc<[u8]>,
     len: u32,
     rows: u32,
@@ -59,12 +61,28 @@ pub(super) struct PageCursor<'a> {
 impl<'a> Row<'a> {
     #[inline(always)]
     fn read(bytes: &'a [u8]) -> Option<Self> {
+        let (&[shared, suffix_len, value_len], body) = bytes.split_first_chunk()?;
+        // Nearly always, each of the varints is one byte.
+        if shared | suffix_len | value_len >= 0x80 {
+            return Self::read_long(bytes);
+        }
+        let suffix_len = usize::from(suffix_len);
+        let body_len = suffix_len + usize::from(value_len);
+        let (suffix, value) = body.get(..body_len)?.split_at(suffix_len);
+        Some(Self {
+            shared: usize::from(shared),
+            suffix,
+            value,
+            len: 3 + body_len,
+        })
+    }
+
+    #[cold]
+    fn read_long(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
-        let [shared, suffix_len, value_len] = match *bytes.first_chunk()? {
-            // Nearly always, each of the varints is one byte.
-            [a, b, c] if a | b | c < 0x80 => reader.array()?.map(usize::from),
-            _ => [reader.number()?, reader.number()?, reader.number()?],
-        };
+        let shared = reader.number()?;
+        let suffix_len = reader.number()?;
+        let value_len = reader.number()?;
         Some(Self {
             shared,
             suffix: reader.raw(suffix_len)?,
@@ -118,7 +136,8 @@ impl Page {
 
     fn from_parts<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone, rows: u32) -> Self {
         let len: usize = parts.clone().map(<[u8]>::len).sum();
-        let capacity = len.next_multiple_of(CAPACITY_STEP);
+        let capacity =
+            (len + ALLOCATION_OVERHEAD).next_multiple_of(CAPACITY_STEP) - ALLOCATION_OVERHEAD;
         let mut buffer: Arc<[u8]> = iter::repeat_n(0, capacity).collect();
         copy_parts(parts, Arc::make_mut(&mut buffer));
         let len = well_formed(u32::try_from(len).ok());
@@ -165,7 +184,8 @@ impl Page {
             if row.shared < matched {
                 break (row.shared, false);
             }
-            if row.shared == matched {
+            // Comparing the first byte alone passes over most of the other rows.
+            if row.shared == matched && row.suffix.first() >= key.get(matched) {
                 let common = common_prefix_len(row.suffix, &key[matched..]);
                 match row.suffix.get(common).cmp(&key.get(matched + common)) {
                     Ordering::Less => matched += common,
@@ -253,9 +273,11 @@ impl Page {
         let inserted_len: usize = parts.clone().map(<[u8]>::len).sum();
         let old_len = self.len as usize;
         let new_len = old_len - replaced.len() + inserted_len;
-        let fits = (new_len..new_len + 3 * CAPACITY_STEP).contains(&self.buffer.len());
+        let fits = (new_len..new_len + 2 * CAPACITY_STEP).contains(&self.buffer.len());
         if fits && let Some(buffer) = Arc::get_mut(&mut self.buffer) {
-            buffer.copy_within(replaced.end..old_len, replaced.start + inserted_len);
+            if new_len != old_len {
+                buffer.copy_within(replaced.end..old_len, replaced.start + inserted_len);
+            }
             copy_parts(parts, &mut buffer[replaced.start..]);
             self.len = new_len as u32;
             return;

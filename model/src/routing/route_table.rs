@@ -78,6 +78,35 @@ pub enum Target<'a> {
 
 type Slots = SmallVec<[usize; 8]>;
 
+/// Changes the holders of one filter. None of its slots has been dropped.
+struct RowEditor<'a> {
+    filter: &'a TopicFilter,
+    holders: &'a mut Holders,
+    slots: &'a mut Slots,
+}
+
+impl RowEditor<'_> {
+    fn search(&self, node: NodeId) -> Result<usize, usize> {
+        let node_of = |slot: &usize| self.holders.holder(*slot).map(|holder| holder.node);
+        self.slots.binary_search_by_key(&Some(node), node_of)
+    }
+
+    fn add(&mut self, holder: Origin) {
+        if let Err(index) = self.search(holder.node) {
+            let slot = self.holders.assign_slot(holder);
+            self.holders.count_route(slot, self.filter);
+            self.slots.insert(index, slot);
+        }
+    }
+
+    fn remove(&mut self, node: NodeId) {
+        if let Ok(index) = self.search(node) {
+            let slot = self.slots.remove(index);
+            self.holders.uncount_route(slot, self.filter);
+        }
+    }
+}
+
 impl Section {
     pub(crate) const ALL: [Self; 2] = [Self::Exact, Self::Trie];
 
@@ -240,22 +269,18 @@ impl RouteTable {
 
     pub(crate) fn insert(&mut self, holder: Origin, filter: &TopicFilter) {
         self.inserts_since_sweep += 1;
-        self.update_row(filter, |holders, slots| {
-            let node_of = |slot: &usize| holders.holder(*slot).map(|holder| holder.node);
-            if let Err(index) = slots.binary_search_by_key(&Some(holder.node), node_of) {
-                let slot = holders.assign_slot(holder);
-                holders.count_route(slot, filter);
-                slots.insert(index, slot);
-            }
-        });
+        self.update_row(filter, |row| row.add(holder));
     }
 
     pub(crate) fn remove(&mut self, node: NodeId, filter: &TopicFilter) {
-        self.update_row(filter, |holders, slots| {
-            let removed = holders.slot_of(node);
-            if let Some(index) = slots.iter().position(|slot| Some(*slot) == removed) {
-                holders.uncount_route(slots.remove(index), filter);
-            }
+        self.update_row(filter, |row| row.remove(node));
+    }
+
+    /// Like `remove` followed by `insert`.
+    pub(crate) fn transfer(&mut self, from: NodeId, to: Origin, filter: &TopicFilter) {
+        self.update_row(filter, |row| {
+            row.remove(from);
+            row.add(to);
         });
     }
 
@@ -265,7 +290,7 @@ impl RouteTable {
     }
 
     /// Frees the dropped routes in the row of `filter`, and lets `update` change the others.
-    fn update_row(&mut self, filter: &TopicFilter, update: impl FnOnce(&mut Holders, &mut Slots)) {
+    fn update_row(&mut self, filter: &TopicFilter, update: impl FnOnce(&mut RowEditor<'_>)) {
         let holders = &mut self.holders;
         let mut existed = false;
         let mut slots = Slots::new();
@@ -278,7 +303,11 @@ impl RouteTable {
                     holders.uncount_route(slot, filter);
                 }
             }
-            update(holders, &mut slots);
+            update(&mut RowEditor {
+                filter,
+                holders,
+                slots: &mut slots,
+            });
             let mut value = Writer::default();
             for slot in &slots {
                 value.varint(*slot as u64);
@@ -327,7 +356,7 @@ impl RouteTable {
         };
         drop(cursor);
         for filter in swept {
-            self.update_row(&filter, |_, _| {});
+            self.update_row(&filter, |_| {});
         }
     }
 

@@ -201,13 +201,6 @@ impl SessionCheckpoint {
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
         cursors.sum::<usize>() + replay
     }
-
-    fn hash(&self, hasher: &mut RowHasher) {
-        self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
-        if let Some(replay) = &self.replay {
-            replay.hash(hasher);
-        }
-    }
 }
 
 impl Cursor {
@@ -301,18 +294,6 @@ impl SessionGrant {
             .map_or(0, |previous| previous.will.bytes());
         let replays: usize = self.replays.iter().map(ReplayKey::bytes).sum();
         subscriptions.sum::<usize>() + replays + self.checkpoint.bytes() + will
-    }
-
-    /// Hashes everything except the will. Of the subscriptions and replays, only the counts are
-    /// hashed.
-    pub(crate) fn hash(&self, hasher: &mut RowHasher) {
-        hasher.write_u64(self.epoch.revision().get());
-        hasher.write_u64(self.session.get());
-        hasher.write_option(self.previous_epoch.map(|epoch| epoch.revision().get()));
-        self.checkpoint.hash(hasher);
-        hasher.write_u64(self.sent_until.get());
-        hasher.write_u64(self.subscriptions.len() as u64);
-        hasher.write_u64(self.replays.len() as u64);
     }
 }
 

@@ -4,7 +4,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::digest::RowHasher;
 use crate::ids::Revision;
 use crate::retained::QoS;
 use crate::session::Cursor;
@@ -62,23 +61,6 @@ impl ReplayCheckpoint {
         let messages = self.messages.iter().map(ReplayedMessage::bytes);
         let position = self.position.as_ref().map_or(0, ReplayPosition::bytes);
         ITEM_BYTES + self.cursor.bytes() + messages.sum::<usize>() + position
-    }
-
-    pub(super) fn hash(&self, hasher: &mut RowHasher) {
-        self.cursor.hash(hasher);
-        hasher.write_u64(self.messages.len() as u64);
-        for message in &self.messages {
-            hasher.write_str(message.topic.as_str());
-            hasher.write_u64(message.revision.get());
-            hasher.write_u64(message.qos as u64);
-            hasher.write_u64(u64::from(message.subscription_id));
-            hasher.write_u64(u64::from(message.is_overtaken));
-        }
-        if let Some(position) = &self.position {
-            hasher.write_u64(position.key.requested_at.get());
-            hasher.write_str(position.key.filter.as_str());
-            hasher.write_str(position.last_topic.as_ref().map_or("", TopicName::as_str));
-        }
     }
 }
 

@@ -45,6 +45,13 @@ pub enum Change {
         node: NodeId,
         filter: TopicFilter,
     },
+    /// Removes the route of the pseudo node `from`, and adds one for the pseudo node `to`. This is
+    /// what every node applies when a session resumes elsewhere.
+    RouteMoved {
+        from: NodeId,
+        to: NodeId,
+        filter: TopicFilter,
+    },
     /// Removes all routes of the node with a single change, however many there are.
     RoutesDropped {
         node: NodeId,

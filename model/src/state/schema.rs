@@ -18,7 +18,7 @@ use crate::cluster::token::Token;
 use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
 use crate::session::group::LoggedGroup;
-use crate::session::will::{PreviousWill, TakenWill, Will, WillId};
+use crate::session::will::{TakenWill, Will, WillId};
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
 use crate::topic::filter::TopicFilter;
@@ -131,6 +131,7 @@ impl Schema for Requests {
     type Key = NodeId;
     type Value = AppliedRequest;
 
+    /// Omits what a reply has copied from other rows, which the digest has covered before.
     fn hash(node: &NodeId, applied: &AppliedRequest, hasher: &mut RowHasher) {
         hasher.write_u64(node.get());
         hasher.write_u64(applied.incarnation.get());
@@ -155,14 +156,11 @@ impl Schema for Requests {
                 Reply::ClaimedWithPreviousWill { epoch, will } => {
                     hasher.write_u64(3);
                     hasher.write_u64(epoch.revision().get());
-                    hash_previous_will(will, hasher);
+                    hasher.write_u64(will.epoch.revision().get());
                 }
                 Reply::SessionClaimed(grant) => {
                     hasher.write_u64(4);
-                    grant.hash(hasher);
-                    if let Some(will) = &grant.will {
-                        hash_previous_will(will, hasher);
-                    }
+                    hasher.write_u64(grant.session.get());
                 }
                 Reply::RuleAdded { id } => {
                     hasher.write_u64(8);
@@ -311,11 +309,6 @@ impl Schema for Groups {
 fn hash_waiters(waiters: &[NodeId], hasher: &mut RowHasher) {
     hasher.write_u64(waiters.len() as u64);
     waiters.iter().for_each(|node| hasher.write_u64(node.get()));
-}
-
-fn hash_previous_will(previous: &PreviousWill, hasher: &mut RowHasher) {
-    hasher.write_u64(previous.epoch.revision().get());
-    hash_will(&previous.will, hasher);
 }
 
 fn hash_will(will: &Will, hasher: &mut RowHasher) {

@@ -179,6 +179,12 @@ impl ClusterView {
                 tables.routes.remove(node, &filter);
                 self.invalidate_matches(node, &filter);
             }
+            Change::RouteMoved { from, to, filter } => {
+                tables
+                    .routes
+                    .transfer(from, Origin::of_pseudo_node(to), &filter);
+                self.route_versions.invalidate(filter.pattern());
+            }
             Change::RoutesDropped { node } => {
                 tables.routes.drop_routes(node);
                 self.route_versions.invalidate_all();

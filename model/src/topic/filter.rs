@@ -107,7 +107,10 @@ impl TopicFilter {
 /// Whether a valid pattern has wildcards.
 pub(crate) fn pattern_is_wildcard(pattern: &str) -> bool {
     // In a valid pattern, these characters occur only as wildcards.
-    pattern.bytes().any(|byte| matches!(byte, b'+' | b'#'))
+    // The search does not short-circuit, so that the compiler can vectorise it.
+    pattern
+        .bytes()
+        .fold(false, |found, byte| found | matches!(byte, b'+' | b'#'))
 }
 
 /// Whether `topic` matches the valid `pattern`.

@@ -30,8 +30,11 @@ pub struct Shape {
 
 /// Whether `pattern` has a wildcard and more than [`MAX_SHALLOW_LEVELS`] levels before any `#`.
 pub fn is_deep_wildcard(pattern: &str) -> bool {
+    if !pattern_is_wildcard(pattern) {
+        return false;
+    }
     let mut levels = pattern.strip_suffix("/#").unwrap_or(pattern).split('/');
-    pattern_is_wildcard(pattern) && levels.nth(MAX_SHALLOW_LEVELS).is_some()
+    levels.nth(MAX_SHALLOW_LEVELS).is_some()
 }
 
 impl Shape {

@@ -67,15 +67,21 @@ pub(super) fn check_will(
     will: &Will,
 ) -> Result<(), Exceeded> {
     let (user, size) = will.charge(client);
+    let usage = &tx.core.clients.stored.will_bytes;
+    let check_growth = |growth: u64| {
+        let own = user.map_or(size, |user| usage.of(user) + growth);
+        (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
+    };
+    // The replaced will matters only close to a limit.
+    if check_growth(size).is_ok() {
+        return Ok(());
+    }
     let replaced = tx.core.client_table().will_bytes(client);
     let freed = replaced.map_or(0, |bytes| Will::row_size(client, bytes)) as u64;
     if size <= freed {
         return Ok(());
     }
-    let usage = &tx.core.clients.stored.will_bytes;
-    let growth = size - freed;
-    let own = user.map_or(size, |user| usage.of(user) + growth);
-    (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
+    check_growth(size - freed)
 }
 
 pub(super) fn check_subscription(

@@ -193,13 +193,29 @@ fn move_reader_routes(
     if previous == Some(tx.origin.node) {
         return;
     }
-    for (filter, row) in subscriptions {
-        if is_logged(filter, row.params) {
-            if let Some(previous) = previous {
-                remove_route_ref(tx, previous.reader(), filter);
-            }
-            add_route_ref(tx, tx.origin.node.reader(), filter);
+    let to = tx.origin.node.reader();
+    let logged = subscriptions
+        .iter()
+        .filter(|(filter, row)| is_logged(filter, row.params));
+    for (filter, _) in logged {
+        match previous {
+            Some(previous) => move_route_ref(tx, previous.reader(), to, filter),
+            None => add_route_ref(tx, to, filter),
         }
+    }
+}
+
+fn move_route_ref(tx: &mut Transaction<'_>, from: NodeId, to: NodeId, filter: &TopicFilter) {
+    let route_refs = &mut tx.core.clients.stored.route_refs;
+    if route_refs.remove_extra(from, filter) {
+        add_route_ref(tx, to, filter);
+    } else if tx.view.has_route(to, filter) {
+        route_refs.add_extra(to, filter);
+        let filter = filter.clone();
+        tx.emit(Change::RouteRemoved { node: from, filter });
+    } else {
+        let filter = filter.clone();
+        tx.emit(Change::RouteMoved { from, to, filter });
     }
 }
 

@@ -311,7 +311,7 @@ impl ClientTable {
         let old = self.rows.replace(&key, value.as_deref(), decode);
         let old_entry = old.and_then(|old| reader_value(filter, old));
         let new_entry = new.and_then(|new| reader_value(filter, new));
-        if old_entry != new_entry {
+        if old_entry.as_deref() != new_entry.as_deref() {
             let readers = &mut self.indexes[Index::Reader as usize];
             readers.set(&reader_key(id, filter), new_entry.as_deref());
         }
