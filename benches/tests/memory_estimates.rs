@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "the test generates valid input")]
 
+use std::collections::BTreeMap;
+
 use quorate_benches::counting_allocator::CountingAllocator;
 use quorate_benches::state_fixture::StateFixture;
 use quorate_model::access::UserName;
@@ -16,6 +18,7 @@ use quorate_model::session::{
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::FilterIndex;
 use quorate_model::topic::name::TopicName;
 
 #[global_allocator]
@@ -28,13 +31,18 @@ const ROWS: usize = 2_000;
 #[track_caller]
 fn assert_estimated(commands: impl Fn(usize, Revision) -> Vec<Command>) {
     let mut fixture = StateFixture::with_single_node();
-    // A lookup builds the route index.
-    let topic = TopicName::new("t").unwrap();
-    fixture.state().view().for_each_target(&topic, |_| {});
     let before = CountingAllocator::live_bytes();
     for row in 0..ROWS {
         let revision = fixture.state().revision().next();
         fixture.apply_commands(commands(row, revision));
+    }
+    // A route is also charged for its place in its node's index of subscriptions, which is like this.
+    let mut subscriptions = FilterIndex::<BTreeMap<TopicFilter, [usize; 2]>>::new(1);
+    for (_, filter, _) in fixture.state().view().routes() {
+        let groups = subscriptions.get_or_insert_filter_with(&filter, BTreeMap::new);
+        if filter.share_group().is_some() {
+            groups.insert(filter, [0; 2]);
+        }
     }
     let real = (CountingAllocator::live_bytes() - before) as u64;
     let state = fixture.state();

@@ -65,14 +65,6 @@ impl Socket {
         }
     }
 
-    /// Disables Nagle's algorithm, so that small packets such as acknowledgements are sent
-    /// immediately.
-    pub fn set_nodelay(&self) {
-        if let Self::Tcp(stream) = self {
-            let _ = stream.set_nodelay(true);
-        }
-    }
-
     /// Returns the next byte without consuming it. A socket error counts as end of file.
     pub fn peek(&self) -> Peeked {
         let Self::Tcp(stream) = self else {

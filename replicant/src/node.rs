@@ -41,6 +41,7 @@ use crate::view::View;
 /// How long `reports` waits for a member's status report before leaving that member out.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_CONCURRENT_REPORTS: usize = 16;
 
 /// A cloneable handle to a running replicant, which runs until [`Replicant::shutdown`].
@@ -267,9 +268,12 @@ impl Replicant {
         if node == self.identity.origin().node {
             return Ok(self.services.handle_control(&request));
         }
-        self.upstream
-            .call_control(node, request, CALL_TIMEOUT)
-            .await
+        let timeout = if request.is_search() {
+            SEARCH_TIMEOUT
+        } else {
+            CALL_TIMEOUT
+        };
+        self.upstream.call_control(node, request, timeout).await
     }
 
     /// Sets the handler of other nodes' admin queries, unless there is one. Until then, they get an

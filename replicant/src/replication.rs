@@ -45,6 +45,8 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long to wait for the other cores' revisions. Short, because replication pauses meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The entries by which a preferred core may trail this node when it becomes the upstream.
+const MAX_SWITCH_LAG: u64 = 32;
 const HUNG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// When the leader fails, all cores notice within about this time of each other.
 const CUT_OFF_SKEW: Duration = Duration::from_millis(250);
@@ -235,11 +237,33 @@ impl Replication<'_> {
                     return None;
                 }
             }
-            let preferred = selector.choose(&self.view.cores(self.identity), Instant::now());
-            if preferred != Some(core) {
+            if self.should_leave(core, selector).await {
                 return None;
             }
         }
+    }
+
+    /// Whether to leave `core`, which works, for the one that `selector` prefers. A core that has
+    /// joined or restarted takes minutes to load a large state, and is passed over until then.
+    async fn should_leave(&self, core: NodeId, selector: &mut CoreSelector) -> bool {
+        let cores = self.view.cores(self.identity);
+        let preferred = match selector.choose(&cores, Instant::now()) {
+            Some(preferred) if preferred == core => return false,
+            Some(preferred) if cores.contains(&core) => preferred,
+            _ => return true,
+        };
+        let min_applied = self.view.applied().get().saturating_sub(MAX_SWITCH_LAG);
+        let timeout = self.settings.timing.with_latency(PROBE_TIMEOUT);
+        let call = self
+            .upstream
+            .call_control(preferred, ControlRequest::Report, timeout);
+        if let Ok(ControlResponse::Report(report)) = call.await
+            && report.applied >= min_applied
+        {
+            return true;
+        }
+        selector.move_ahead(preferred, &[core], Instant::now());
+        false
     }
 
     /// The other cores that respond promptly and are ahead of `core`, which has applied `revision`

@@ -33,7 +33,7 @@ pub(crate) enum IdFormat {
 
 impl IdFormat {
     pub(crate) fn id(self, number: u32) -> String {
-        let digits = multiply(number, SCATTER);
+        let digits = rank(number);
         match self {
             Self::Short => format!("device-{digits:08}"),
             Self::Uuid => {
@@ -59,6 +59,11 @@ pub(crate) fn batches(numbers: Range<u32>) -> impl Iterator<Item = Range<u32>> {
     numbers
         .step_by(LEN as usize)
         .map(move |start| start..end.min(start + LEN))
+}
+
+/// Orders the devices as their IDs are ordered.
+pub(crate) fn rank(number: u32) -> u32 {
+    multiply(number, SCATTER)
 }
 
 fn multiply(number: u32, factor: u64) -> u32 {

@@ -13,7 +13,7 @@ use mio::{Poll, Waker};
 use quorate_auth::SetupError;
 use quorate_conf::{ListenerKind, Verify};
 use quorate_listener::{CertificateError, Listener, ListenerError, QuicListener};
-use socket2::SockRef;
+use socket2::{Domain, Socket, Type};
 use thiserror::Error;
 
 use super::admin::BrokerAdmin;
@@ -341,10 +341,14 @@ impl BoundSocket {
 }
 
 fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = TcpListener::bind(address)?;
-    // The socket is already listening; calling `listen` again only sets the queue length.
-    SockRef::from(&socket).listen(LISTEN_BACKLOG)?;
-    Ok(socket)
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.set_reuse_address(true)?;
+    // Small packets such as acknowledgements must be sent at once. Accepted sockets inherit this.
+    socket.set_tcp_nodelay(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(LISTEN_BACKLOG)?;
+    Ok(TcpListener::from_std(socket.into()))
 }
 
 /// Waits for a thread to exit. If it panicked, the panic continues on the calling thread.
@@ -352,5 +356,19 @@ fn join<T>(thread: JoinHandle<T>) -> T {
     match thread.join() {
         Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepted_sockets_do_not_delay_small_packets() {
+        let listener = bind_tcp(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = std::net::TcpListener::from(listener);
+        listener.set_nonblocking(false).unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!(listener.accept().unwrap().0.nodelay().unwrap());
     }
 }

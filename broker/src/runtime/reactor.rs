@@ -268,6 +268,7 @@ impl Reactor {
             self.handle_events(events, Vec::new());
         }
         self.run_expired_timers();
+        self.ownership_handler().advance_resync();
         self.end_waiting_hangups();
         self.admit_waiting();
         self.advance_sweep();
@@ -349,8 +350,9 @@ impl Reactor {
             next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
         // No event signals that the other reactors have drained, that a replay is unblocked, or
         // that a queue is no longer congested.
-        let has_waiters =
-            self.connections.awaited_resources().next().is_some() || self.hangups.has_waiting();
+        let has_waiters = self.connections.awaited_resources().next().is_some()
+            || self.hangups.has_waiting()
+            || self.ownership.is_resyncing();
         let must_poll = self.turn.is_draining() || self.replays.has_blocked() || has_waiters;
         next_timer
             .into_iter()
@@ -1104,7 +1106,7 @@ impl Reactor {
             ReactorEvent::Resync(guard) => {
                 self.delivery.copies().clear();
                 self.claim_handler().refuse_all();
-                self.ownership_handler().resync(&guard);
+                self.ownership_handler().resync(guard);
                 self.claim_handler().on_log_changed();
             }
             // The event may be stale, so check the lease against the current time.

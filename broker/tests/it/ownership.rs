@@ -123,6 +123,20 @@ fn rejoin_closes_an_idle_clean_session_whose_client_id_was_used_elsewhere() {
 }
 
 #[test]
+fn resync_reclaims_more_sessions_than_fit_into_one_round() {
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    let connect = |number| broker.client(Version::V5, &format!("earlier-{number}"));
+    let _earlier: Vec<_> = (0..260).map(connect).collect();
+    let mut last = broker.client(Version::V5, ID);
+    broker.control_plane.commit(Command::Release {
+        client: client_id(),
+        epoch: owner(&broker).unwrap().epoch,
+    });
+    drop(broker.control_plane.peers.resync());
+    last.expect_disconnect(ReasonCode::UseAnotherServer);
+}
+
+#[test]
 fn reconnect_to_another_node_does_not_publish_a_cancelled_will() {
     let broker = broker();
     let mut watcher = broker.watcher("will");

@@ -115,6 +115,8 @@ async fn stream(
             Ok(Some(record)) => send(encoder.record(record)).await?,
             end => break end.map(drop),
         }
+        // A local replica is always ready, and this thread also runs Raft.
+        tokio::task::yield_now().await;
     };
     match &result {
         Ok(()) => tracing::info!("backup finished"),

@@ -215,10 +215,8 @@ impl Reconciler {
             if let ReconcileStep::Promote { voters } = &step {
                 let new_voter = voters.difference(&raft.voters).next().copied();
                 if let Some(new_voter) = new_voter
-                    && peers.fetch_report(new_voter).await.is_none()
+                    && !has_current_state(peers, new_voter).await
                 {
-                    // The learner did not answer a status request. As a voter it would raise the
-                    // quorum size without contributing to it, so treat it as not caught up.
                     raft.caught_up.remove(&new_voter);
                     continue;
                 }
@@ -263,6 +261,15 @@ impl Reconciler {
             }
         }
     }
+}
+
+/// Whether a learner responds, and has applied about as much of the cluster state as this core. It
+/// may have stored the log minutes earlier. As a voter it would raise the size of the quorum, but
+/// could neither renew leases nor serve as the leader.
+async fn has_current_state(peers: &Peers, learner: NodeId) -> bool {
+    let revision = peers.core().read_local(|state| state.revision());
+    let report = peers.fetch_report(learner).await;
+    report.is_some_and(|report| revision.get().saturating_sub(report.applied) <= MAX_PROMOTION_LAG)
 }
 
 /// Whether `leaving_voter` must keep its vote until another core has been promoted. A core that is

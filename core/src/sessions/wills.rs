@@ -6,9 +6,12 @@
 //!
 //! Stale reads are safe here, because each command works out what is due when it is applied.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_model::cluster::member::Member;
 use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::session::will::WillId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -19,51 +22,34 @@ use crate::metrics::Role;
 use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between two offers to one node, each of which can have megabytes of wills.
-const OFFER_INTERVAL: Duration = Duration::from_millis(25);
+/// A node gets its next offer when it has begun to remove the wills of the last, or after this time.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to look for the next step while the others wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Paces the entries that delete sessions, each of which can disconnect thousands of clients.
-const DELETE_INTERVAL: Duration = Duration::from_millis(50);
+const DELETE_INTERVAL: Duration = Duration::from_millis(100);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Offers due wills to the serving nodes in round-robin order, to spread the work. A will is
 /// offered again until a node has published and removed it.
 pub(crate) async fn run(core: Core) {
-    leader_task(core.replica(), CHECK_INTERVAL, |round| check(&core, round)).await;
+    leader_task(core.replica(), CHECK_INTERVAL, |pacer| check(&core, pacer)).await;
 }
 
-/// `round` counts the offers made so far. Returns the new count.
-async fn check(core: &Core, mut round: usize) -> usize {
-    let mut next_offer = Instant::now();
-    let mut next_delete = Instant::now();
+async fn check(core: &Core, mut pacer: Pacer) -> Pacer {
     while core.metrics().role == Role::Leader {
         let time = core.entry_time();
-        let work = core.read_local(|state| PendingWork::find(state, time));
-        let now = Instant::now();
-        let offer_at = (!work.publishers.is_empty()).then_some(next_offer);
-        let delete_at = work.deletion.as_ref().map(|_| next_delete);
-        let command = if let Some(deletion) = work.deletion.filter(|_| next_delete <= now) {
-            deletion
-        } else if offer_at.is_some_and(|at| at <= now) {
-            next_offer = now + OFFER_INTERVAL / work.publishers.len() as u32;
-            let to = work.publishers[round % work.publishers.len()];
-            round += 1;
-            Command::OfferWills { to }
-        } else if let Some(at) = offer_at.into_iter().chain(delete_at).min() {
-            tokio::time::sleep_until(at).await;
-            continue;
-        } else if work.has_orphans {
-            Command::Barrier
-        } else {
-            break;
-        };
-        if !commit(core, command).await {
-            break;
-        }
-        if delete_at.is_some_and(|at| at <= now) {
-            next_delete = Instant::now() + DELETE_INTERVAL;
+        match core.read_local(|state| pacer.next_step(state, time, Instant::now())) {
+            Step::Commit(command) => {
+                if !commit(core, *command).await {
+                    break;
+                }
+            }
+            Step::Wait => tokio::time::sleep(POLL_INTERVAL).await,
+            Step::Done => break,
         }
     }
-    round
+    pacer
 }
 
 /// Returns whether the command was accepted. If not, the next check tries again.
@@ -78,30 +64,61 @@ async fn commit(core: &Core, command: Command) -> bool {
     false
 }
 
-struct PendingWork {
-    /// The nodes that can publish wills. Empty unless some are due.
-    publishers: Vec<NodeId>,
-    /// The command that deletes more of the expired or dropped sessions, if there are any.
-    deletion: Option<Command>,
-    has_orphans: bool,
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Commit(Box<Command>),
+    Wait,
+    Done,
 }
 
-impl PendingWork {
-    fn find(state: &ClusterState, time: Timestamp) -> Self {
-        let mut publishers = Vec::new();
-        if state.has_due_wills(time) {
-            let serving = state.view().members().filter(|member| member.is_serving());
-            publishers.extend(serving.map(|member| member.id));
+/// Decides what to commit next. Each node has about one offer at a time, so the wills go out as fast
+/// as the nodes publish them, and never queue ahead of a node's own clients.
+#[derive(Default)]
+struct Pacer {
+    /// The first will of each node's unfinished offer, and when the offer times out.
+    offers: BTreeMap<NodeId, (WillId, Instant)>,
+    last_recipient: Option<NodeId>,
+    next_deletion: Option<Instant>,
+}
+
+impl Pacer {
+    fn next_step(&mut self, state: &ClusterState, time: Timestamp, now: Instant) -> Step {
+        let has_expired = state.has_expired_sessions(time);
+        let must_delete = has_expired || state.has_dropped_sessions();
+        if must_delete && self.next_deletion <= Some(now) {
+            self.next_deletion = Some(now + DELETE_INTERVAL);
+            // Any entry deletes dropped sessions.
+            let command = if has_expired {
+                Command::ExpireSessions
+            } else {
+                Command::Barrier
+            };
+            return Step::Commit(Box::new(command));
         }
-        let deletion = if state.has_expired_sessions(time) {
-            Some(Command::ExpireSessions)
-        } else {
-            state.has_dropped_sessions().then_some(Command::Barrier)
+        if let Some(will) = state.next_due_will(time)
+            && state.view().members().any(Member::is_serving)
+        {
+            return self.offer(state, will, now);
+        }
+        if state.has_orphans() {
+            return Step::Commit(Box::new(Command::Barrier));
+        }
+        if must_delete { Step::Wait } else { Step::Done }
+    }
+
+    fn offer(&mut self, state: &ClusterState, first: WillId, now: Instant) -> Step {
+        self.offers
+            .retain(|_, (will, deadline)| now < *deadline && state.has_will(will));
+        let serving = state.view().members().filter(|member| member.is_serving());
+        let idle = serving
+            .map(|member| member.id)
+            .filter(|node| !self.offers.contains_key(node));
+        // The members are in the order of their IDs, so this finds the next after the last recipient.
+        let Some(to) = idle.min_by_key(|node| Some(*node) <= self.last_recipient) else {
+            return Step::Wait;
         };
-        Self {
-            publishers,
-            deletion,
-            has_orphans: state.has_orphans(),
-        }
+        self.last_recipient = Some(to);
+        self.offers.insert(to, (first, now + OFFER_TIMEOUT));
+        Step::Commit(Box::new(Command::OfferWills { to }))
     }
 }

@@ -188,6 +188,17 @@ pub enum ControlRefusal {
     Malformed { detail: String },
 }
 
+impl ControlRequest {
+    /// Whether the core may visit every client, which takes seconds in a large fleet.
+    pub fn is_search(&self) -> bool {
+        match self {
+            Self::Clients { selector, .. } => **selector != ClientSelector::default(),
+            Self::Sessions { search, .. } => !search.is_empty(),
+            _ => false,
+        }
+    }
+}
+
 macro_rules! impl_codec {
     ($type:ty, $format:expr) => {
         impl $type {

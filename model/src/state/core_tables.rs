@@ -286,6 +286,14 @@ impl CoreTables {
         wills.take_while(move |(id, _)| id.client == *client && id.kind == WillKind::Client)
     }
 
+    pub(super) fn has_due_wills(&self, time: Timestamp) -> bool {
+        let has_overdue = self
+            .will_offers
+            .first()
+            .is_some_and(|(due, _)| *due <= time);
+        has_overdue || self.client_table().oldest_due_will(time).is_some()
+    }
+
     /// The taken will whose next offer has been due the longest at `time`, if any.
     pub(super) fn oldest_overdue_will(&self, time: Timestamp) -> Option<(WillId, TakenWill)> {
         let (_, id) = self.will_offers.first().filter(|(due, _)| *due <= time)?;
@@ -326,7 +334,14 @@ impl CoreTables {
 
     /// Releases one entry's share of the orphans, and returns their number. The order depends only
     /// on the rows, so a core that has restored a snapshot releases the same ones.
+    ///
+    /// Releasing waits while wills are due. It thus keeps pace with the offers, instead of slowing
+    /// every other entry and queueing the events of millions of clients.
     pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) -> usize {
+        let has_publisher = || view.members.iter().any(|(_, member)| member.is_serving());
+        if !self.has_orphans() || self.has_due_wills(time) && has_publisher() {
+            return 0;
+        }
         let mut count = 0;
         let mut bytes = 0;
         while count < MAX_SWEPT_PER_ENTRY

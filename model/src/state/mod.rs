@@ -54,6 +54,7 @@ use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::session::ReactorCursor;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
+use crate::session::will::{WillId, WillKind};
 use crate::state::apply::admission::{admit, check_command_count};
 use crate::state::apply::execute::execute;
 use crate::state::apply::session_drops;
@@ -410,12 +411,29 @@ impl ClusterState {
 
     /// Whether any will is due at `now` and must be offered to a node for publishing.
     pub fn has_due_wills(&self, now: Timestamp) -> bool {
-        self.core.client_table().oldest_due_will(now).is_some()
-            || self.core.oldest_overdue_will(now).is_some()
+        self.core.has_due_wills(now)
+    }
+
+    /// The first will of the next `OfferWills`.
+    pub fn next_due_will(&self, now: Timestamp) -> Option<WillId> {
+        let table = self.core.client_table();
+        let Some(client) = table.oldest_due_will(now) else {
+            return self.core.oldest_overdue_will(now).map(|(id, _)| id);
+        };
+        let epoch = table.will(&client)?.epoch;
+        Some(WillId::of_client(client, epoch))
+    }
+
+    /// Whether the will is stored or taken, and so has been neither published nor cancelled.
+    pub fn has_will(&self, id: &WillId) -> bool {
+        let stored = self.core.client_table().will(&id.client);
+        let is_stored =
+            id.kind == WillKind::Client && stored.is_some_and(|stored| stored.epoch == id.epoch);
+        is_stored || self.core.rows.taken_wills.contains(id)
     }
 
     /// Whether clients of a node that has gone down or restarted remain to be released. Their will
-    /// delays and session expiry start only then, and every entry releases some.
+    /// delays and session expiry start only then, and entries release some at a time.
     pub fn has_orphans(&self) -> bool {
         self.core.has_orphans()
     }

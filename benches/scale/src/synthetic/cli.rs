@@ -25,6 +25,7 @@ const REQUESTS: &str = "\
 Requests on stdin, one at a time. START END STEP selects device numbers, excluding END.
   create START END STEP      Connect and subscribe
   disconnect START END STEP  Disconnect without publishing the will
+  fill START END STEP        The same in the order of their IDs, which is faster
   resume START END STEP      Connect to existing sessions, whichever node has them
   ids START END STEP         Print the client IDs
   status                     Print the counters

@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::mpsc::Sender;
 
 use super::sessions::Action;
-use crate::device::MAX_DEVICES;
+use crate::device::{self, MAX_DEVICES};
 
 pub(super) enum Event {
     Line(String),
@@ -28,6 +28,11 @@ impl Request {
             ["status"] => Self::Status,
             ["ids", range @ ..] => Self::Ids(shuffled(range)?),
             ["create", range @ ..] => Self::Run(Action::Create, shuffled(range)?),
+            ["fill", range @ ..] => {
+                let mut numbers = shuffled(range)?;
+                numbers.sort_unstable_by_key(|number| device::rank(*number));
+                Self::Run(Action::Create, numbers)
+            }
             ["resume", range @ ..] => Self::Run(Action::Resume, shuffled(range)?),
             ["disconnect", range @ ..] => Self::Run(Action::Disconnect, shuffled(range)?),
             _ => bail!("unknown request; see --help"),

@@ -291,7 +291,6 @@ impl AcceptHandler<'_> {
                 return false;
             }
         };
-        socket.set_nodelay();
         let listener = &shared.listeners[config_index];
         let mut connection = Connection::new(config_index, socket, peer, layers, connect_deadline);
         // Behind a proxy, the client's address is counted when its CONNECT arrives.

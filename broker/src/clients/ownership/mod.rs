@@ -45,6 +45,7 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::session::Sessions;
 use crate::state::turn::{Effect, Timer, Turn};
+use crate::util::Sweep;
 use crate::util::handler;
 use crate::util::ids::{SessionHandle, SessionKey};
 
@@ -55,6 +56,20 @@ pub(crate) struct Ownership {
     /// Commands to propose again when the retry timer fires.
     retries: Vec<Retry>,
     offline: OfflineSessions,
+    resync: Resync,
+}
+
+/// A resync queues the commands for this many sessions at a time, and goes on when they have been
+/// submitted.
+const RESYNC_ROUND_SLOTS: u32 = 256;
+
+#[derive(Debug, Default)]
+struct Resync {
+    /// Present while sessions remain to be visited.
+    guard: Option<ResyncGuard>,
+    sweep: Sweep,
+    /// The position in the proposal queue that the next round waits for.
+    round_end: u64,
 }
 
 /// Notices and replies take different paths, so a notice can overtake the reply to the claim that
@@ -82,6 +97,10 @@ enum Retry {
 }
 
 impl Ownership {
+    pub(crate) const fn is_resyncing(&self) -> bool {
+        self.resync.guard.is_some()
+    }
+
     pub(crate) fn begin_claim(&mut self, client: &ClientId) {
         self.claims.entry(client.clone()).or_default().count += 1;
     }
@@ -201,7 +220,23 @@ impl OwnershipHandler<'_> {
 
     /// Claims all local clients and adds all routes again, because the cluster may have dropped
     /// them or given the clients to other nodes.
-    pub(crate) fn resync(&mut self, guard: &ResyncGuard) {
+    /// Replaces a resync that is in progress, for which nothing waits any longer.
+    pub(crate) fn resync(&mut self, guard: ResyncGuard) {
+        let resync = &mut self.ownership.resync;
+        resync.guard = Some(guard);
+        resync.sweep.restart(self.sessions.slot_count());
+        resync.round_end = 0;
+        self.advance_resync();
+    }
+
+    /// Starts the next round, if one is due.
+    pub(crate) fn advance_resync(&mut self) {
+        let resync = &mut self.ownership.resync;
+        let is_due = |_: &mut ResyncGuard| self.shared.proposals.has_submitted(resync.round_end);
+        let Some(guard) = resync.guard.take_if(is_due) else {
+            return;
+        };
+        resync.sweep.start_turn(RESYNC_ROUND_SLOTS);
         // Retry the queued commands for wills first. Each names the epoch that stored the will, and
         // a new claim of the same client would replace that will.
         for retry in mem::take(&mut self.ownership.retries) {
@@ -212,14 +247,19 @@ impl OwnershipHandler<'_> {
             }
         }
         let mut routes = BTreeSet::<TopicFilter>::new();
-        for SessionHandle { key: session, .. } in self.sessions.handles() {
-            let epoch = self.sessions[session].epoch;
+        while let Some(session) = self.ownership.resync.sweep.next_slot().map(SessionKey) {
+            let Some(epoch) = self.sessions.get(session).map(|entry| entry.epoch) else {
+                continue;
+            };
             self.reclaim(session, Some(epoch), Some(guard.clone()));
             routes.extend(self.sessions[session].filters.iter().cloned());
         }
         for filter in routes {
             subscribe::resync_route(filter, Some(guard.clone()), self.shared, self.turn);
         }
+        let resync = &mut self.ownership.resync;
+        resync.round_end = self.shared.proposals.end_position();
+        resync.guard = resync.sweep.is_active().then_some(guard);
     }
 
     /// Claims the client of an existing session again, storing its current will with the claim. The

@@ -506,8 +506,11 @@ impl Connections {
         self.get(key)?;
         let mut connection = self.slots.remove(key.slot);
         connection.sequencer.clear(&mut self.queue_budget);
-        // Closing deregisters the socket only if no other handle to it is open.
-        let _ = self.registry.deregister(connection.socket.source());
+        // Closing deregisters a socket if no other handle to it is open, as with any TCP socket.
+        let is_migrating = matches!(connection.phase, Phase::Migrating { .. });
+        if is_migrating || !matches!(connection.socket, quorate_listener::Socket::Tcp(_)) {
+            let _ = self.registry.deregister(connection.socket.source());
+        }
         self.charge_partial_packet(key, (0, 0));
         Some(connection)
     }

@@ -255,7 +255,7 @@ impl SessionEntry {
 pub(crate) struct Sessions {
     entries: Slab<SessionEntry>,
     /// The keys of `entries`, hashed by client ID. The IDs are stored only in the entries.
-    by_client: HashTable<SessionKey>,
+    by_client: Box<[HashTable<SessionKey>; CLIENT_TABLES]>,
     hasher: FixedState,
     /// The stamp that `next_match_stamp` last returned. Zero is never a message's stamp.
     last_match_stamp: u32,
@@ -272,6 +272,14 @@ pub(crate) struct Sessions {
     tracer: Arc<Tracer>,
 }
 
+/// A single table of a million sessions would take a tenth of a second to grow.
+const CLIENT_TABLES: usize = 64;
+
+/// Uses bits of the hash that a table itself does not, which are the lowest and the highest seven.
+const fn table_of(hash: u64) -> usize {
+    (hash >> 48) as usize % CLIENT_TABLES
+}
+
 fn with_reserve(limits: &Limits) -> Limits {
     Limits {
         max_queue_bytes: limits.max_queue_bytes.saturating_mul(RESERVE_FACTOR),
@@ -285,7 +293,7 @@ impl Sessions {
     pub(crate) fn new(hash_seed: u64, limits: &Limits, tracer: Arc<Tracer>) -> Self {
         Self {
             entries: Slab::new(),
-            by_client: HashTable::new(),
+            by_client: Box::new([const { HashTable::new() }; CLIENT_TABLES]),
             hasher: FixedState::with_seed(hash_seed),
             last_match_stamp: 0,
             limits: limits.clone(),
@@ -335,7 +343,7 @@ impl Sessions {
         let key = SessionKey(key);
         let entries = &self.entries;
         let hasher = &self.hasher;
-        self.by_client.insert_unique(hash, key, |key| {
+        self.by_client[table_of(hash)].insert_unique(hash, key, |key| {
             hasher.hash_one(entries[key.0].session.client_id())
         });
         key
@@ -344,7 +352,9 @@ impl Sessions {
     pub(crate) fn find(&self, client_id: &ClientId) -> Option<SessionKey> {
         let hash = self.hasher.hash_one(client_id);
         let has_client_id = |key: &SessionKey| self.entries[key.0].session.client_id() == client_id;
-        self.by_client.find(hash, has_client_id).copied()
+        self.by_client[table_of(hash)]
+            .find(hash, has_client_id)
+            .copied()
     }
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
@@ -357,9 +367,8 @@ impl Sessions {
         self.drops
             .record(&entry.session, loss, entry.session.volatile_messages());
         let hash = self.hasher.hash_one(entry.session.client_id());
-        if let Ok(occupied) = self
-            .by_client
-            .find_entry(hash, |candidate| *candidate == key)
+        if let Ok(occupied) =
+            self.by_client[table_of(hash)].find_entry(hash, |candidate| *candidate == key)
         {
             occupied.remove();
         }

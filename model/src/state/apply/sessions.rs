@@ -42,7 +42,7 @@ use crate::topic::filter::TopicFilter;
 pub(in crate::state) const EXPIRY_GRACE_MS: u64 = 10_000;
 /// How many sessions, subscriptions and groups one `ExpireSessions` command deletes. The last
 /// session is deleted completely even if that exceeds the limit.
-const MAX_EXPIRED_ROWS: usize = 10_000;
+const MAX_EXPIRED_ROWS: usize = 5_000;
 /// The same limit in bytes of client IDs, subscriptions and groups.
 const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 

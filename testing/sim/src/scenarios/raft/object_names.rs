@@ -99,6 +99,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::MemberRemoved { .. }
         | Change::Access(_)
         | Change::HintsSet { .. }
+        | Change::RouteMoved { .. }
         | Change::RetainedKept { .. }
         | Change::RetainedReleased { .. }
         | Change::ApiKeySet { .. }
