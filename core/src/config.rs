@@ -52,7 +52,7 @@ pub struct CoreConfig {
     /// Called after a large part of the state was dropped. The allocator may otherwise keep that
     /// memory for the threads that allocated it.
     pub release_free_memory: fn(),
-    /// Seed for the hash index of the cluster state. It never affects results, and is random at
+    /// Seed for the caches of matched topics. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
 }

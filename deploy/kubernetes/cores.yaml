@@ -173,7 +173,7 @@ spec:
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
             - { name: admin, containerPort: 18083, protocol: TCP }
-          # A core responds only after loading its state, which takes about a minute per million
+          # A core responds only after loading its state, which takes a few seconds per million
           # sessions. The probe allows 30 minutes.
           startupProbe:
             httpGet: { path: /livez, port: admin, scheme: HTTP }

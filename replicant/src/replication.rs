@@ -262,6 +262,7 @@ impl Replication<'_> {
         {
             return true;
         }
+        // The current core is the one that is ahead.
         selector.move_ahead(preferred, &[core], Instant::now());
         false
     }

@@ -338,6 +338,7 @@ impl Reactor {
             || self.sweep.is_active()
             || self.wake_ups.is_active()
             || self.has_due_hangups()
+            || self.ownership.has_due_resync(&self.shared)
             || self.has_unhandled_mail()
             || !self.postponed_redispatches.is_empty()
         {
@@ -909,6 +910,7 @@ impl Reactor {
                     self.drain_packet_queue(key);
                 }
             }
+            Timer::FailedSocket(key) if self.connections.is_hung_up(key) => {}
             Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
             Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
             Timer::Session(session, _) => {
@@ -1456,7 +1458,8 @@ impl Reactor {
         for event in mem::take(&mut self.withheld_events).into_iter().rev() {
             self.unhandled_events.push_front(event);
         }
-        // Makes room in the sessions' queues for the withheld messages.
+        // Makes room for the withheld messages. A session that is woken later, and whose queue is
+        // full, reads its stored ones from the log.
         self.advance_wake_ups();
     }
 

@@ -252,7 +252,10 @@ impl LogServer {
         check_is_core(from)?;
         let shard = self.shard(request.shard)?;
         let period = self.period(request.until);
+        let permit = Arc::new(Arc::clone(&shard.surveys).acquire_owned().await);
         let query = move |index: &IndexSnapshot, state: &StateCopy| {
+            // The survey goes on if the caller stops waiting.
+            let _permit = &permit;
             let survey = Survey::run(index, &state.sessions, request.shard, period)?;
             Ok(survey.report(|consumer, usage| {
                 let exceeds =

@@ -56,6 +56,9 @@ pub(crate) struct Shard {
     pub(super) purge_holds: watch::Sender<()>,
     offload: Offload,
     blocking_tasks: Arc<Semaphore>,
+    /// Admits one requested survey at a time. Each can take seconds in a large fleet, so the retries
+    /// of a console would otherwise use all blocking tasks, and stop the catch-up reads.
+    pub(super) surveys: Arc<Semaphore>,
 }
 
 /// Consecutive entries read from the shard's Raft log.
@@ -120,6 +123,7 @@ impl Shard {
             parked_reads: Arc::default(),
             offload,
             blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
+            surveys: Arc::new(Semaphore::new(1)),
             machine,
             purge_holds,
             replica: builder.run(),

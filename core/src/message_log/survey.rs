@@ -22,6 +22,9 @@ use crate::message_log::index::{
 
 /// Limits the size of a report to about 25,000 consumers.
 const MAX_REPORT_BYTES: usize = 3 << 20;
+/// A whole fleet may hold one broadcast. Beyond this many subscribers of a filter, which is more
+/// than a report can list, the smaller ones only add to the holders that are known already.
+const MAX_CONSUMERS_PER_FILTER: usize = 100_000;
 /// The size of a consumer or holder in a report, excluding its name.
 const ENTRY_BYTES: usize = 48;
 
@@ -127,16 +130,26 @@ impl<'a> Survey<'a> {
         for filter in &self.filters {
             // A holder's subscribers of one filter hold nothing that the largest of them does not.
             let mut counted = BTreeSet::new();
-            for (consumer, usage) in filter.charged.iter().rev() {
+            let mut listed_count = 0;
+            for (rank, (consumer, usage)) in filter.charged.iter().rev().enumerate() {
+                // Those that will not be listed must not crowd out the others.
+                let has_place =
+                    listed_count < MAX_CONSUMERS_PER_FILTER && is_listed(consumer, usage);
+                listed_count += usize::from(has_place);
+                let is_recorded = has_place || rank < MAX_CONSUMERS_PER_FILTER;
                 let user = self.sessions.user_of(consumer);
-                let (total, consumers) = holders
-                    .entry(Holder::of(consumer, user.as_ref()))
-                    .or_default();
+                let holder = Holder::of(consumer, user.as_ref());
+                if !is_recorded && !holders.contains_key(&holder) {
+                    continue;
+                }
+                let (total, consumers) = holders.entry(holder).or_default();
                 if user.is_none_or(|user| counted.insert(user)) {
                     total.size += usage.size;
                 }
                 total.share += usage.share;
-                *consumers.entry(consumer).or_default() += *usage;
+                if is_recorded || consumers.contains_key(consumer) {
+                    *consumers.entry(consumer).or_default() += *usage;
+                }
             }
         }
         let mut listed = Vec::new();

@@ -197,7 +197,10 @@ mod tests {
             assert_eq!(machine.state.read().revision(), Revision::new(2));
         }
         let restored = restore(&machine, Some(1)).unwrap();
+        // Readers must not take the discarded clients for deleted ones.
+        assert!(!machine.state.read().is_complete());
         machine.replace(restored);
+        assert!(machine.state.read().is_complete());
         assert_eq!(machine.state.read().revision(), Revision::new(1));
     }
 }

@@ -30,19 +30,32 @@ fn open_sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
 async fn leader_shares_proposed_strings_with_its_state() {
     let (network, cores) = start_cluster(|_| ()).await;
     let leader = find_leader(&cores).unwrap();
-    let filter = TopicFilter::new("a/long/filter/that/is/nowhere/else").unwrap();
-    let add_route = Command::AddRoute {
-        filter: filter.clone(),
+    let topic = TopicName::new("a/long/topic/that/is/nowhere/else").unwrap();
+    let retain = Command::Retain {
+        topic: topic.clone(),
+        message: Message {
+            qos: QoS::AtMostOnce,
+            payload: vec![1],
+            properties: Vec::new(),
+            expires: None,
+        },
+        owner: RetainedOwner::new(None, 1),
+        publisher: None,
     };
-    leader.propose(add_route).await.unwrap();
+    leader.propose(retain).await.unwrap();
     for core in &cores {
         let read = core.read(|state| {
-            let (_, stored_filter, _) = state.view().routes().next().unwrap();
-            stored_filter
+            let mut stored = None;
+            let all = TopicFilter::new("#").unwrap();
+            let _ = state.view().for_each_retained(&all, None, 10, |topic, _| {
+                stored = Some(topic.clone());
+                true
+            });
+            stored
         });
-        let stored_filter = read.await.unwrap().value;
-        assert_eq!(stored_filter, filter);
-        let is_same_allocation = std::ptr::eq(stored_filter.as_str(), filter.as_str());
+        let stored = read.await.unwrap().value.unwrap();
+        assert_eq!(stored, topic);
+        let is_same_allocation = std::ptr::eq(stored.as_str(), topic.as_str());
         let node = core.node();
         assert_eq!(is_same_allocation, node == leader.node(), "{node}");
     }

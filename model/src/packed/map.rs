@@ -104,13 +104,14 @@ impl PackedMap {
             let position = page.search(key);
             let old = page.value_at(&position);
             let existed = old.is_some();
+            let old_len = old.map_or(0, <[u8]>::len);
             let new = update(old);
             match &new {
                 Some(value) => page.put(&position, key, value),
                 None if existed => page.remove(&position, key),
                 None => {}
             }
-            new.is_none()
+            new.is_none_or(|value| value.len() < old_len)
         });
         self.adjust_height();
     }
@@ -165,19 +166,19 @@ impl Branch {
     }
 
     /// Calls `edit` with the page for `key`, and restores the invariants below this branch. `edit`
-    /// returns whether it may have removed a row, and so does this method.
+    /// returns false if the page may have grown, and so does this method.
     fn edit_page(&mut self, key: &[u8], edit: impl FnOnce(&mut Page) -> bool) -> bool {
         let index = self.child_to_edit(key);
-        let has_removed = match &mut self.children[index] {
+        let has_shrunk = match &mut self.children[index] {
             Node::Page(page) => edit(page),
             Node::Branch(child) => Arc::make_mut(child).edit_page(key, edit),
         };
-        if has_removed {
+        if has_shrunk {
             self.merge_if_sparse(index);
         } else {
             self.split_if_overfull(index);
         }
-        has_removed
+        has_shrunk
     }
 
     /// The index of the child for `key`. The neighbour of an oversized row gets a page of its own,
@@ -189,7 +190,9 @@ impl Branch {
             && let Some(other) = page.first_key().filter(|other| *other != key)
         {
             let new_index = index + usize::from(key > other);
-            self.separators.insert(index, key.max(other));
+            // The new page gets all keys on its side of the row.
+            let successor: &[u8] = if key > other { &[0] } else { &[] };
+            self.separators.insert(index, &[other, successor].concat());
             self.children.insert(new_index, Node::Page(Page::default()));
             return new_index;
         }
@@ -295,6 +298,18 @@ impl Node {
 impl<'a> Cursor<'a> {
     /// The next key and its value.
     pub(crate) fn next_row(&mut self) -> Option<(&[u8], &'a [u8])> {
+        self.move_to_next_row()?;
+        self.page.next_row()
+    }
+
+    /// If the next key starts with `prefix`, returns the byte after that, unless the key ends there.
+    /// Unlike `next_row`, this does not copy the key, which may be an unrelated and very long one.
+    pub(crate) fn peek_after(&mut self, prefix: &[u8]) -> Option<Option<u8>> {
+        self.move_to_next_row()?;
+        self.page.peek_after(prefix)
+    }
+
+    fn move_to_next_row(&mut self) -> Option<()> {
         while self.page.is_at_end() {
             match self.unvisited.last_mut()?.next() {
                 Some(Node::Page(page)) => self.page.move_to(page),
@@ -302,7 +317,7 @@ impl<'a> Cursor<'a> {
                 None => _ = self.unvisited.pop(),
             }
         }
-        self.page.next_row()
+        Some(())
     }
 }
 

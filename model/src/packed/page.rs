@@ -330,6 +330,17 @@ impl<'a> PageCursor<'a> {
         prefetch(&self.remaining[..self.remaining.len().min(MAX_BYTES)]);
     }
 
+    pub(super) fn peek_after(&self, prefix: &[u8]) -> Option<Option<u8>> {
+        let row = Row::read(self.remaining)?;
+        let shared = &self.key[..row.shared];
+        let rest = if prefix.len() < shared.len() {
+            shared.strip_prefix(prefix)?
+        } else {
+            row.suffix.strip_prefix(prefix.strip_prefix(shared)?)?
+        };
+        Some(rest.first().copied())
+    }
+
     pub(super) fn next_row(&mut self) -> Option<(&[u8], &'a [u8])> {
         let row = Row::read(self.remaining)?;
         self.remaining = &self.remaining[row.len..];

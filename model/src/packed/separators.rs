@@ -77,15 +77,14 @@ impl Separators {
         }
     }
 
-    pub(super) fn remove(&mut self, index: usize) -> Vec<u8> {
+    pub(super) fn remove(&mut self, index: usize) {
         let start = self.start(index);
         let end = self.ends.remove(index);
-        let key: Vec<u8> = self.bytes.drain(start..end).collect();
+        let len = self.bytes.drain(start..end).len();
         for end in &mut self.ends[index..] {
-            *end -= key.len();
+            *end -= len;
         }
         self.compute_heads();
-        key
     }
 
     fn compute_heads(&mut self) {

@@ -113,3 +113,13 @@ fn write_beside_a_large_value_does_not_copy_it() {
         original.get(b"b").unwrap()
     ));
 }
+
+#[test]
+fn small_rows_beside_a_large_value_share_pages() {
+    let mut map = PackedMap::default();
+    map.update(&[100], |_| Some(vec![0; 100_000]));
+    for key in (0..50).chain((150..200).rev()) {
+        map.update(&[key], |_| Some(Vec::new()));
+    }
+    assert_eq!(map.pages().count(), 3);
+}

@@ -37,7 +37,8 @@ pub(crate) struct RouteTable {
     group_names: PackedMap,
     /// The section and key at which the next sweep starts.
     sweep_position: (Section, Vec<u8>),
-    inserts_since_sweep: usize,
+    /// The further rows that the next sweep examines.
+    sweep_debt: usize,
 }
 
 /// Divides the rows by how a topic finds them.
@@ -124,6 +125,11 @@ impl Section {
             Self::Trie => Self::Exact,
         }
     }
+}
+
+/// A long filter counts as several rows.
+const fn sweep_work(filter_len: usize) -> usize {
+    1 + filter_len / 256
 }
 
 fn encode_key(filter: &TopicFilter) -> Writer {
@@ -263,12 +269,13 @@ impl RouteTable {
     /// The shared filters from the text `from` on, in order. Some may have only dropped routes.
     pub(super) fn groups(&self, from: &str) -> impl Iterator<Item = TopicFilter> + use<'_> {
         self.group_names.scan(from.as_bytes(), |name, _| {
-            Some(well_formed(decode_key(name)))
+            let name = well_formed(str::from_utf8(name).ok());
+            Some(well_formed(TopicFilter::new(name).ok()))
         })
     }
 
     pub(crate) fn insert(&mut self, holder: Origin, filter: &TopicFilter) {
-        self.inserts_since_sweep += 1;
+        self.sweep_debt += ROWS_PER_INSERT * sweep_work(filter.as_str().len());
         self.update_row(filter, |row| row.add(holder));
     }
 
@@ -335,17 +342,17 @@ impl RouteTable {
 
     /// Frees a bounded number of dropped routes. Does not change the result of any lookup.
     pub(crate) fn sweep(&mut self) {
-        let inserts = mem::take(&mut self.inserts_since_sweep);
+        let mut budget = ROWS_PER_SWEEP + mem::take(&mut self.sweep_debt);
         if !self.holders.has_dropped_routes() {
             return;
         }
         let (section, from) = mem::take(&mut self.sweep_position);
         let mut cursor = self.sections[section as usize].seek(&from);
         let mut swept = Vec::new();
-        for _ in 0..ROWS_PER_SWEEP + inserts * ROWS_PER_INSERT {
-            let Some((key, value)) = cursor.next_row() else {
-                break;
-            };
+        while budget > 0
+            && let Some((key, value)) = cursor.next_row()
+        {
+            budget = budget.saturating_sub(sweep_work(key.len()));
             if decode_slots(value).any(|slot| self.holders.holder(slot).is_none()) {
                 swept.push(self.row(key, value).filter());
             }
@@ -372,8 +379,8 @@ impl RouteTable {
     /// Visits the plain filter and the shared subscriptions that have this pattern.
     fn visit_pattern(&self, section: Section, pattern: &[u8], visit: &mut dyn FnMut(Row<'_>)) {
         let mut cursor = self.section(section).seek(pattern);
-        while let Some((key, value)) = cursor.next_row()
-            && let Some([] | [GROUP_SEPARATOR, ..]) = key.strip_prefix(pattern)
+        while let Some(None | Some(GROUP_SEPARATOR)) = cursor.peek_after(pattern)
+            && let Some((key, value)) = cursor.next_row()
         {
             visit(self.row(key, value));
         }
@@ -388,15 +395,14 @@ impl RouteTable {
         remaining: Option<&str>,
         visit: &mut dyn FnMut(Row<'_>),
     ) {
-        let mut cursor = self.section(Section::Trie).seek(path);
-        let first_key = cursor.next_row().map(|(key, _)| key);
-        let Some(first_child) = first_key.and_then(|key| key.strip_prefix(&**path)) else {
+        let Some(lowest_byte) = self.section(Section::Trie).seek(path).peek_after(path) else {
             return;
         };
         // A leading wildcard does not match the `$` topics.
         let is_reserved = path.is_empty() && remaining.is_some_and(|topic| topic.starts_with('$'));
         // Wildcards sort before letters and digits, so the first child usually rules them out.
-        let may_have = |wildcard: u8| !is_reserved && first_child.first() <= Some(&wildcard);
+        let may_have =
+            |wildcard: u8| !is_reserved && lowest_byte.is_none_or(|lowest| lowest <= wildcard);
         let path_len = path.len();
         if may_have(b'#') {
             path.byte(b'#');

@@ -168,14 +168,14 @@ impl Check<'_> {
                 route_refs = route_refs.with(first_refs);
             }
         }
-        if self.route_refs != route_refs || !self.have_extra_refs_routes() {
+        if self.route_refs != route_refs || !self.all_referenced_routes_exist() {
             return Err("the message log's routes do not match the subscriptions");
         }
         Ok(())
     }
 
     /// The digests cannot tell a route from an extra reference to it.
-    fn have_extra_refs_routes(&self) -> bool {
+    fn all_referenced_routes_exist(&self) -> bool {
         self.clients.route_refs.maps().all(|(holder, refs)| {
             let has_route = |filter: TopicFilter| self.view.routes.contains(holder, &filter);
             let mut filters = refs.scan(&[], |filter, _| Some(rows::decode_filter(filter)));

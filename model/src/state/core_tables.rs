@@ -3,7 +3,7 @@
 //! sessions, logged groups, operator accounts and the audit log.
 //!
 //! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
-//! incarnation, but lookups find no owner. Each entry releases a bounded number of them.
+//! incarnation, but lookups find no owner. Entries release a bounded number at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,9 +38,9 @@ use crate::topic::filter::TopicFilter;
 /// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
 /// How many orphans one entry releases.
-const MAX_SWEPT_PER_ENTRY: usize = 1_000;
+const MAX_RELEASED_PER_ENTRY: usize = 1_000;
 /// The same limit in bytes of the orphans' wills and sessions, which are hashed again.
-const MAX_SWEPT_BYTES_PER_ENTRY: usize = 4 * 1024 * 1024;
+const MAX_RELEASED_BYTES_PER_ENTRY: usize = 4 * 1024 * 1024;
 
 /// The core-only rows together with the indexes derived from them.
 #[derive(Debug, Default)]
@@ -192,7 +192,7 @@ impl CoreTables {
     }
 
     /// Returns the client's row, after releasing the client if it is an orphan.
-    pub(super) fn load_client(
+    pub(super) fn load_releasing_orphan(
         &mut self,
         id: &ClientId,
         view: &ViewTables,
@@ -334,22 +334,15 @@ impl CoreTables {
 
     /// Releases one entry's share of the orphans, and returns their number. The order depends only
     /// on the rows, so a core that has restored a snapshot releases the same ones.
-    ///
-    /// Releasing waits while wills are due. It thus keeps pace with the offers, instead of slowing
-    /// every other entry and queueing the events of millions of clients.
-    pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) -> usize {
-        let has_publisher = || view.members.iter().any(|(_, member)| member.is_serving());
-        if !self.has_orphans() || self.has_due_wills(time) && has_publisher() {
-            return 0;
-        }
+    pub(super) fn release_orphans(&mut self, view: &ViewTables, time: Timestamp) -> usize {
         let mut count = 0;
         let mut bytes = 0;
-        while count < MAX_SWEPT_PER_ENTRY
-            && bytes < MAX_SWEPT_BYTES_PER_ENTRY
+        while count < MAX_RELEASED_PER_ENTRY
+            && bytes < MAX_RELEASED_BYTES_PER_ENTRY
             && let Some(origin) = self.ended_owners.first()
             && let Some(id) = self.client_table().first_owned_by(*origin)
         {
-            let released = self.load_client(&id, view, time);
+            let released = self.load_releasing_orphan(&id, view, time);
             bytes += released.session.map_or(0, |session| session.size(&id));
             let will_bytes = self.client_table().will_bytes(&id);
             bytes += will_bytes.map_or(0, |will_bytes| Will::row_size(&id, will_bytes));

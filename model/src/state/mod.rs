@@ -49,6 +49,7 @@ use crate::access::UserName;
 use crate::admin::{AuditEntry, Operator};
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
+use crate::cluster::member::Member;
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::session::ReactorCursor;
@@ -222,7 +223,7 @@ impl ClusterState {
                 applied.waiting_nodes.push(request.origin.node);
             }
         }
-        let released = self.core.sweep(&self.view.tables, self.progress.time);
+        let released = self.release_orphans(batch);
         self.delete_dropped_sessions(&mut applied);
         let commands: usize = batch
             .requests
@@ -233,6 +234,24 @@ impl ClusterState {
         let effects = applied.changes.len().max(applied.notices.len());
         self.work += (released + commands.max(effects)) as u64;
         applied
+    }
+
+    /// While wills wait to be offered, only the offers release further orphans. The release thus
+    /// keeps pace with the wills, instead of slowing down the entries of all other clients.
+    fn release_orphans(&mut self, batch: &Batch) -> usize {
+        if !self.core.has_orphans() {
+            return 0;
+        }
+        let time = self.progress.time;
+        let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
+        let is_offer =
+            commands.any(|command| matches!(command, command::Command::OfferWills { .. }));
+        let expects_offer = self.core.client_table().oldest_due_will(time).is_some()
+            && self.view.members().any(Member::is_serving);
+        if expects_offer && !is_offer {
+            return 0;
+        }
+        self.core.release_orphans(&self.view.tables, time)
     }
 
     fn delete_dropped_sessions(&mut self, applied: &mut Applied) {
@@ -414,11 +433,12 @@ impl ClusterState {
         self.core.has_due_wills(now)
     }
 
-    /// The first will of the next `OfferWills`.
+    /// The first will of the next `OfferWills`, unless that only reminds its publisher.
     pub fn next_due_will(&self, now: Timestamp) -> Option<WillId> {
         let table = self.core.client_table();
         let Some(client) = table.oldest_due_will(now) else {
-            return self.core.oldest_overdue_will(now).map(|(id, _)| id);
+            let (id, taken) = self.core.oldest_overdue_will(now)?;
+            return (!self.view.is_active(taken.publisher)).then_some(id);
         };
         let epoch = table.will(&client)?.epoch;
         Some(WillId::of_client(client, epoch))

@@ -184,6 +184,7 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
         let Some(last) = batch.last() else {
             return;
         };
+        // The lowest ID after the last.
         from = format!("{}\u{1}", last.id);
         for stored in batch {
             let mut client = stored.clone();

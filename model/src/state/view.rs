@@ -86,17 +86,17 @@ impl ClusterView {
     /// Creates an empty view. `hash_seed` prevents clients from choosing topics that collide in the
     /// caches; it does not affect results.
     pub fn new(hash_seed: u64) -> Self {
-        Self::from_tables(ViewTables::default(), hash_seed)
+        Self::from_tables(ViewTables::default(), Revision::default(), hash_seed)
     }
 
-    pub(crate) fn from_tables(tables: ViewTables, hash_seed: u64) -> Self {
+    pub(crate) fn from_tables(tables: ViewTables, revision: Revision, hash_seed: u64) -> Self {
         let retained_totals = RetainedTotals::from_rows(tables.retained.iter());
         let replaced_usage = tables.replaced_usage();
         let replicant_count = tables.count_replicants();
         Self {
             tables,
             route_versions: CacheVersions::new(hash_seed),
-            revision: Revision::default(),
+            revision,
             local_node: None,
             retained_totals,
             replaced_usage,

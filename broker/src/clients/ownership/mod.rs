@@ -59,8 +59,8 @@ pub(crate) struct Ownership {
     resync: Resync,
 }
 
-/// A resync queues the commands for this many sessions at a time, and goes on when they have been
-/// submitted.
+/// A resync queues the commands for this many session slots at a time, and goes on when they have
+/// been submitted.
 const RESYNC_ROUND_SLOTS: u32 = 256;
 
 #[derive(Debug, Default)]
@@ -99,6 +99,10 @@ enum Retry {
 impl Ownership {
     pub(crate) const fn is_resyncing(&self) -> bool {
         self.resync.guard.is_some()
+    }
+
+    pub(crate) fn has_due_resync(&self, shared: &Shared) -> bool {
+        self.is_resyncing() && shared.proposals.has_submitted(self.resync.round_end)
     }
 
     pub(crate) fn begin_claim(&mut self, client: &ClientId) {
@@ -220,7 +224,7 @@ impl OwnershipHandler<'_> {
 
     /// Claims all local clients and adds all routes again, because the cluster may have dropped
     /// them or given the clients to other nodes.
-    /// Replaces a resync that is in progress, for which nothing waits any longer.
+    /// A node requests another resync only after giving up on the last, which this one replaces.
     pub(crate) fn resync(&mut self, guard: ResyncGuard) {
         let resync = &mut self.ownership.resync;
         resync.guard = Some(guard);
@@ -231,9 +235,9 @@ impl OwnershipHandler<'_> {
 
     /// Starts the next round, if one is due.
     pub(crate) fn advance_resync(&mut self) {
+        let is_due = self.ownership.has_due_resync(self.shared);
         let resync = &mut self.ownership.resync;
-        let is_due = |_: &mut ResyncGuard| self.shared.proposals.has_submitted(resync.round_end);
-        let Some(guard) = resync.guard.take_if(is_due) else {
+        let Some(guard) = resync.guard.take_if(|_| is_due) else {
             return;
         };
         resync.sweep.start_turn(RESYNC_ROUND_SLOTS);

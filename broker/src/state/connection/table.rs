@@ -210,6 +210,12 @@ impl Connections {
         self.slots.slot_count()
     }
 
+    /// Whether the connection only waits for its turn to end.
+    pub(crate) fn is_hung_up(&self, key: ConnectionKey) -> bool {
+        self.get(key)
+            .is_some_and(|connection| connection.pause == Some(PauseReason::HungUp))
+    }
+
     pub(crate) fn key_at(&self, slot: u32) -> Option<ConnectionKey> {
         self.slots.get(slot).map(|connection| connection.key)
     }

@@ -10,12 +10,8 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use quorate_model::Target;
 use quorate_model::access::UserName;
-use quorate_model::cluster::ClusterName;
-use quorate_model::cluster::lease::Lease;
-use quorate_model::cluster::member::{Liveness as MemberLiveness, Member, Roles};
-use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
+    Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
 use quorate_model::message_log::{
     Addressees, AddresseesBuf, Author, BacklogSize, Compaction, FetchedMessage, Holder,
@@ -141,24 +137,7 @@ impl World {
         };
         world.machine.skip(0);
         world.store_point(0);
-        let founder = Member {
-            id: ORIGIN.node,
-            name: NodeName::new("one@localhost").unwrap(),
-            roles: Roles::Core,
-            key: [0; 32],
-            addresses: Vec::new(),
-            max_version: quorate_model::version::NEWEST,
-            version: String::from("test"),
-            incarnation: ORIGIN.incarnation,
-            liveness: MemberLiveness::Up,
-            lease: Lease::default(),
-            retiring: false,
-        };
-        world.commit(Command::Form {
-            id: ClusterId::new(1),
-            name: ClusterName::new("test").unwrap(),
-            founders: vec![founder],
-        });
+        world.commit(samples::form(ORIGIN));
         world
     }
 

@@ -348,7 +348,9 @@ fn remove_stored_will(tx: &mut Transaction<'_>, id: &WillId) -> Result<StoredWil
     if id.kind != WillKind::Client {
         return Err(Rejection::NoSuchWill);
     }
-    let client = tx.core.load_client(&id.client, &tx.view.tables, tx.time);
+    let client = tx
+        .core
+        .load_releasing_orphan(&id.client, &tx.view.tables, tx.time);
     let stored = tx.core.client_table().will(&client.id);
     let stored = stored.filter(|stored| stored.epoch == id.epoch);
     let owner = client.owner.as_ref();

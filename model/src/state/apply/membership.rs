@@ -279,8 +279,8 @@ fn check_not_last_core(tx: &Transaction<'_>, member: &Member) -> Result<(), Reje
     Ok(())
 }
 
-/// Drops the routes of the node's current incarnation and makes orphans of its clients. The cost is
-/// independent of how many it has.
+/// Drops the routes of the node's current incarnation and makes orphans of its clients. It visits
+/// neither, and only frees the pages that count the references to its routes.
 fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
     hints::end_incarnation(tx, node);
     if let Some(member) = tx.view.member(node) {

@@ -58,7 +58,9 @@ impl Transaction<'_> {
         id: &ClientId,
         update: impl FnOnce(&mut Self, &mut Client) -> T,
     ) -> T {
-        let stored = self.core.load_client(id, &self.view.tables, self.time);
+        let stored = self
+            .core
+            .load_releasing_orphan(id, &self.view.tables, self.time);
         let mut client = stored.clone();
         let result = update(self, &mut client);
         self.core.store_client(&stored, &client);

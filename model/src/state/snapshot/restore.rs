@@ -74,10 +74,10 @@ impl RestoringView {
         if recorded != computed {
             return Err(RestoreError::DigestMismatch { recorded, computed });
         }
-        let mut view = ClusterView::from_tables(restorer.view, self.hash_seed);
+        let mut view =
+            ClusterView::from_tables(restorer.view, restorer.progress.revision, self.hash_seed);
         view.set_local_node(self.local_node);
 
-        view.advance(restorer.progress.revision);
         Ok(RestoredView {
             view,
             revision: restorer.progress.revision,
@@ -202,8 +202,7 @@ impl Restorer {
         let stored = self.clients;
         let totals = check_clients(&self.view, &self.core, &stored)
             .map_err(|detail| RestoreError::Inconsistent { detail })?;
-        let mut view = ClusterView::from_tables(self.view, hash_seed);
-        view.advance(self.progress.revision);
+        let view = ClusterView::from_tables(self.view, self.progress.revision, hash_seed);
         let core = CoreTables::from_rows(self.core, Clients { stored, totals }, &view.tables);
         Ok((self.progress, view, core))
     }

@@ -8,12 +8,12 @@
 use super::*;
 
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
-/// At 60 kB per filter, one session exceeds a request's budget for claims (1 MiB), and two exceed
-/// the limit of one `ExpireSessions` command (4 MiB).
+/// A filter of 30 kB counts twice. One session thus exceeds a request's budget for claims (1 MiB),
+/// and two exceed the limit of one `ExpireSessions` command (4 MiB).
 const FILTERS_PER_SESSION: usize = 40;
 
 fn long_topic(client: &str, index: usize) -> String {
-    format!("{client}/{index}/{}", "x".repeat(60_000))
+    format!("{client}/{index}/{}", "x".repeat(30_000))
 }
 
 /// Applies one request from node 1 with a command for each client.
@@ -108,7 +108,7 @@ fn expiry_is_bounded_by_bytes() {
     }
 }
 
-/// Node 1 restarts while it owns 3,500 clients. Each entry releases `MAX_SWEPT_PER_ENTRY` (1,000)
+/// Node 1 restarts while it owns 3,500 clients. Each entry releases `MAX_RELEASED_PER_ENTRY` (1,000)
 /// of them, starting with the restart's own. The last two clients, "y" and "z", have a will and a
 /// session with the same subscription.
 fn cluster_with_orphans() -> TestCluster {
@@ -152,6 +152,19 @@ fn clients_of_a_dead_node_have_no_owner_at_once_and_are_released_in_bounded_step
     }
     assert!(!cluster.state.has_orphans());
     assert!(cluster.state.has_due_wills(Timestamp::new(cluster.time)));
+}
+
+#[test]
+fn while_wills_are_due_only_their_offers_release_orphans() {
+    let mut cluster = TestCluster::formed_by(Roles::Both);
+    let claims =
+        (0..1_001).map(|number| claim_with_will(&format!("c{number}"), None, will("x", 0)));
+    cluster.submit(1, 1, claims.collect()).unwrap();
+    cluster.start(1, 2);
+    cluster.apply(Vec::new());
+    assert!(cluster.state.has_orphans());
+    cluster.execute(1, 2, Command::OfferWills { to: NodeId::new(1) });
+    assert!(!cluster.state.has_orphans());
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn lowered_retained_count_evicts_nothing_and_allows_replacement() {
 #[test]
 fn principal_cannot_fill_the_sessions_and_is_charged_for_adopted_ones() {
     let mut cluster = cluster_with(|quotas| quotas.session_bytes = MIB);
-    let long = |number: usize| format!("{number}/{}", "x".repeat(60_000));
+    let long = |number: usize| format!("{number}/{}", "x".repeat(30_000));
     let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
     for number in 0..10 {
         cluster.run(subscribe("a", epoch, &long(number), QoS::AtLeastOnce));
