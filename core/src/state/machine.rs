@@ -126,6 +126,11 @@ impl Machine for ClusterMachine {
             let discarded = current.write().discard_clients();
             drop(discarded);
             release_free_memory();
+            // This takes minutes in a large fleet, during which the node logs nothing else.
+            tracing::info!(
+                revision = last_index,
+                "loading a snapshot of the cluster state"
+            );
             let mut restored =
                 ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
             version::check(restored.view().cluster_version()).map_err(MachineError::new)?;
@@ -140,6 +145,7 @@ impl Machine for ClusterMachine {
             if let Some(local_node) = local_node {
                 restored.set_local_node(local_node);
             }
+            tracing::info!(sessions = restored.session_count(), "loaded the snapshot");
             Ok(restored)
         })
     }

@@ -165,9 +165,13 @@ async fn create(client: &AdminClient, path: &Path, output: &Output) -> Result<Ba
     let partial = tempfile::Builder::new()
         .prefix(".quorate-backup-")
         .tempfile_in(dir);
-    let mut partial = partial.map_err(failed)?;
+    let partial = partial.map_err(failed)?;
+    let mut file = SyncedFile {
+        file: partial.as_file(),
+        unsynced_bytes: 0,
+    };
     let info = tokio::select! {
-        info = download(client, path, partial.as_file_mut(), output) => info?,
+        info = download(client, path, &mut file, output) => info?,
         () = interrupted() => {
             return Err(Problem::new(Code::TryAgain, "interrupted; no file was written").into());
         }
@@ -180,6 +184,29 @@ async fn create(client: &AdminClient, path: &Path, output: &Output) -> Result<Ba
         .and_then(|dir| dir.sync_all())
         .map_err(failed)?;
     Ok(info)
+}
+
+/// Syncs as it writes. One large sync at the end would stall a core that uses the same disk.
+struct SyncedFile<'a> {
+    file: &'a File,
+    unsynced_bytes: usize,
+}
+
+impl Write for SyncedFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        const SYNC_BYTES: usize = 4 << 20;
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
 }
 
 /// Writes a backup to `file`, while a thread checks a copy of the same bytes.

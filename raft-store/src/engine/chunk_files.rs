@@ -9,6 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -24,6 +25,8 @@ pub struct ChunkFiles {
     directory: PathBuf,
     /// For each file that has been read, the offsets of its chunks as far as they are known.
     offsets: Mutex<BTreeMap<u64, Vec<u64>>>,
+    /// The snapshot that was read last. The kernel reads ahead only while its file stays open.
+    last_read: Mutex<Option<(u64, Arc<File>)>>,
 }
 
 impl ChunkFiles {
@@ -31,6 +34,7 @@ impl ChunkFiles {
         Self {
             directory: directory.to_owned(),
             offsets: Mutex::default(),
+            last_read: Mutex::default(),
         }
     }
 
@@ -58,7 +62,7 @@ impl ChunkFiles {
     pub(crate) fn read(&self, sequence: u64, index: u32) -> Result<Option<Vec<u8>>, StoreError> {
         let path = self.path(sequence);
         let read = || -> io::Result<Vec<u8>> {
-            let file = File::open(&path)?;
+            let file = self.open(sequence)?;
             let (start, end) = self.locate(&file, sequence, index as usize)?;
             let mut chunk = vec![0; (end - start) as usize];
             file.read_exact_at(&mut chunk, start)?;
@@ -71,6 +75,18 @@ impl ChunkFiles {
                 _ => Err(io_error("read", &path, &error)),
             },
         }
+    }
+
+    fn open(&self, sequence: u64) -> io::Result<Arc<File>> {
+        let mut last_read = self.last_read.lock();
+        if let Some((last, file)) = &*last_read
+            && *last == sequence
+        {
+            return Ok(Arc::clone(file));
+        }
+        let file = Arc::new(File::open(self.path(sequence))?);
+        *last_read = Some((sequence, Arc::clone(&file)));
+        Ok(file)
     }
 
     /// Returns the offsets at which the contents of a chunk start and end.
@@ -94,6 +110,7 @@ impl ChunkFiles {
     /// Succeeds if the file does not exist.
     pub(crate) fn remove(&self, sequence: u64) -> Result<(), StoreError> {
         self.offsets.lock().remove(&sequence);
+        self.last_read.lock().take_if(|(last, _)| *last == sequence);
         let path = self.path(sequence);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
