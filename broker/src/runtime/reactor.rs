@@ -133,7 +133,8 @@ pub(crate) struct Reactor {
     /// Events taken from the mailbox that the work budget has left for a later turn. No more are
     /// taken meanwhile, so that the mailbox becomes congested and its senders pause.
     unhandled_events: VecDeque<ReactorEvent>,
-    /// Peer batches that have passed `deferred_batches`. They precede `unhandled_events`.
+    /// Peer batches that have passed `deferred_batches`. They precede `unhandled_events`, unless
+    /// they wait for the policy.
     admitted_batches: VecDeque<ReceivedBatch>,
     /// The mailbox has woken this reactor, and does not do so again until it has been emptied.
     has_mail: bool,
@@ -967,14 +968,23 @@ impl Reactor {
     }
 
     fn has_unhandled_mail(&self) -> bool {
-        self.has_mail || !self.unhandled_events.is_empty() || !self.admitted_batches.is_empty()
+        self.has_mail || !self.unhandled_events.is_empty() || self.has_deliverable_batch()
+    }
+
+    /// When a partition heals, a peer's messages can arrive before a revocation that preceded them.
+    /// They wait unacknowledged, like local publishes, so the peer's send queue bounds them.
+    fn has_deliverable_batch(&self) -> bool {
+        let must_wait = self.turn.awaits_policy() && !self.turn.is_draining();
+        !self.admitted_batches.is_empty() && !must_wait
     }
 
     /// Handles events in order until the work budget is spent. A batch of messages that spends it
     /// returns its remainder to the front of its queue.
     fn drain_mailbox(&mut self) {
         while !self.turn.is_over_budget() {
-            if let Some(batch) = self.admitted_batches.pop_front() {
+            if self.has_deliverable_batch()
+                && let Some(batch) = self.admitted_batches.pop_front()
+            {
                 self.on_peer_batch(batch);
             } else if let Some(event) = self.unhandled_events.pop_front() {
                 self.on_mailbox_event(event);

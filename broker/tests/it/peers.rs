@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
+use quorate_model::access::command::{AccessCommand, Edit};
+use quorate_model::access::{Action, Permission, Rule, RuleTopic};
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::lease::Lease;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
@@ -638,6 +640,38 @@ async fn forwarded_batch_waits_for_the_revision_that_it_names() {
         subscriber.expect_message("t", b"later");
     });
     checks.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fenced_node_checks_forwarded_messages_against_the_rules_that_it_missed() {
+    let cluster = TestCluster::start();
+    let add_rule = |permission, topic, priority| {
+        let rule = Rule::new(permission, Action::All, topic);
+        let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
+        let command = Command::Access(Box::new(edit));
+        cluster
+            .control_plane
+            .propose(vec![command], Box::new(|_| {}));
+        cluster
+            .control_plane
+            .view(&mut |view| cluster.peers.access_changed(view));
+    };
+    add_rule(Permission::Allow, RuleTopic::Any, 1);
+    let mut subscriber = cluster.client("subscriber", false);
+    subscriber.subscribe_to("#", QoS::AtMostOnce);
+    cluster.peers.set_lease(ServingLease::Expired);
+    let mut stream = open_forward_stream(&cluster.start_peer(2, 2)).await;
+    let frames = [
+        opening_frame().into(),
+        batch_frame(1, "secret", b"x").into(),
+        batch_frame(2, "open", b"x").into(),
+    ];
+    stream.send(&frames).await.unwrap();
+    // Nothing shows that a batch has arrived and waits. If it is late, the test passes regardless.
+    tokio::time::sleep(SECOND / 5).await;
+    add_rule(Permission::Deny, RuleTopic::filter("secret").unwrap(), 0);
+    cluster.peers.set_lease(ServingLease::Unlimited);
+    subscriber.expect_message("open", b"x");
 }
 
 /// A forwarded retained message can arrive before the commit that stores it. A client that
