@@ -306,15 +306,18 @@ async fn assignments_are_pushed_only_while_the_consumer_sends_keep_alives() {
         fixture
             .replicant
             .subscribe(fixture.core_id, Service::Log, poll, CALL_TIMEOUT);
-    let (first, mut pushed) = subscribing.await.unwrap();
+    let (mut last, mut pushed) = subscribing.await.unwrap();
 
-    assert!(
-        tokio::time::timeout(2 * MAX_WAIT, pushed.next())
-            .await
-            .is_err()
-    );
+    // An idle poll ends at a heartbeat, which can come before the first keep-alive is overdue. The
+    // cluster time can still be just short of that heartbeat then, so that it ends a second poll.
+    let mut pushes = 0;
+    while let Ok(Some(next)) = tokio::time::timeout(2 * MAX_WAIT, pushed.next()).await {
+        pushes += 1;
+        assert!(pushes <= 2, "the pushes go on without a keep-alive");
+        last = next;
+    }
     // A core that lags on a busy machine ends the subscription instead.
-    if LogReply::decode(&first)
+    if LogReply::decode(&last)
         .unwrap()
         .is_continued_by(fixture.core_id)
     {
