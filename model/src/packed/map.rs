@@ -37,6 +37,7 @@ enum Node {
 
 /// Reads the rows of a map in key order.
 pub(crate) struct Cursor<'a> {
+    map: &'a PackedMap,
     /// For each level of the tree, the children that have not been visited.
     unvisited: SmallVec<[slice::Iter<'a, Node>; 8]>,
     page: PageCursor<'a>,
@@ -71,7 +72,11 @@ impl PackedMap {
                 Node::Branch(child) => branch = child,
                 Node::Page(page) => {
                     let page = page.seek(key);
-                    return Cursor { unvisited, page };
+                    return Cursor {
+                        map: self,
+                        unvisited,
+                        page,
+                    };
                 }
             }
         }
@@ -296,6 +301,13 @@ impl Node {
 }
 
 impl<'a> Cursor<'a> {
+    /// Like [`PackedMap::seek`], but faster if `key` is a little ahead of the cursor.
+    pub(crate) fn seek(&mut self, key: &[u8]) {
+        if !self.page.skip_to(key) {
+            *self = self.map.seek(key);
+        }
+    }
+
     /// The next key and its value.
     pub(crate) fn next_row(&mut self) -> Option<(&[u8], &'a [u8])> {
         self.move_to_next_row()?;

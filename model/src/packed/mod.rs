@@ -20,5 +20,5 @@ mod table;
 mod tests;
 
 pub(crate) use counters::{Counters, counter_digest};
-pub(crate) use map::{PackedMap, Pages};
+pub(crate) use map::{Cursor, PackedMap, Pages};
 pub(crate) use table::PackedTable;

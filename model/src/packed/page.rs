@@ -55,6 +55,7 @@ pub(super) struct Position {
 /// Reads rows in order, and assembles their keys.
 pub(super) struct PageCursor<'a> {
     remaining: &'a [u8],
+    /// The key that was last read or sought. No passed row is above it, and no remaining row below.
     key: Writer,
 }
 
@@ -173,33 +174,7 @@ impl Page {
     pub(super) fn search(&self, key: &[u8]) -> Position {
         let bytes = self.bytes();
         prefetch(&bytes[..bytes.len().min(MAX_BYTES)]);
-        let mut offset = 0;
-        let mut matched = 0;
-        let (shared_with_next, is_found) = loop {
-            let Some(row) = Row::read(&bytes[offset..]) else {
-                break (0, false);
-            };
-            // A row that shares more than `matched` has the byte that put its predecessor below the
-            // key. One that shares less has a higher byte where its predecessor equalled the key.
-            if row.shared < matched {
-                break (row.shared, false);
-            }
-            // Comparing the first byte alone passes over most of the other rows.
-            if row.shared == matched && row.suffix.first() >= key.get(matched) {
-                let common = common_prefix_len(row.suffix, &key[matched..]);
-                match row.suffix.get(common).cmp(&key.get(matched + common)) {
-                    Ordering::Less => matched += common,
-                    order => break (matched + common, order.is_eq()),
-                }
-            }
-            offset += row.len;
-        };
-        Position {
-            offset,
-            shared_with_previous: matched,
-            shared_with_next,
-            is_found,
-        }
+        search_rows(bytes, key, 0)
     }
 
     fn row_at(&self, offset: usize) -> Option<Row<'_>> {
@@ -218,7 +193,7 @@ impl Page {
         let position = self.search(key);
         PageCursor {
             remaining: &self.bytes()[position.offset..],
-            key: Writer::concat(&[&key[..position.shared_with_previous]]),
+            key: Writer::concat(&[key]),
         }
     }
 
@@ -330,6 +305,26 @@ impl<'a> PageCursor<'a> {
         prefetch(&self.remaining[..self.remaining.len().min(MAX_BYTES)]);
     }
 
+    /// Skips to the first row that is not below `key`. Returns false, and does not move, unless that
+    /// is certainly one of the remaining rows.
+    pub(super) fn skip_to(&mut self, key: &[u8]) -> bool {
+        let Some(next) = Row::read(self.remaining) else {
+            return false;
+        };
+        let common = common_prefix_len(&self.key, key);
+        if key.get(common) <= self.key.get(common) {
+            return false;
+        }
+        let position = search_rows(self.remaining, key, common.min(next.shared));
+        if position.offset == self.remaining.len() {
+            return false;
+        }
+        self.remaining = &self.remaining[position.offset..];
+        self.key.truncate(common);
+        self.key.raw(&key[common..]);
+        true
+    }
+
     pub(super) fn peek_after(&self, prefix: &[u8]) -> Option<Option<u8>> {
         let row = Row::read(self.remaining)?;
         let shared = &self.key[..row.shared];
@@ -347,6 +342,38 @@ impl<'a> PageCursor<'a> {
         self.key.truncate(row.shared);
         self.key.raw(row.suffix);
         Some((&self.key, row.value))
+    }
+}
+
+/// `key` must be above the row that precedes `bytes`, if any. `matched` is the length of their common
+/// prefix, but at most what the first row of `bytes` shares.
+#[inline]
+fn search_rows(bytes: &[u8], key: &[u8], mut matched: usize) -> Position {
+    let mut offset = 0;
+    let (shared_with_next, is_found) = loop {
+        let Some(row) = Row::read(&bytes[offset..]) else {
+            break (0, false);
+        };
+        // A row that shares more than `matched` has the byte that put its predecessor below the
+        // key. One that shares less has a higher byte where its predecessor equalled the key.
+        if row.shared < matched {
+            break (row.shared, false);
+        }
+        // Comparing the first byte alone passes over most of the other rows.
+        if row.shared == matched && row.suffix.first() >= key.get(matched) {
+            let common = common_prefix_len(row.suffix, &key[matched..]);
+            match row.suffix.get(common).cmp(&key.get(matched + common)) {
+                Ordering::Less => matched += common,
+                order => break (matched + common, order.is_eq()),
+            }
+        }
+        offset += row.len;
+    };
+    Position {
+        offset,
+        shared_with_previous: matched,
+        shared_with_next,
+        is_found,
     }
 }
 

@@ -68,6 +68,28 @@ proptest! {
     }
 
     #[test]
+    fn cursor_seeks_from_any_position(
+        writes in vec((key(), value()), 0..200),
+        seeks in vec((key(), 0..3_usize), 0..100),
+    ) {
+        let mut map = PackedMap::default();
+        let mut reference = Reference::new();
+        for (key, value) in writes {
+            set(&mut map, &mut reference, &key, value);
+        }
+        let mut cursor = map.seek(&[]);
+        for (key, rows_to_read) in seeks {
+            cursor.seek(&key);
+            let mut expected = reference.range(key.clone()..).map(|(key, _)| key.as_slice());
+            let rest = expected.clone().next().and_then(|next| next.strip_prefix(key.as_slice()));
+            assert_eq!(cursor.peek_after(&key), rest.map(|rest| rest.first().copied()));
+            for _ in 0..rows_to_read {
+                assert_eq!(cursor.next_row().map(|(key, _)| key), expected.next());
+            }
+        }
+    }
+
+    #[test]
     fn arbitrary_pages_are_rejected_or_usable(pages in vec(vec(0..3_u8, 0..14), 0..100)) {
         let mut map = PackedMap::default();
         for page in pages {

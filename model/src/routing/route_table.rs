@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use crate::ids::{Digest, NodeId, Origin};
 use crate::packed::encoding::{Reader, Writer, well_formed};
-use crate::packed::{PackedMap, Pages};
+use crate::packed::{Cursor, PackedMap, Pages};
 use crate::routing::holders::Holders;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::is_in_trie;
@@ -25,7 +25,7 @@ const ROWS_PER_SWEEP: usize = 1_024;
 /// accumulate.
 const ROWS_PER_INSERT: usize = 4;
 
-/// The time to clone it is independent of the number of routes.
+/// All routes. The time to clone the table is independent of their number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteTable {
     /// Indexed by [`Section`].
@@ -369,16 +369,23 @@ impl RouteTable {
 
     /// Visits the row of every filter that matches `topic`.
     pub(crate) fn for_each_match(&self, topic: &str, visit: &mut dyn FnMut(Row<'_>)) {
-        self.visit_pattern(Section::Exact, topic.as_bytes(), visit);
+        let mut exact = self.section(Section::Exact).seek(topic.as_bytes());
+        self.visit_pattern(&mut exact, topic.as_bytes(), visit);
         self.deep_patterns.for_each_candidate(topic, |pattern| {
-            self.visit_pattern(Section::Exact, pattern.as_bytes(), visit);
+            exact.seek(pattern.as_bytes());
+            self.visit_pattern(&mut exact, pattern.as_bytes(), visit);
         });
-        self.walk_trie(&mut Writer::default(), Some(topic), visit);
+        let mut trie = self.section(Section::Trie).seek(&[]);
+        self.walk_trie(&mut trie, &mut Writer::default(), Some(topic), visit);
     }
 
-    /// Visits the plain filter and the shared subscriptions that have this pattern.
-    fn visit_pattern(&self, section: Section, pattern: &[u8], visit: &mut dyn FnMut(Row<'_>)) {
-        let mut cursor = self.section(section).seek(pattern);
+    /// Visits the plain filter and the shared subscriptions with the pattern that `cursor` has sought.
+    fn visit_pattern(
+        &self,
+        cursor: &mut Cursor<'_>,
+        pattern: &[u8],
+        visit: &mut dyn FnMut(Row<'_>),
+    ) {
         while let Some(None | Some(GROUP_SEPARATOR)) = cursor.peek_after(pattern)
             && let Some((key, value)) = cursor.next_row()
         {
@@ -386,16 +393,17 @@ impl RouteTable {
         }
     }
 
-    /// Visits the matches below the node at `path`, which is empty or ends with a slash.
-    /// `remaining` is the part of the topic that `path` has not matched, if there are more levels.
-    /// The trie has no deep patterns, which bounds the recursion.
+    /// Visits the matches below the node at `path`, which `cursor` has sought, and which is empty or
+    /// ends with a slash. `remaining` is the part of the topic that `path` has not matched, if there
+    /// are more levels. The trie has no deep patterns, which bounds the recursion.
     fn walk_trie(
         &self,
+        cursor: &mut Cursor<'_>,
         path: &mut Writer,
         remaining: Option<&str>,
         visit: &mut dyn FnMut(Row<'_>),
     ) {
-        let Some(lowest_byte) = self.section(Section::Trie).seek(path).peek_after(path) else {
+        let Some(lowest_byte) = cursor.peek_after(path) else {
             return;
         };
         // A leading wildcard does not match the `$` topics.
@@ -406,7 +414,8 @@ impl RouteTable {
         let path_len = path.len();
         if may_have(b'#') {
             path.byte(b'#');
-            self.visit_pattern(Section::Trie, path, visit);
+            cursor.seek(path);
+            self.visit_pattern(cursor, path, visit);
             path.truncate(path_len);
         }
         let Some(remaining) = remaining else {
@@ -416,13 +425,17 @@ impl RouteTable {
             Some((level, deeper)) => (level, Some(deeper)),
             None => (remaining, None),
         };
-        for label in iter::once(level).chain(may_have(b'+').then_some("+")) {
+        // In this order, the cursor usually moves only forwards.
+        let wildcard = may_have(b'+').then_some("+");
+        for label in wildcard.into_iter().chain([level]) {
             path.raw(label.as_bytes());
             if deeper.is_none() {
-                self.visit_pattern(Section::Trie, path, visit);
+                cursor.seek(path);
+                self.visit_pattern(cursor, path, visit);
             }
             path.byte(b'/');
-            self.walk_trie(path, deeper, visit);
+            cursor.seek(path);
+            self.walk_trie(cursor, path, deeper, visit);
             path.truncate(path_len);
         }
     }

@@ -392,3 +392,19 @@ fn cached_targets_track_route_changes() {
     cluster.run(Command::RemoveRoute { filter });
     assert!(target_nodes(&cluster).is_empty());
 }
+
+#[test]
+fn topic_that_matches_many_filters_of_one_node_is_cached() {
+    let mut cluster = TestCluster::formed();
+    for wildcards in 0..128 {
+        let levels = (0..7).map(|level| ["a", "+"][wildcards >> level & 1]);
+        cluster.run(add_route(&levels.collect::<Vec<_>>().join("/")));
+    }
+    let mut cache = MatchCache::new(16);
+    let mut mapped = 0;
+    for _ in 0..2 {
+        let view = cluster.state.view();
+        view.cached_targets("a/a/a/a/a/a/a", &mut cache, |_| mapped += 1);
+    }
+    assert_eq!(mapped, 1);
+}

@@ -8,6 +8,8 @@
 use std::net::IpAddr;
 use std::ops;
 
+use smallvec::SmallVec;
+
 use crate::access::tables::AccessTables;
 use crate::access::{Cidr, Policy};
 use crate::admin::{ApiKey, ApiKeys};
@@ -395,7 +397,7 @@ impl ClusterView {
     }
 
     /// Like `for_each_target`, but caches the results of `map_target` until a matching route
-    /// changes.
+    /// changes. Each holder of plain filters is mapped once, however many of them match.
     pub fn cached_targets<'cache, R>(
         &self,
         topic: &str,
@@ -403,7 +405,20 @@ impl ClusterView {
         mut map_target: impl FnMut(Target<'_>) -> R,
     ) -> &'cache [R] {
         self.route_versions.get_or_compute(cache, topic, |results| {
-            self.visit_targets(topic, |target| results.push(map_target(target)));
+            let mut mapped = SmallVec::<[NodeId; 16]>::new();
+            self.visit_targets(topic, |target| {
+                let holder = match target {
+                    Target::Node(node) => node,
+                    Target::LogReader(node) => node.reader(),
+                    Target::Log(_) | Target::Group { .. } => {
+                        return results.push(map_target(target));
+                    }
+                };
+                if let Err(index) = mapped.binary_search(&holder) {
+                    mapped.insert(index, holder);
+                    results.push(map_target(target));
+                }
+            });
         })
     }
 

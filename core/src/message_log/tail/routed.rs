@@ -103,7 +103,7 @@ async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, 
                 let addressees = message.addressees.iter().map(|addressee| addressee.node);
                 for node in targets.iter().flatten().copied().chain(addressees) {
                     let selected = readers.entry(node).or_default();
-                    // A node is a target once for each matching filter or group.
+                    // A node can be both a reader and an addressee, for several groups.
                     if selected.last() != Some(&(index, position)) {
                         selected.push((index, position));
                     }
