@@ -130,26 +130,35 @@ impl Row for Quotas {
 /// The usage of one table, in total and by principal. It has at most one counter per row. User names
 /// are never empty, so the empty name counts all anonymous clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Usage(pub(crate) Counters);
+pub(crate) struct Usage {
+    pub(crate) counters: Counters,
+}
 
 /// The principal against whose quota a row counts, and by how much.
 pub(crate) type Charge<'a> = (Option<&'a str>, u64);
 
 impl Usage {
+    /// `tag` distinguishes this usage from all others in the digest.
+    pub(crate) fn new(tag: u64) -> Self {
+        Self {
+            counters: Counters::new(tag),
+        }
+    }
+
     pub(crate) const fn total(&self) -> u64 {
-        self.0.total()
+        self.counters.total()
     }
 
     pub(crate) fn of(&self, user: &str) -> u64 {
-        self.0.get(user)
+        self.counters.get(user)
     }
 
     pub(crate) fn add(&mut self, user: Option<&str>, amount: u64) {
-        self.0.add(user.unwrap_or_default(), amount);
+        self.counters.add(user.unwrap_or_default(), amount);
     }
 
     pub(crate) fn remove(&mut self, user: Option<&str>, amount: u64) {
-        self.0.subtract(user.unwrap_or_default(), amount);
+        self.counters.subtract(user.unwrap_or_default(), amount);
     }
 
     /// Records that a row was added, changed or removed.
@@ -167,7 +176,7 @@ impl Usage {
 
     /// What the charge adds to the digest of the counters.
     pub(crate) fn digest_of(&self, (user, amount): Charge<'_>) -> Digest {
-        self.0.digest_of(user.unwrap_or_default(), amount)
+        self.counters.digest_of(user.unwrap_or_default(), amount)
     }
 }
 

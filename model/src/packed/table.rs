@@ -23,7 +23,7 @@ impl PackedTable {
         }
     }
 
-    pub(crate) const fn rows(&self) -> &PackedMap {
+    pub(crate) const fn map(&self) -> &PackedMap {
         &self.rows
     }
 

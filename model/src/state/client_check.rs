@@ -69,7 +69,7 @@ pub(super) fn check_clients(
 
 impl Check<'_> {
     fn visit_clients(&mut self) -> Result<(), String> {
-        let mut cursor = self.clients.table.rows().rows().seek(&[]);
+        let mut cursor = self.clients.table.rows().map().seek(&[]);
         let mut current: Option<Client> = None;
         while let Some((key, value)) = cursor.next_row() {
             let (id, kind) = rows::split_key(key).ok_or(MALFORMED)?;

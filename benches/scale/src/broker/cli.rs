@@ -56,7 +56,7 @@ struct Run<'a> {
 
 /// How far a phase has got.
 struct Status {
-    /// The count by which its CPU time is divided.
+    /// The connects, messages or wills by which the phase's CPU time is divided.
     units: u64,
     is_complete: bool,
 }

@@ -15,7 +15,7 @@ pub(super) mod totals;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Digest, NodeId};
-use crate::packed::{Counters, PackedMap};
+use crate::packed::PackedMap;
 use crate::quota::Usage;
 use crate::session::PersistentSubscription;
 use crate::session::client_id::ClientId;
@@ -133,7 +133,7 @@ impl StoredClients {
 
     pub(super) fn usage_digest(&self) -> Digest {
         let usages = [&self.owned, &self.session_bytes, &self.will_bytes];
-        let digests = usages.map(|usage| usage.0.digest());
+        let digests = usages.map(|usage| usage.counters.digest());
         digests.into_iter().fold(Digest::EMPTY, Digest::with)
     }
 
@@ -141,17 +141,17 @@ impl StoredClients {
     /// the maps with the most writes per page come first.
     pub(super) fn maps(&self) -> Vec<(ClientMap, &PackedMap)> {
         let mut maps = vec![
-            (ClientMap::Owned, self.owned.0.rows()),
-            (ClientMap::SessionBytes, self.session_bytes.0.rows()),
-            (ClientMap::WillBytes, self.will_bytes.0.rows()),
+            (ClientMap::Owned, self.owned.counters.rows()),
+            (ClientMap::SessionBytes, self.session_bytes.counters.rows()),
+            (ClientMap::WillBytes, self.will_bytes.counters.rows()),
         ];
         for (holder, rows) in self.route_refs.maps() {
             maps.push((ClientMap::RouteRefs(holder), rows));
         }
         for index in Index::ALL {
-            maps.push((ClientMap::Index(index), self.table.index(index).rows()));
+            maps.push((ClientMap::Index(index), self.table.index(index).map()));
         }
-        maps.push((ClientMap::Rows, self.table.rows().rows()));
+        maps.push((ClientMap::Rows, self.table.rows().map()));
         maps
     }
 
@@ -161,9 +161,9 @@ impl StoredClients {
             ClientMap::Rows => self.table.append_rows(page),
             ClientMap::Index(index) => self.table.append_index_entries(index, page),
             ClientMap::RouteRefs(holder) => self.route_refs.append_page(holder, page),
-            ClientMap::Owned => self.owned.0.append_page(page),
-            ClientMap::SessionBytes => self.session_bytes.0.append_page(page),
-            ClientMap::WillBytes => self.will_bytes.0.append_page(page),
+            ClientMap::Owned => self.owned.counters.append_page(page),
+            ClientMap::SessionBytes => self.session_bytes.counters.append_page(page),
+            ClientMap::WillBytes => self.will_bytes.counters.append_page(page),
         }
     }
 }
@@ -173,9 +173,9 @@ impl Default for StoredClients {
         Self {
             table: ClientTable::default(),
             route_refs: RouteRefs::default(),
-            owned: Usage(Counters::new(OWNED_TAG)),
-            session_bytes: Usage(Counters::new(SESSION_BYTES_TAG)),
-            will_bytes: Usage(Counters::new(WILL_BYTES_TAG)),
+            owned: Usage::new(OWNED_TAG),
+            session_bytes: Usage::new(SESSION_BYTES_TAG),
+            will_bytes: Usage::new(WILL_BYTES_TAG),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::topic::filter::TopicFilter;
 /// The tags of the indexes follow this one.
 const ROWS_TAG: u8 = 80;
 
-/// Cloning takes constant time.
+/// The rows of all clients, and their indexes. Cloning the table takes constant time.
 #[derive(Clone, Debug)]
 pub(in crate::state) struct ClientTable {
     rows: PackedTable,
@@ -108,20 +108,20 @@ fn reader_value(filter: &TopicFilter, subscription: PersistentSubscription) -> O
 /// Reading by client ID.
 impl ClientTable {
     pub(in crate::state) fn get(&self, id: &ClientId) -> Client {
-        match self.rows.rows().get(&rows::main_key(id)) {
+        match self.rows.map().get(&rows::main_key(id)) {
             Some(value) => well_formed(Client::decode(id.clone(), value)),
             None => Client::without_row(id.clone()),
         }
     }
 
     pub(in crate::state) fn will(&self, id: &ClientId) -> Option<StoredWill> {
-        let value = self.rows.rows().get(&rows::will_key(id))?;
+        let value = self.rows.map().get(&rows::will_key(id))?;
         Some(well_formed(rows::decode_will(id, value)))
     }
 
     /// The result of `Will::bytes` for the client's will.
     pub(in crate::state) fn will_bytes(&self, id: &ClientId) -> Option<usize> {
-        let value = self.rows.rows().get(&rows::will_key(id))?;
+        let value = self.rows.map().get(&rows::will_key(id))?;
         Some(well_formed(Reader::new(value).number()))
     }
 
@@ -131,7 +131,7 @@ impl ClientTable {
         filter: &TopicFilter,
     ) -> Option<PersistentSubscription> {
         let key = rows::subscription_key(id, filter.as_str());
-        let value = self.rows.rows().get(&key)?;
+        let value = self.rows.map().get(&key)?;
         Some(well_formed(rows::decode_subscription(value)))
     }
 
@@ -203,7 +203,7 @@ impl ClientTable {
         from: &str,
         mut select: F,
     ) -> impl Iterator<Item = T> + use<'_, T, F> {
-        let selected = self.rows.rows().scan(from.as_bytes(), move |key, value| {
+        let selected = self.rows.map().scan(from.as_bytes(), move |key, value| {
             let id = key.strip_suffix(&[TERMINATOR]);
             Some(id.and_then(|id| select(id, value)))
         });
@@ -418,7 +418,7 @@ fn scan_prefix<T>(
     convert: impl Fn(&[u8], &[u8]) -> T,
 ) -> impl Iterator<Item = T> {
     let from = Writer::concat(&[&prefix]);
-    table.rows().scan(&from, move |key, value| {
+    table.map().scan(&from, move |key, value| {
         let rest = key.strip_prefix(&*prefix)?;
         Some(convert(rest, value))
     })
