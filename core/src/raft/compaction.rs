@@ -48,19 +48,18 @@ impl ReplayLimit {
         self.building_since.get_or_insert(now);
     }
 
-    fn record_snapshot(&mut self, now: Instant) {
-        match self.building_since.take() {
-            Some(since) => self.paused_until = Some(now + (now - since) * PAUSE_FACTOR),
-            // The snapshot was restored, so the state counts its work from there.
-            None => self.snapshot_work = 0,
+    /// Records a snapshot that was built or installed. An installed state counts its work from zero.
+    fn record_snapshot(&mut self, work: u64, now: Instant) {
+        self.snapshot_work = self.snapshot_work.min(work);
+        if let Some(since) = self.building_since.take() {
+            self.paused_until = Some(now + (now - since) * PAUSE_FACTOR);
         }
     }
 
     /// When to take a snapshot. `None` if none is needed, or one is being built.
     fn due_at(&self, work: u64, snapshot_bytes: u64, now: Instant) -> Option<Instant> {
         let limit = MIN_REPLAY_WORK.max(snapshot_bytes / SNAPSHOT_BYTES_PER_WORK);
-        // The count is lower than before only if a snapshot was installed.
-        let to_replay = work.checked_sub(self.snapshot_work).unwrap_or(work);
+        let to_replay = work.saturating_sub(self.snapshot_work);
         let is_needed = to_replay > limit && self.building_since.is_none();
         is_needed.then(|| self.paused_until.unwrap_or(now))
     }
@@ -101,8 +100,9 @@ impl Compactor {
                 return;
             }
             let now = Instant::now();
+            let work = (self.read_work)();
             if latest_snapshot > purged_snapshot {
-                replay_limit.record_snapshot(now);
+                replay_limit.record_snapshot(work, now);
             }
             purged_snapshot = latest_snapshot;
             let log_bytes = self.meter.log_bytes_since_snapshot();
@@ -117,7 +117,6 @@ impl Compactor {
                     snapshot_at_trigger == latest_snapshot
                         && log_bytes <= log_bytes_at_trigger.saturating_add(threshold)
                 });
-            let work = (self.read_work)();
             let due_at = replay_limit.due_at(work, snapshot_bytes, now);
             let is_due = due_at.is_some_and(|due_at| due_at <= now)
                 || is_snapshot_due(config, log_bytes, entries, snapshot_bytes);
@@ -177,6 +176,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn snapshot_that_is_installed_during_a_build_restarts_the_replay_limit() {
+        let now = Instant::now();
+        let mut limit = ReplayLimit::default();
+        limit.record_trigger(200_000, now);
+        limit.record_snapshot(0, now);
+        assert_eq!(limit.due_at(250_000, 0, now), Some(now));
+    }
+
+    #[test]
     fn replay_limit_grows_with_the_state_and_spaces_the_snapshots() {
         let start = Instant::now();
         let second = Duration::from_secs(1);
@@ -186,7 +194,7 @@ mod tests {
         assert_eq!(limit.due_at(200_000, 0, start), Some(start));
         limit.record_trigger(200_000, start);
         assert_eq!(limit.due_at(400_000, 0, start), None);
-        limit.record_snapshot(start + second);
+        limit.record_snapshot(250_000, start + second);
         assert_eq!(limit.due_at(250_000, 0, start + second), None);
         assert_eq!(
             limit.due_at(400_000, 0, start + second),
