@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use parking_lot::RwLock;
-use quorate_conf::{ClusterConfig, SessionsConfig};
+use quorate_conf::{ClusterConfig, QuotasConfig, SessionsConfig};
 use quorate_model::ids::{Incarnation, NodeId, Revision};
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::quota::Quotas;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
@@ -58,23 +57,13 @@ pub struct CoreConfig {
 }
 
 /// The limits on what clients store, which can change while the core runs.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct StorageLimits {
     pub sessions: SessionsConfig,
     /// In force for the whole cluster while this core leads it.
-    pub quotas: Quotas,
+    pub quotas: QuotasConfig,
     /// The revision of the cluster-wide configuration that these values include.
     pub config_revision: Revision,
-}
-
-impl Default for StorageLimits {
-    fn default() -> Self {
-        Self {
-            sessions: SessionsConfig::default(),
-            quotas: Quotas::DEFAULT,
-            config_revision: Revision::default(),
-        }
-    }
 }
 
 /// Upper bounds on a core's queues and on the data that it receives from peers.

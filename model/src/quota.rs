@@ -8,6 +8,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::cluster::member::Member;
 use crate::digest::RowHasher;
 use crate::ids::Digest;
 use crate::limits::{CommandLimit, Resource, Scope};
@@ -34,6 +35,32 @@ pub struct Quotas {
     pub reserve_percent: u64,
 }
 
+/// The memory of which the default quotas are shares, in bytes. A table must fit into the smallest of
+/// the nodes that hold it. `None` if none of them knows its memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SmallestMemory {
+    pub of_cores: Option<u64>,
+    pub of_nodes: Option<u64>,
+}
+
+impl SmallestMemory {
+    /// A core counts while it is down, because it must load the state again. A replicant that is down
+    /// may never return.
+    pub fn of<'a>(members: impl IntoIterator<Item = &'a Member>) -> Self {
+        let min = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        let mut smallest = Self::default();
+        for member in members {
+            if member.roles.is_core() {
+                smallest.of_cores = min(smallest.of_cores, member.memory_bytes);
+            }
+            if member.roles.is_core() || member.is_up() {
+                smallest.of_nodes = min(smallest.of_nodes, member.memory_bytes);
+            }
+        }
+        smallest
+    }
+}
+
 /// The limit that a request would exceed, and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exceeded {
@@ -42,7 +69,7 @@ pub struct Exceeded {
 }
 
 impl Quotas {
-    /// In force until the first `Command::SetQuotas`.
+    /// In force until the first `Command::SetQuotas`. The sizes also apply if the memory is unknown.
     pub const DEFAULT: Self = Self {
         route_bytes: 4 * GIB,
         session_bytes: 4 * GIB,
@@ -183,6 +210,31 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::member::Liveness;
+    use crate::ids::Timestamp;
+    use crate::samples::{core, member, replicant};
+
+    #[test]
+    fn smallest_memory_counts_all_cores_and_the_replicants_that_are_up() {
+        let node = |candidate, memory_bytes, liveness| Member {
+            memory_bytes,
+            liveness,
+            ..member(candidate)
+        };
+        let down = Liveness::Down {
+            since: Timestamp::new(1),
+        };
+        let members = [
+            node(core(1), Some(64), Liveness::Up),
+            node(core(2), Some(32), down),
+            node(core(3), None, Liveness::Up),
+            node(replicant(4), Some(8), Liveness::Up),
+            node(replicant(5), Some(1), down),
+        ];
+        let smallest = SmallestMemory::of(&members);
+        assert_eq!(smallest.of_cores, Some(32));
+        assert_eq!(smallest.of_nodes, Some(8));
+    }
 
     #[test]
     fn large_principal_leaves_a_share_and_all_large_ones_leave_the_reserve() {

@@ -147,10 +147,9 @@ impl LiveConfig {
 }
 
 fn storage_limits(effective: &LoadedConfig, overrides: &ConfigOverrides) -> StorageLimits {
-    let memory = crate::memory::for_quotas(effective.config.node.max_memory);
     StorageLimits {
         sessions: effective.config.sessions.clone(),
-        quotas: effective.config.quotas.values(memory),
+        quotas: effective.config.quotas.clone(),
         config_revision: overrides.revision,
     }
 }

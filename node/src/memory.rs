@@ -12,11 +12,9 @@ use quorate_conf::MemoryLimit;
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// The memory of which the automatic quotas are shares. Without a limit, it is the machine's.
-pub(crate) fn for_quotas(setting: MemoryLimit) -> u64 {
-    /// On systems that do not report their memory as Linux does.
-    const ASSUMED_BYTES: u64 = 8 << 30;
+pub(crate) fn for_quotas(setting: MemoryLimit) -> Option<u64> {
     let meter = MemoryMeter::new(setting).or_else(|| MemoryMeter::new(MemoryLimit::Auto));
-    meter.map_or(ASSUMED_BYTES, |meter| meter.limit)
+    meter.map(|meter| meter.limit)
 }
 
 #[derive(Debug, PartialEq, Eq)]

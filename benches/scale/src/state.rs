@@ -7,9 +7,11 @@ use std::ops::Range;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, value_parser};
 use quorate_benches::state_fixture::form_command;
+use quorate_conf::QuotasConfig;
 use quorate_model::access::UserName;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::protocol::wire;
+use quorate_model::quota::SmallestMemory;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::session::{Cursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
@@ -80,7 +82,10 @@ impl<'a> Bench<'a> {
     fn new(options: &'a Options) -> Result<Self> {
         let state = ClusterState::new(1);
         let mut bench = Self { options, state };
-        let quotas = quorate_conf::QuotasConfig::default().values(QUOTA_MEMORY);
+        let quotas = QuotasConfig::default().values(SmallestMemory {
+            of_cores: Some(QUOTA_MEMORY),
+            of_nodes: Some(QUOTA_MEMORY),
+        });
         let commands = vec![
             form_command(&NODES.map(NodeId::get))?,
             Command::SetQuotas(quotas),

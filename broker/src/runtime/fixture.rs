@@ -70,7 +70,7 @@ pub(crate) fn shared() -> Shared {
             max_queue_messages: 1,
             max_subscriptions: 2,
             max_partial_packet_bytes: ByteSize::new(1 << 20),
-            max_sessions: 100,
+            max_sessions: Some(100),
             drain_timeout: HumanDuration::new(Duration::from_secs(5)),
             ..MqttConfig::default()
         },

@@ -837,7 +837,7 @@ fn ban_disconnects_the_clients_that_it_matches() {
 fn sweep_reaches_every_session() {
     let cluster = Cluster::with_config(|config| {
         config.broker.threads = NonZeroU16::new(1);
-        config.mqtt.max_sessions = 10_000;
+        config.mqtt.max_sessions = Some(10_000);
     });
     // Offline sessions fill the table, so that closing sockets does not wake the reactor.
     for number in 0..2_100 {

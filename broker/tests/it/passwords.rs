@@ -147,7 +147,7 @@ fn session_cannot_be_taken_over_by_another_user() {
 
 #[test]
 fn simultaneous_valid_logins_all_succeed() {
-    let broker = TestBroker::with_config(|config| config.mqtt.max_sessions = 10_000);
+    let broker = TestBroker::with_config(|config| config.mqtt.max_sessions = Some(10_000));
     Users::add_to(&broker).set("fleet", mosquitto_hash("pencil", 1_000));
     let open = |_| broker.open_socket(Version::V5);
     let mut clients: Vec<Client> = (0..2_000).map(open).collect();

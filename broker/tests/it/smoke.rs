@@ -65,7 +65,7 @@ fn offline_session_queues_qos_1_and_2_messages() {
 
 #[test]
 fn max_sessions_limits_persistent_sessions() {
-    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_sessions = 2);
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_sessions = Some(2));
     for id in ["one", "two"] {
         let connect = clean_start_connect(Version::V5, id);
         broker.connect(&connect).disconnect();

@@ -51,7 +51,7 @@ section! {
 
         /// Maximum number of concurrent connections on the listener. Further connections are closed
         /// immediately.
-        #[key(integer(1..=u32::MAX), default = 1000000, live = true)]
+        #[key(integer(1..=u32::MAX), default = 10000000, live = true)]
         pub max_connections: NonZeroU32,
 
         /// Maximum number of concurrent connections from one IPv4 address or IPv6 /64 network, or

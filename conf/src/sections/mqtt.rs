@@ -49,9 +49,9 @@ section! {
 
         /// Maximum number of sessions on this node, including the offline ones in its memory. At
         /// the limit, a client that has no session here is accepted only if its session ends with
-        /// its connection.
-        #[key(integer(1..=u32::MAX), default = 1000000, live = true)]
-        pub max_sessions: u32,
+        /// its connection. "auto" is one per 4KB of node.max_memory, and at least a million.
+        #[key(integer(1..=u32::MAX).or_auto(), default = "auto", live = true)]
+        pub max_sessions: Option<u32>,
 
         /// Number of offline persistent sessions that this node keeps in memory, so that they
         /// resume faster. Older ones are stored only on the cores, and lose nothing.

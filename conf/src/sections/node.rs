@@ -47,8 +47,8 @@ section! {
         /// Memory that a node with MQTT listeners tries to stay within: a size, "off", or "auto"
         /// for the limit of its cgroup or else the machine's physical memory. At 70% the node
         /// disconnects the clients that hold the most memory, at 85% it refuses connections and
-        /// subscriptions, and at 92% it pauses publishers. On a core, it also sets the quotas that
-        /// are "auto".
+        /// subscriptions, and at 92% it pauses publishers. On any node, it also bounds the
+        /// cluster's quotas that are "auto".
         #[key(Syntax::new(ValueType::Size, memory_limit), default = "auto")]
         pub max_memory: MemoryLimit,
 

@@ -1,6 +1,6 @@
 //! The `[quotas]` section.
 
-use quorate_model::quota::Quotas;
+use quorate_model::quota::{Quotas, SmallestMemory};
 
 use super::declare::section;
 use crate::value::byte_size::ByteSize;
@@ -9,7 +9,8 @@ use crate::value::syntax::{integer, size};
 section! {
     /// Limits on what clients store in the cluster. Sizes are estimates of the memory on one node.
     /// The values of the leading core apply to all nodes, so use the same values on all cores.
-    /// A size of "auto" is a share of that core's memory, as node.max_memory defines it.
+    /// A size of "auto" is a share of the memory, as node.max_memory defines it, of the smallest node
+    /// that holds the data.
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts
@@ -18,7 +19,7 @@ section! {
         pub max_route_bytes: Option<ByteSize>,
 
         /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
-        /// Further sessions and subscriptions are refused. "auto" is 40% of the memory.
+        /// Further sessions and subscriptions are refused. "auto" is 33% of the memory.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_session_bytes: Option<ByteSize>,
 
@@ -28,7 +29,7 @@ section! {
         pub max_will_bytes: Option<ByteSize>,
 
         /// Maximum size of all retained messages, which every node holds. A message takes about 500
-        /// bytes more than its topic and payload. Further messages are not retained. "auto" is 8%
+        /// bytes more than its topic and payload. Further messages are not retained. "auto" is 5%
         /// of the memory.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_retained_bytes: Option<ByteSize>,
@@ -69,17 +70,25 @@ section! {
 }
 
 impl QuotasConfig {
-    /// The form in which the cluster replicates this section, for a core with `memory` bytes.
-    pub fn values(&self, memory: u64) -> Quotas {
-        let or_percent = |size: Option<ByteSize>, percent: u64| {
-            size.map_or(memory / 100 * percent, ByteSize::bytes)
+    /// The form in which the cluster replicates this section.
+    pub fn values(&self, memory: SmallestMemory) -> Quotas {
+        let share = |memory: Option<u64>, percent: u64| memory.map(|bytes| bytes / 100 * percent);
+        let size = |configured: Option<ByteSize>, auto: Option<u64>, fallback: u64| {
+            configured.map(ByteSize::bytes).or(auto).unwrap_or(fallback)
         };
         let or_unlimited = |limit: Option<u32>| limit.map_or(u64::MAX, u64::from);
+        // The retained messages can take their share twice, with the replaced ones. All tables
+        // together then stay below the 85% at which a node refuses connections.
+        let routes = share(memory.of_nodes, 25);
+        let sessions = share(memory.of_cores, 33);
+        let wills = share(memory.of_cores, 12);
+        let retained = share(memory.of_nodes, 5);
+        let fallback = Quotas::DEFAULT;
         Quotas {
-            route_bytes: or_percent(self.max_route_bytes, 25),
-            session_bytes: or_percent(self.max_session_bytes, 40),
-            will_bytes: or_percent(self.max_will_bytes, 12),
-            retained_bytes: or_percent(self.max_retained_bytes, 8),
+            route_bytes: size(self.max_route_bytes, routes, fallback.route_bytes),
+            session_bytes: size(self.max_session_bytes, sessions, fallback.session_bytes),
+            will_bytes: size(self.max_will_bytes, wills, fallback.will_bytes),
+            retained_bytes: size(self.max_retained_bytes, retained, fallback.retained_bytes),
             retained_messages: or_unlimited(self.max_retained_messages),
             complex_shapes: self.max_complex_shapes.into(),
             clients_per_principal: or_unlimited(self.max_clients_per_principal),
@@ -98,11 +107,17 @@ mod tests {
     fn default_sizes_follow_the_memory_and_the_rest_match_the_state_machine() {
         let expected = Quotas {
             route_bytes: 250,
-            session_bytes: 400,
-            will_bytes: 120,
-            retained_bytes: 80,
+            session_bytes: 3_300,
+            will_bytes: 1_200,
+            retained_bytes: 50,
             ..Quotas::DEFAULT
         };
-        assert_eq!(QuotasConfig::default().values(1_000), expected);
+        let memory = SmallestMemory {
+            of_cores: Some(10_000),
+            of_nodes: Some(1_000),
+        };
+        let config = QuotasConfig::default();
+        assert_eq!(config.values(memory), expected);
+        assert_eq!(config.values(SmallestMemory::default()), Quotas::DEFAULT);
     }
 }

@@ -40,7 +40,7 @@ fn default_tcp_listener_exists_unless_core_only() {
         assert_eq!(describe_listeners(&fixture), expected);
     }
     let listener = only_listener(&fixture());
-    assert_eq!(listener.common.max_connections.get(), 1_000_000);
+    assert_eq!(listener.common.max_connections.get(), 10_000_000);
     assert_eq!(listener.common.max_connect_rate, None);
     assert_eq!(listener.common.first_packet_timeout.to_string(), "15s");
     assert_eq!(listener.common.max_bytes_rate, None);

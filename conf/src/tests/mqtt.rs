@@ -16,7 +16,7 @@ fn unset_keys_have_expected_defaults() {
     let expected = MqttConfig {
         max_packet_size: size("1MB"),
         max_partial_packet_bytes: size("1GB"),
-        max_sessions: 1_000_000,
+        max_sessions: None,
         max_inflight: NonZeroU16::new(32).unwrap(),
         max_held_pubrels: 256,
         max_inflight_bytes: size("4MB"),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_model::quota::SmallestMemory;
 use quorate_model::state::command::Command;
 
 use crate::leader_task::leader_task;
@@ -17,15 +18,20 @@ pub(crate) async fn run(core: Core) {
 async fn check(core: &Core) {
     let changed = core.read_local(|state| {
         let is_current = core.config().has_current_limits(state.view());
-        let quotas = core.config().storage.read().quotas;
-        (is_current && *state.view().quotas() != quotas).then_some(quotas)
+        let memory = SmallestMemory::of(state.view().members());
+        let quotas = core.config().storage.read().quotas.values(memory);
+        (is_current && *state.view().quotas() != quotas).then_some((quotas, memory))
     });
-    let Some(quotas) = changed else {
+    let Some((quotas, memory)) = changed else {
         return;
     };
     let command = Command::SetQuotas(quotas);
     match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-        Ok(_) => tracing::info!(?quotas, "applied this core's quotas to the cluster"),
+        Ok(_) => tracing::info!(
+            ?quotas,
+            ?memory,
+            "applied this core's quotas to the cluster"
+        ),
         Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),
     }
 }

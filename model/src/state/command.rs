@@ -85,6 +85,8 @@ pub enum Command {
     MemberUp {
         /// See [`Member::max_version`].
         max_version: u16,
+        /// See [`Member::memory_bytes`].
+        memory_bytes: Option<u64>,
         incarnation: Incarnation,
         addresses: Vec<String>,
         version: String,

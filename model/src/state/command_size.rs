@@ -304,6 +304,7 @@ mod tests {
                 incarnation: Incarnation::new(1),
                 addresses,
                 max_version: 1,
+                memory_bytes: None,
                 version: text.into(),
             },
             Command::AddMember {

@@ -155,7 +155,7 @@ fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
     /// The machine for which the default quotas are computed.
     const QUOTA_MEMORY: u64 = 128 << 30;
     let storage = Arc::new(RwLock::new(StorageLimits {
-        quotas: config.quotas.values(QUOTA_MEMORY),
+        quotas: config.quotas.clone(),
         ..StorageLimits::default()
     }));
     NodeSettings {
@@ -167,6 +167,7 @@ fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        memory_bytes: Some(QUOTA_MEMORY),
         bootstrap_mode: BootstrapMode::SingleNode,
         shards: config.sessions.shard_count(None),
         shard_replicas: config.sessions.log_replicas,

@@ -130,7 +130,7 @@ impl TestBroker {
         let mut config = BrokerConfig {
             listeners: vec![tcp_listener()],
             mqtt: MqttConfig {
-                max_sessions: 1_000,
+                max_sessions: Some(1_000),
                 drain_timeout: HumanDuration::new(Duration::from_secs(5)),
                 ..MqttConfig::default()
             },

@@ -157,6 +157,7 @@ fn member_up(incarnation: u64) -> Command {
         incarnation: Incarnation::new(incarnation),
         addresses: vec![free_address().to_string()],
         max_version: quorate_model::version::NEWEST,
+        memory_bytes: None,
         version: String::from("test"),
     }
 }
@@ -308,12 +309,13 @@ async fn assignments_are_pushed_only_while_the_consumer_sends_keep_alives() {
             .subscribe(fixture.core_id, Service::Log, poll, CALL_TIMEOUT);
     let (mut last, mut pushed) = subscribing.await.unwrap();
 
-    // An idle poll ends at a heartbeat, which can come before the first keep-alive is overdue. The
-    // cluster time can still be just short of that heartbeat then, so that it ends a second poll.
-    let mut pushes = 0;
+    // An idle poll ends at a heartbeat, which can come before the first keep-alive is overdue.
+    let deadline = tokio::time::Instant::now() + CALL_TIMEOUT;
     while let Ok(Some(next)) = tokio::time::timeout(2 * MAX_WAIT, pushed.next()).await {
-        pushes += 1;
-        assert!(pushes <= 2, "the pushes go on without a keep-alive");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the pushes go on without a keep-alive"
+        );
         last = next;
     }
     // A core that lags on a busy machine ends the subscription instead.

@@ -30,10 +30,18 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         } => membership::add_member(tx, candidate, *credential, Some(*replaced)),
         Command::MemberUp {
             max_version,
+            memory_bytes,
             incarnation,
             addresses,
             version,
-        } => membership::member_up(tx, *incarnation, addresses, version, *max_version),
+        } => membership::member_up(
+            tx,
+            *incarnation,
+            addresses,
+            version,
+            *max_version,
+            *memory_bytes,
+        ),
         Command::FinalizeUpgrade { version } => upgrade::finalize(tx, *version),
         Command::MemberDown { node, incarnation } => {
             membership::member_down(tx, *node, *incarnation)

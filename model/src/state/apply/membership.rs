@@ -115,6 +115,7 @@ pub(super) fn add_member(
         version,
         // Admission has checked this much. `member_up` reports the rest.
         max_version: tx.view.cluster_version(),
+        memory_bytes: None,
         incarnation: Incarnation::new(0),
         liveness: Liveness::Down { since: tx.time },
         lease: Lease::default(),
@@ -153,6 +154,7 @@ pub(super) fn member_up(
     addresses: &[String],
     version: &str,
     max_version: u16,
+    memory_bytes: Option<u64>,
 ) -> CommandResult {
     upgrade::check_sender(tx, max_version)?;
     let node = tx.origin.node;
@@ -173,6 +175,7 @@ pub(super) fn member_up(
         addresses: addresses.to_vec(),
         version: version.to_owned(),
         max_version,
+        memory_bytes,
         incarnation,
         liveness: Liveness::Up,
         ..member.clone()
