@@ -41,7 +41,7 @@ use crate::clients::ingress::{
     AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
 };
 use crate::clients::ownership::{
-    self, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
+    self, Hangup, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
 };
 use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
@@ -700,16 +700,45 @@ impl Reactor {
         });
         if !is_idle_client || !self.turn.may_yield() {
             self.lifecycle_handler().abort(key);
-        } else if self.hangups.has_waiting() || !self.hangups.has_room(&self.shared.proposals) {
+        } else if self.hangups.must_wait(&self.shared.proposals) {
             self.connections.pause(key, PauseReason::HungUp, &self.turn);
-            self.hangups.push(key);
+            self.hangups.push(Hangup::Closed(key));
         } else {
-            self.end_hangup(key);
+            self.end_hangup(Hangup::Closed(key));
         }
     }
 
-    fn end_hangup(&mut self, key: ConnectionKey) {
-        self.lifecycle_handler().abort(key);
+    /// Runs the session's due timeouts. Only that of the keep-alive waits during a mass disconnect.
+    fn on_session_timer(&mut self, session: SessionKey) {
+        let handle = self.sessions.handle(session);
+        let entry = &self.sessions[session];
+        let now = self.turn.now();
+        let connection = entry.connection.and_then(|key| self.connections.get(key));
+        let is_being_read = connection.is_some_and(|connection| !connection.is_paused());
+        let is_silent = is_being_read && entry.session.next_timeout() <= now;
+        let credentials_expire = entry.access.expires();
+        if !is_silent || credentials_expire <= now {
+            self.lifecycle_handler().tick(session);
+        } else if self.hangups.must_wait(&self.shared.proposals) {
+            self.hangups.push(Hangup::TimedOut(handle));
+            // The client may yet send again, and its session has no timer until its round.
+            if credentials_expire != MonotonicTime::NEVER {
+                self.turn
+                    .set_timer(credentials_expire, Timer::session(handle));
+            }
+        } else {
+            self.end_hangup(Hangup::TimedOut(handle));
+        }
+    }
+
+    fn end_hangup(&mut self, hangup: Hangup) {
+        match hangup {
+            Hangup::Closed(key) => self.lifecycle_handler().abort(key),
+            Hangup::TimedOut(session) if self.sessions.contains(session) => {
+                self.lifecycle_handler().tick(session.key);
+            }
+            Hangup::TimedOut(_) => return,
+        }
         self.hangups.record_end(&self.shared.proposals);
     }
 
@@ -723,10 +752,13 @@ impl Reactor {
         let started_at = self.turn.work();
         while !self.turn.must_yield(started_at)
             && self.has_due_hangups()
-            && let Some(key) = self.hangups.pop()
+            && let Some(hangup) = self.hangups.pop()
         {
             self.turn.add_work(HANGUP_WORK);
-            self.end_hangup(key);
+            if let Hangup::TimedOut(session) = hangup {
+                self.read_if_timed_out(session.key);
+            }
+            self.end_hangup(hangup);
             self.run_effects();
         }
     }
@@ -917,7 +949,7 @@ impl Reactor {
             Timer::Session(session, _) => {
                 self.read_if_timed_out(session);
                 if self.sessions.disarm_timer(session, timer) {
-                    self.lifecycle_handler().tick(session);
+                    self.on_session_timer(session);
                 }
             }
             Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_broker::MemoryUsage;
@@ -10,6 +11,7 @@ use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::owner::Owner;
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
@@ -134,6 +136,37 @@ fn resync_reclaims_more_sessions_than_fit_into_one_round() {
     });
     drop(broker.control_plane.peers.resync());
     last.expect_disconnect(ReasonCode::UseAnotherServer);
+}
+
+#[test]
+fn keep_alive_timeouts_beyond_one_round_wait_for_the_cluster() {
+    const ROUND: usize = 2_048;
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    let connected = || broker.broker().metrics().clients.load(Ordering::Relaxed);
+    for number in 1..ROUND {
+        broker.connect_and_abort(&Connect::new(Version::V5, &format!("earlier-{number}")));
+    }
+    wait_until(|| broker.control_plane.read(ClusterState::owner_count) == 0);
+    let mut silent = ["a", "b", "c"].map(|id| {
+        let mut connect = Connect::new(Version::V5, id);
+        connect.keep_alive_s = 2;
+        broker.connect(&connect)
+    });
+    // With two proposals in flight, further commands stay in the queue.
+    broker.control_plane.pause_commits();
+    let _connecting = [1, 2].map(|count| {
+        let client = broker.send_connect(&Connect::new(Version::V5, &format!("new-{count}")));
+        broker.control_plane.wait_for_pending_proposals(count);
+        client
+    });
+
+    wait_until(|| connected() < 3);
+    std::thread::sleep(Duration::from_millis(200));
+    assert_eq!(connected(), 2);
+    broker.control_plane.resume_commits();
+    for client in &mut silent {
+        client.expect_disconnect(ReasonCode::KeepAliveTimeout);
+    }
 }
 
 #[test]

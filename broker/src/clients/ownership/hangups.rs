@@ -1,4 +1,4 @@
-//! Paces the ends of the connections that clients have dropped.
+//! Paces the ends of the connections that clients have dropped, or on which they have gone silent.
 //!
 //! Each costs up to four commands, and backpressure cannot slow a client that has gone. Without
 //! pacing, a mass disconnect would queue millions of commands ahead of every CONNECT. A reactor
@@ -8,10 +8,18 @@
 use std::collections::VecDeque;
 
 use crate::internode::proposals::Proposals;
-use crate::util::ids::ConnectionKey;
+use crate::util::ids::{ConnectionKey, SessionHandle};
 
 /// The sum of all reactors' rounds. Their commands fill half of the proposal queue.
 const ROUND_PER_NODE: usize = 2_048;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Hangup {
+    /// The socket was closed or has failed.
+    Closed(ConnectionKey),
+    /// The keep-alive has run out, as it does for a whole fleet in a network outage.
+    TimedOut(SessionHandle),
+}
 
 #[derive(Debug)]
 pub(crate) struct Hangups {
@@ -19,8 +27,8 @@ pub(crate) struct Hangups {
     ended_in_round: usize,
     /// The position in the proposal queue that the next round waits for.
     round_end: Option<u64>,
-    /// Oldest first. A connection is listed at most once, and may have closed since.
-    waiting: VecDeque<ConnectionKey>,
+    /// Oldest first. Each stands for a connection or a timer, whose subject may have gone since.
+    waiting: VecDeque<Hangup>,
 }
 
 impl Hangups {
@@ -39,6 +47,11 @@ impl Hangups {
             .is_none_or(|end| proposals.has_submitted(end))
     }
 
+    /// Whether a new hangup must queue.
+    pub(crate) fn must_wait(&self, proposals: &Proposals) -> bool {
+        self.has_waiting() || !self.has_room(proposals)
+    }
+
     /// Call this after the connection's commands have been queued.
     pub(crate) fn record_end(&mut self, proposals: &Proposals) {
         self.round_end = None;
@@ -53,17 +66,17 @@ impl Hangups {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn push(&mut self, key: ConnectionKey) {
-        self.waiting.push_back(key);
+    pub(crate) fn push(&mut self, hangup: Hangup) {
+        self.waiting.push_back(hangup);
     }
 
-    pub(crate) fn pop(&mut self) -> Option<ConnectionKey> {
-        let key = self.waiting.pop_front()?;
+    pub(crate) fn pop(&mut self) -> Option<Hangup> {
+        let hangup = self.waiting.pop_front()?;
         if self.waiting.is_empty() {
             // Free the capacity left over from a burst.
             self.waiting = VecDeque::new();
         }
-        Some(key)
+        Some(hangup)
     }
 }
 

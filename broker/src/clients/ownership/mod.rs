@@ -21,7 +21,7 @@ mod releases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-pub(crate) use hangups::Hangups;
+pub(crate) use hangups::{Hangup, Hangups};
 pub(crate) use lifecycle::LifecycleHandler;
 use offline::OfflineSessions;
 use quorate_model::access::UserName;
