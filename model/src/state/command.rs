@@ -86,6 +86,7 @@ pub enum Command {
         /// See [`Member::max_version`].
         max_version: u16,
         /// See [`Member::memory_bytes`].
+        #[rkyv(with = AsBox)]
         memory_bytes: Option<u64>,
         incarnation: Incarnation,
         addresses: Vec<String>,
