@@ -691,53 +691,55 @@ impl Reactor {
         }
     }
 
-    /// Ends a connection whose client has gone, or queues it during a mass disconnect.
+    /// Ends a connection whose socket was closed or has failed.
     fn on_hangup(&mut self, key: ConnectionKey) {
-        let is_idle_client = self.connections.get(key).is_some_and(|connection| {
-            connection.session().is_some()
-                && !connection.is_paused()
-                && !connection.sequencer.has_queued_packets()
-        });
-        if !is_idle_client || !self.turn.may_yield() {
-            self.lifecycle_handler().abort(key);
-        } else if self.hangups.must_wait(&self.shared.proposals) {
-            self.connections.pause(key, PauseReason::HungUp, &self.turn);
-            self.hangups.push(Hangup::Closed(key));
+        if self.is_idle_client(key) && self.turn.may_yield() {
+            self.end_or_queue(key, Hangup::Closed);
         } else {
-            self.end_hangup(Hangup::Closed(key));
+            self.lifecycle_handler().abort(key);
         }
     }
 
-    /// Runs the session's due timeouts. Only that of the keep-alive waits during a mass disconnect.
     fn on_session_timer(&mut self, session: SessionKey) {
         let handle = self.sessions.handle(session);
         let entry = &self.sessions[session];
-        let now = self.turn.now();
-        let connection = entry.connection.and_then(|key| self.connections.get(key));
-        let is_being_read = connection.is_some_and(|connection| !connection.is_paused());
-        let is_silent = is_being_read && entry.session.next_timeout() <= now;
-        let credentials_expire = entry.access.expires();
-        if !is_silent || credentials_expire <= now {
+        // The only timeout of a connected session is its keep-alive.
+        if let Some(key) = entry.connection
+            && entry.session.next_timeout() <= self.turn.now()
+            && self.is_idle_client(key)
+        {
+            self.end_or_queue(key, Hangup::TimedOut);
+        }
+        if self.sessions.contains(handle) {
             self.lifecycle_handler().tick(session);
-        } else if self.hangups.must_wait(&self.shared.proposals) {
-            self.hangups.push(Hangup::TimedOut(handle));
-            // The client may yet send again, and its session has no timer until its round.
-            if credentials_expire != MonotonicTime::NEVER {
-                self.turn
-                    .set_timer(credentials_expire, Timer::session(handle));
-            }
-        } else {
-            self.end_hangup(Hangup::TimedOut(handle));
         }
     }
 
-    fn end_hangup(&mut self, hangup: Hangup) {
-        match hangup {
-            Hangup::Closed(key) => self.lifecycle_handler().abort(key),
-            Hangup::TimedOut(session) if self.sessions.contains(session) => {
-                self.lifecycle_handler().tick(session.key);
+    fn is_idle_client(&self, key: ConnectionKey) -> bool {
+        self.connections.get(key).is_some_and(|connection| {
+            connection.session().is_some()
+                && !connection.is_paused()
+                && !connection.sequencer.has_queued_packets()
+        })
+    }
+
+    /// Ends a connection whose client has gone, or queues it during a mass disconnect.
+    fn end_or_queue(&mut self, key: ConnectionKey, hangup: Hangup) {
+        if self.hangups.must_wait(&self.shared.proposals) {
+            self.connections.pause(key, PauseReason::HungUp, &self.turn);
+            self.hangups.push(key, hangup);
+        } else {
+            self.end_hangup(key, hangup);
+        }
+    }
+
+    fn end_hangup(&mut self, key: ConnectionKey, hangup: Hangup) {
+        match (hangup, self.connections.session(key)) {
+            (Hangup::TimedOut, Some(session)) => {
+                let reason = DisconnectReason::new(ReasonCode::KeepAliveTimeout);
+                self.lifecycle_handler().disconnect(session, reason);
             }
-            Hangup::TimedOut(_) => return,
+            _ => self.lifecycle_handler().abort(key),
         }
         self.hangups.record_end(&self.shared.proposals);
     }
@@ -752,13 +754,10 @@ impl Reactor {
         let started_at = self.turn.work();
         while !self.turn.must_yield(started_at)
             && self.has_due_hangups()
-            && let Some(hangup) = self.hangups.pop()
+            && let Some((key, hangup)) = self.hangups.pop()
         {
             self.turn.add_work(HANGUP_WORK);
-            if let Hangup::TimedOut(session) = hangup {
-                self.read_if_timed_out(session.key);
-            }
-            self.end_hangup(hangup);
+            self.end_hangup(key, hangup);
             self.run_effects();
         }
     }

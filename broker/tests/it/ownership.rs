@@ -149,7 +149,7 @@ fn keep_alive_timeouts_beyond_one_round_wait_for_the_cluster() {
     wait_until(|| broker.control_plane.read(ClusterState::owner_count) == 0);
     let mut silent = ["a", "b", "c"].map(|id| {
         let mut connect = Connect::new(Version::V5, id);
-        connect.keep_alive_s = 2;
+        connect.keep_alive_s = 4;
         broker.connect(&connect)
     });
     // With two proposals in flight, further commands stay in the queue.

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use crate::internode::proposals::Proposals;
-use crate::util::ids::{ConnectionKey, SessionHandle};
+use crate::util::ids::ConnectionKey;
 
 /// The sum of all reactors' rounds. Their commands fill half of the proposal queue.
 const ROUND_PER_NODE: usize = 2_048;
@@ -16,9 +16,9 @@ const ROUND_PER_NODE: usize = 2_048;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Hangup {
     /// The socket was closed or has failed.
-    Closed(ConnectionKey),
+    Closed,
     /// The keep-alive has run out, as it does for a whole fleet in a network outage.
-    TimedOut(SessionHandle),
+    TimedOut,
 }
 
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub(crate) struct Hangups {
     ended_in_round: usize,
     /// The position in the proposal queue that the next round waits for.
     round_end: Option<u64>,
-    /// Oldest first. Each stands for a connection or a timer, whose subject may have gone since.
-    waiting: VecDeque<Hangup>,
+    /// Oldest first. A connection is listed at most once, and may have closed since.
+    waiting: VecDeque<(ConnectionKey, Hangup)>,
 }
 
 impl Hangups {
@@ -66,17 +66,17 @@ impl Hangups {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn push(&mut self, hangup: Hangup) {
-        self.waiting.push_back(hangup);
+    pub(crate) fn push(&mut self, key: ConnectionKey, hangup: Hangup) {
+        self.waiting.push_back((key, hangup));
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Hangup> {
-        let hangup = self.waiting.pop_front()?;
+    pub(crate) fn pop(&mut self) -> Option<(ConnectionKey, Hangup)> {
+        let oldest = self.waiting.pop_front()?;
         if self.waiting.is_empty() {
             // Free the capacity left over from a burst.
             self.waiting = VecDeque::new();
         }
-        Some(hangup)
+        Some(oldest)
     }
 }
 
