@@ -1331,7 +1331,7 @@ impl Reactor {
 
     fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
-        let result = read_entries_while(&batch.messages, self.turn.now(), |received| {
+        let result = read_entries_while(&batch.messages, batch.received_at, |received| {
             self.forward_handler().receive(from, &received);
             self.settle();
             !self.turn.is_over_budget()

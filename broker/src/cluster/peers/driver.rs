@@ -308,7 +308,11 @@ async fn handle_frame(
                     lane,
                     seq,
                 };
-                let event = ReactorEvent::PeerBatch(ReceivedBatch { key, messages });
+                let event = ReactorEvent::PeerBatch(ReceivedBatch {
+                    key,
+                    messages,
+                    received_at: broker.clock.now(),
+                });
                 mailbox.push_with_size(event, size);
             });
             match status {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
+use quorate_mqtt::time::MonotonicTime;
 
 use super::batch::BatchAcks;
 
@@ -18,6 +19,8 @@ use super::batch::BatchAcks;
 pub(crate) struct ReceivedBatch {
     pub(crate) key: BatchKey,
     pub(crate) messages: Bytes,
+    /// The messages' remaining lifetimes count from here, also while the batch waits.
+    pub(crate) received_at: MonotonicTime,
 }
 
 /// Identifies a batch, so that it can be acknowledged after delivery.
