@@ -27,7 +27,7 @@ pub(crate) fn policy_with(users: &[(&str, PasswordHash)]) -> Policy {
             key: [1; 32],
             addresses: vec!["127.0.0.1:4370".to_owned()],
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: "0.1.0".to_owned(),
             incarnation,
             liveness: Liveness::Up,

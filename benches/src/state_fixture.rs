@@ -49,7 +49,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         key: [0; 32],
         addresses: Vec::new(),
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.0".to_owned(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,

@@ -30,6 +30,8 @@ pub struct BrokerConfig {
     pub hash_seed: u64,
     /// The initial value of `Descriptors::limit`. `None` for no limit.
     pub max_descriptors: Option<usize>,
+    /// The bytes of memory that the node may use, if known.
+    pub memory_limit: Option<u64>,
 }
 
 impl BrokerConfig {
@@ -46,11 +48,21 @@ impl BrokerConfig {
             auth_http: config.auth_http.clone(),
             hash_seed,
             max_descriptors: None,
+            memory_limit: None,
         }
     }
 
     pub(crate) fn authenticator(&self) -> Result<Authenticator, SetupError> {
         Authenticator::new(&self.listeners, &self.auth, &self.auth_jwt, &self.auth_http)
+    }
+
+    /// Resolves `mqtt.max_sessions = "auto"` in proportion to the memory.
+    pub(crate) fn auto_max_sessions(&self) -> usize {
+        const BYTES_PER_SESSION: u64 = 4 * 1024;
+        /// The offline sessions that a node keeps could use up a lower limit.
+        const MIN_SESSIONS: usize = 1_000_000;
+        let by_memory = self.memory_limit.unwrap_or(0) / BYTES_PER_SESSION;
+        MIN_SESSIONS.max(by_memory as usize)
     }
 
     /// Resolves `broker.threads = "auto"` to the number of CPUs available to this process.

@@ -43,7 +43,7 @@ pub(crate) fn form(origin: Origin) -> Command {
         key: [0; 32],
         addresses: Vec::new(),
         max_version: quorate_model::version::NEWEST,
-        memory_bytes: None,
+        memory_limit: None,
         version: String::from("test"),
         incarnation: origin.incarnation,
         liveness: Liveness::Up,

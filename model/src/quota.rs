@@ -40,7 +40,7 @@ pub struct Quotas {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SmallestMemory {
     pub of_cores: Option<u64>,
-    pub of_nodes: Option<u64>,
+    pub of_replicants: Option<u64>,
 }
 
 impl SmallestMemory {
@@ -51,10 +51,9 @@ impl SmallestMemory {
         let mut smallest = Self::default();
         for member in members {
             if member.roles.is_core() {
-                smallest.of_cores = min(smallest.of_cores, member.memory_bytes);
-            }
-            if member.roles.is_core() || member.is_up() {
-                smallest.of_nodes = min(smallest.of_nodes, member.memory_bytes);
+                smallest.of_cores = min(smallest.of_cores, member.memory_limit);
+            } else if member.is_up() {
+                smallest.of_replicants = min(smallest.of_replicants, member.memory_limit);
             }
         }
         smallest
@@ -216,8 +215,8 @@ mod tests {
 
     #[test]
     fn smallest_memory_counts_all_cores_and_the_replicants_that_are_up() {
-        let node = |candidate, memory_bytes, liveness| Member {
-            memory_bytes,
+        let node = |candidate, memory_limit, liveness| Member {
+            memory_limit,
             liveness,
             ..member(candidate)
         };
@@ -233,7 +232,7 @@ mod tests {
         ];
         let smallest = SmallestMemory::of(&members);
         assert_eq!(smallest.of_cores, Some(32));
-        assert_eq!(smallest.of_nodes, Some(8));
+        assert_eq!(smallest.of_replicants, Some(8));
     }
 
     #[test]

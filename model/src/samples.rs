@@ -90,7 +90,7 @@ pub(crate) fn member(node: Candidate) -> Member {
         key: node.key,
         addresses: node.addresses,
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: node.version,
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -344,7 +344,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        memory_bytes: memory::for_quotas(config.node.max_memory),
+        memory_limit: memory::for_quotas(config.node.max_memory),
         bootstrap_mode: match components.discovery {
             Some(discovery) => BootstrapMode::Discovery(discovery),
             // Without discovery, a core that is not in a cluster forms one of its own.
@@ -391,7 +391,7 @@ fn replicant_settings(
             .map_or_else(|| watch::channel(None).1, |discovery| discovery.addresses()),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        memory_bytes: memory::for_quotas(config.node.max_memory),
+        memory_limit: memory::for_quotas(config.node.max_memory),
         cookie: components.cookie,
         replicant_secret: components.replicant_secret,
         token,

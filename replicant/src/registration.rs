@@ -114,7 +114,7 @@ impl Registration {
         loop {
             let up = Command::MemberUp {
                 max_version: self.settings.transport.protocols.max_cluster_version(),
-                memory_bytes: self.settings.memory_bytes,
+                memory_limit: self.settings.memory_limit,
                 incarnation: self.identity.origin().incarnation,
                 addresses: self.settings.advertise.clone(),
                 version: self.settings.version.clone(),

@@ -22,7 +22,7 @@ pub struct ReplicantSettings {
     pub advertise: Vec<String>,
     pub version: String,
     /// The memory that the node may use, if it is known. It bounds the default quotas.
-    pub memory_bytes: Option<u64>,
+    pub memory_limit: Option<u64>,
     /// The cores' shared secret. Used only without `token` and `replicant_secret`.
     pub cookie: Option<CookieKey>,
     /// The shared secret that admits replicants. Used only without `token`.

@@ -39,7 +39,7 @@ fn member(id: u64) -> Member {
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.0".to_owned(),
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),

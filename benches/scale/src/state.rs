@@ -84,7 +84,7 @@ impl<'a> Bench<'a> {
         let mut bench = Self { options, state };
         let quotas = QuotasConfig::default().values(SmallestMemory {
             of_cores: Some(QUOTA_MEMORY),
-            of_nodes: Some(QUOTA_MEMORY),
+            of_replicants: Some(QUOTA_MEMORY),
         });
         let commands = vec![
             form_command(&NODES.map(NodeId::get))?,

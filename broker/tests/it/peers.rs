@@ -72,7 +72,7 @@ fn two_node_view() -> ClusterView {
             key: [0; 32],
             addresses: Vec::new(),
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: String::new(),
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,

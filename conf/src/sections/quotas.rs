@@ -14,23 +14,24 @@ section! {
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts
-        /// 8KB more. Further subscriptions are refused. "auto" is 25% of the memory.
+        /// 8KB more. Further subscriptions are refused. "auto" is 25% of a core's memory, and at
+        /// most 50% of a replicant's.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_route_bytes: Option<ByteSize>,
 
         /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
-        /// Further sessions and subscriptions are refused. "auto" is 33% of the memory.
+        /// Further sessions and subscriptions are refused. "auto" is 33% of a core's memory.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_session_bytes: Option<ByteSize>,
 
         /// Maximum size of all wills, which every core holds. Further connections with a will are
-        /// refused. "auto" is 12% of the memory.
+        /// refused. "auto" is 12% of a core's memory.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_will_bytes: Option<ByteSize>,
 
         /// Maximum size of all retained messages, which every node holds. A message takes about 500
         /// bytes more than its topic and payload. Further messages are not retained. "auto" is 5%
-        /// of the memory.
+        /// of a core's memory, and at most 15% of a replicant's.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_retained_bytes: Option<ByteSize>,
 
@@ -79,10 +80,15 @@ impl QuotasConfig {
         let or_unlimited = |limit: Option<u32>| limit.map_or(u64::MAX, u64::from);
         // The retained messages can take their share twice, with the replaced ones. All tables
         // together then stay below the 85% at which a node refuses connections.
-        let routes = share(memory.of_nodes, 25);
+        let on_all_nodes = |core_percent, replicant_percent| {
+            let on_cores = share(memory.of_cores, core_percent);
+            let on_replicants = share(memory.of_replicants, replicant_percent);
+            on_cores.into_iter().chain(on_replicants).min()
+        };
+        let routes = on_all_nodes(25, 50);
         let sessions = share(memory.of_cores, 33);
         let wills = share(memory.of_cores, 12);
-        let retained = share(memory.of_nodes, 5);
+        let retained = on_all_nodes(5, 15);
         let fallback = Quotas::DEFAULT;
         Quotas {
             route_bytes: size(self.max_route_bytes, routes, fallback.route_bytes),
@@ -106,15 +112,15 @@ mod tests {
     #[test]
     fn default_sizes_follow_the_memory_and_the_rest_match_the_state_machine() {
         let expected = Quotas {
-            route_bytes: 250,
+            route_bytes: 500,
             session_bytes: 3_300,
             will_bytes: 1_200,
-            retained_bytes: 50,
+            retained_bytes: 150,
             ..Quotas::DEFAULT
         };
         let memory = SmallestMemory {
             of_cores: Some(10_000),
-            of_nodes: Some(1_000),
+            of_replicants: Some(1_000),
         };
         let config = QuotasConfig::default();
         assert_eq!(config.values(memory), expected);

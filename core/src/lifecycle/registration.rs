@@ -146,7 +146,7 @@ async fn propose_up(
 ) -> Result<(), Option<IncarnationStatus>> {
     let command = Command::MemberUp {
         max_version: context.settings.transport.protocols.max_cluster_version(),
-        memory_bytes: context.settings.memory_bytes,
+        memory_limit: context.settings.memory_limit,
         incarnation,
         addresses: context.settings.advertise.clone(),
         version: context.settings.version.clone(),

@@ -33,7 +33,7 @@ pub struct NodeSettings {
     pub advertise: Vec<String>,
     pub version: String,
     /// The memory that the node may use, if it is known. It bounds the default quotas.
-    pub memory_bytes: Option<u64>,
+    pub memory_limit: Option<u64>,
     /// Key derived from the shared secret that admits nodes without a join token.
     pub cookie: Option<CookieKey>,
     /// Key derived from the shared secret that admits only replicants.

@@ -148,7 +148,7 @@ fn initial_commands(
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
         max_version: settings.transport.protocols.max_cluster_version(),
-        memory_bytes: settings.memory_bytes,
+        memory_limit: settings.memory_limit,
         lease: Lease::default(),
         retiring: false,
         incarnation,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_model::quota::SmallestMemory;
 use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 
 use crate::leader_task::leader_task;
 use crate::state::core::Core;
@@ -25,6 +26,7 @@ async fn check(core: &Core) {
     let Some((quotas, memory)) = changed else {
         return;
     };
+    core.read_local(|state| warn_of_small_nodes(core, state.view()));
     let command = Command::SetQuotas(quotas);
     match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
         Ok(_) => tracing::info!(
@@ -33,5 +35,26 @@ async fn check(core: &Core) {
             "applied this core's quotas to the cluster"
         ),
         Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),
+    }
+}
+
+/// Names the nodes whose memory puts the quota on routes below what is in use.
+fn warn_of_small_nodes(core: &Core, view: &ClusterView) {
+    let config = core.config().storage.read().quotas.clone();
+    if config.max_route_bytes.is_some() {
+        return;
+    }
+    for member in view.members() {
+        let memory = SmallestMemory::of([member]);
+        let is_counted = memory != SmallestMemory::default();
+        if is_counted && config.values(memory).route_bytes < view.route_bytes() {
+            tracing::warn!(
+                member = %member.name,
+                memory_limit = member.memory_limit,
+                route_bytes = view.route_bytes(),
+                "a node has too little memory for the routes, so the cluster refuses new ones; \
+                 give it more, remove it, or set quotas.max_route_bytes"
+            );
+        }
     }
 }

@@ -157,7 +157,7 @@ mod tests {
             key: [0; 32],
             addresses: Vec::new(),
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: String::new(),
             incarnation: Incarnation::new(1),
             liveness: Liveness::Up,

@@ -121,7 +121,7 @@ fn member(id: u64) -> Member {
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
@@ -172,7 +172,7 @@ pub(crate) fn member_up(incarnation: u64) -> Command {
         incarnation: Incarnation::new(incarnation),
         addresses: vec!["127.0.0.1:4371".to_owned()],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.0".to_owned(),
     }
 }

@@ -27,8 +27,8 @@ pub struct Member {
     pub version: String,
     /// The newest cluster version that this release supports.
     pub max_version: u16,
-    /// The memory that the node may use, which bounds the default quotas. `None` if it is unknown.
-    pub memory_bytes: Option<u64>,
+    /// The bytes of memory that the node may use, if known. They bound the default quotas.
+    pub memory_limit: Option<u64>,
     /// Increases whenever the node restarts or rejoins. Requests from earlier incarnations are
     /// rejected.
     pub incarnation: Incarnation,

@@ -85,9 +85,9 @@ pub enum Command {
     MemberUp {
         /// See [`Member::max_version`].
         max_version: u16,
-        /// See [`Member::memory_bytes`].
+        /// See [`Member::memory_limit`].
         #[rkyv(with = AsBox)]
-        memory_bytes: Option<u64>,
+        memory_limit: Option<u64>,
         incarnation: Incarnation,
         addresses: Vec<String>,
         version: String,

@@ -40,8 +40,11 @@ fn heap_bytes(command: &Command) -> usize {
             ..
         } => candidate_bytes(candidate) + size_of_val(replaced) + SLACK_BYTES,
         Command::MemberUp {
-            addresses, version, ..
-        } => addresses_bytes(addresses) + version.len(),
+            addresses,
+            version,
+            memory_limit,
+            ..
+        } => addresses_bytes(addresses) + version.len() + size_of_val(memory_limit),
         Command::MemberDown { .. }
         | Command::ReportHints { .. }
         | Command::AcquireLease { .. }
@@ -304,7 +307,7 @@ mod tests {
                 incarnation: Incarnation::new(1),
                 addresses,
                 max_version: 1,
-                memory_bytes: None,
+                memory_limit: None,
                 version: text.into(),
             },
             Command::AddMember {

@@ -63,7 +63,7 @@ impl Schema for Members {
         hash_addresses(&member.addresses, hasher);
         hasher.write_str(&member.version);
         hasher.write_u64(u64::from(member.max_version));
-        hasher.write_option(member.memory_bytes);
+        hasher.write_option(member.memory_limit);
         hasher.write_u64(member.incarnation.get());
         hasher.write_option(match member.liveness {
             Liveness::Up => None,

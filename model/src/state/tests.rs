@@ -113,7 +113,7 @@ fn rejected_member_up_preserves_deduplication_state() {
         incarnation: Incarnation::new(2),
         addresses: vec![],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "v".repeat(limits::MAX_VERSION_BYTES + 1),
     };
     let reply = cluster.execute(2, 2, oversized_member_up);

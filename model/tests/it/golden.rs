@@ -136,7 +136,7 @@ fn batch() -> Batch {
             incarnation: Incarnation::new(1),
             addresses: vec!["10.0.0.9:4370".into()],
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: "0.1.1".into(),
         },
         Command::MemberDown {
@@ -278,7 +278,7 @@ fn cluster_configuration_v2() {
             name: ClusterName::new("quorate").unwrap(),
             founders: vec![Member {
                 max_version: 2,
-                memory_bytes: None,
+                memory_limit: None,
                 ..member(1, Roles::Both)
             }],
         },

@@ -15,7 +15,7 @@ pub(crate) fn member(id: u64, roles: Roles) -> Member {
         key: [id as u8; 32],
         addresses: vec![format!("10.0.0.{id}:4370"), "[2001:db8::1]:4370".into()],
         max_version: 1,
-        memory_bytes: Some(8 << 30),
+        memory_limit: Some(8 << 30),
         version: "0.1.0".into(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

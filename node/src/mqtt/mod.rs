@@ -23,6 +23,7 @@ use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
 
 use crate::live_config::LiveConfig;
+use crate::memory;
 use crate::platform::random_seed;
 
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -61,6 +62,7 @@ pub(crate) async fn serve(
     let max_descriptors = descriptors::for_clients(&live_config.get().config, &cluster);
     let broker_config = BrokerConfig {
         max_descriptors: Some(max_descriptors),
+        memory_limit: memory::for_quotas(config.node.max_memory),
         ..BrokerConfig::new(&changes.borrow_and_update().config, random_seed())
     };
     tracing::info!(max_descriptors, "file descriptors available to clients");

@@ -167,7 +167,7 @@ fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        memory_bytes: Some(QUOTA_MEMORY),
+        memory_limit: Some(QUOTA_MEMORY),
         bootstrap_mode: BootstrapMode::SingleNode,
         shards: config.sessions.shard_count(None),
         shard_replicas: config.sessions.log_replicas,

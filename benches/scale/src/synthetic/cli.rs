@@ -85,7 +85,7 @@ impl Cli {
             discovered_cores: cores.subscribe(),
             advertise: vec![self.bind.to_string()],
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            memory_bytes: None,
+            memory_limit: None,
             cookie: None,
             replicant_secret: Some(secret),
             token: None,

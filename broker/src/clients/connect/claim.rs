@@ -43,7 +43,6 @@ use crate::state::connection::{Connection, Connections, PendingConnect, Phase};
 use crate::state::session::trace_packet;
 use crate::state::session::{PersistentSession, Sessions, qos2_positions};
 use crate::state::turn::{Effect, FILTER_WORK, Timer, Turn};
-use crate::telemetry::health::MemoryUsage;
 use crate::telemetry::trace::TraceKind;
 use crate::util::handler;
 use crate::util::ids::{ConnectionKey, SessionKey};
@@ -237,7 +236,7 @@ impl ClaimHandler<'_> {
     fn is_session_limit_reached(&self, pending: &PendingConnect) -> bool {
         let max_sessions = match self.shared.limits.key(|mqtt| mqtt.max_sessions) {
             Some(configured) => configured as usize,
-            None => auto_max_sessions(self.shared.metrics.health.memory()),
+            None => self.shared.config.auto_max_sessions(),
         };
         let has_used_share = pending.identity.user().is_some_and(|user| {
             let percent = self.shared.quotas.session_count(user) * 100 / max_sessions;
@@ -864,15 +863,6 @@ impl ClaimHandler<'_> {
         let applicant = Applicant::new(key, pending);
         applicant.refuse(reason, &detail, self.shared, self.connections, self.turn);
     }
-}
-
-/// A small node is protected by its memory pressure instead. A lower limit could be used up by the
-/// offline sessions that it keeps.
-fn auto_max_sessions(memory: Option<MemoryUsage>) -> usize {
-    const MIN_SESSIONS: usize = 1_000_000;
-    const BYTES_PER_SESSION: u64 = 4 * 1024;
-    let by_memory = memory.map_or(0, |memory| memory.limit / BYTES_PER_SESSION);
-    MIN_SESSIONS.max(by_memory as usize)
 }
 
 #[cfg(test)]

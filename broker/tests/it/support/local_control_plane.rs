@@ -117,7 +117,7 @@ impl LocalControlPlane {
             incarnation: Incarnation::new(1),
             addresses: candidate.addresses.clone(),
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: candidate.version.clone(),
         };
         self.commit(Command::AddMember {
@@ -269,7 +269,7 @@ impl LocalControlPlane {
             incarnation: Incarnation::new(2),
             addresses: Vec::new(),
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: String::new(),
         };
         self.apply_as(1, 2, vec![member_up]);
@@ -337,7 +337,7 @@ fn founder() -> Member {
         key: [1; 32],
         addresses: vec!["127.0.0.1:4370".to_owned()],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -157,7 +157,7 @@ fn member_up(incarnation: u64) -> Command {
         incarnation: Incarnation::new(incarnation),
         addresses: vec![free_address().to_string()],
         max_version: quorate_model::version::NEWEST,
-        memory_bytes: None,
+        memory_limit: None,
         version: String::from("test"),
     }
 }

@@ -307,7 +307,7 @@ impl TestMachine {
             cluster_name: self.cluster_name.lock().clone(),
             advertise: vec![self.address()],
             version: String::from("test"),
-            memory_bytes: None,
+            memory_limit: None,
             cookie: self.cookie.lock().clone(),
             replicant_secret: self.replicant_secret.lock().clone(),
             pki: None,

@@ -30,7 +30,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         } => membership::add_member(tx, candidate, *credential, Some(*replaced)),
         Command::MemberUp {
             max_version,
-            memory_bytes,
+            memory_limit,
             incarnation,
             addresses,
             version,
@@ -40,7 +40,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             addresses,
             version,
             *max_version,
-            *memory_bytes,
+            *memory_limit,
         ),
         Command::FinalizeUpgrade { version } => upgrade::finalize(tx, *version),
         Command::MemberDown { node, incarnation } => {

@@ -115,7 +115,7 @@ pub(super) fn add_member(
         version,
         // Admission has checked this much. `member_up` reports the rest.
         max_version: tx.view.cluster_version(),
-        memory_bytes: None,
+        memory_limit: None,
         incarnation: Incarnation::new(0),
         liveness: Liveness::Down { since: tx.time },
         lease: Lease::default(),
@@ -154,7 +154,7 @@ pub(super) fn member_up(
     addresses: &[String],
     version: &str,
     max_version: u16,
-    memory_bytes: Option<u64>,
+    memory_limit: Option<u64>,
 ) -> CommandResult {
     upgrade::check_sender(tx, max_version)?;
     let node = tx.origin.node;
@@ -175,7 +175,7 @@ pub(super) fn member_up(
         addresses: addresses.to_vec(),
         version: version.to_owned(),
         max_version,
-        memory_bytes,
+        memory_limit,
         incarnation,
         liveness: Liveness::Up,
         ..member.clone()

@@ -171,7 +171,7 @@ pub(super) fn member_up(incarnation: u64) -> Command {
         incarnation: Incarnation::new(incarnation),
         addresses: vec!["[::1]:4370".into()],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.2.0".into(),
     }
 }

@@ -161,7 +161,7 @@ fn event_log_records_only_actual_changes() {
             incarnation: Incarnation::new(1),
             addresses: vec!["10.0.0.3:4370".into()],
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: "0.2.0".into(),
         };
         cluster.execute(3, 1, moved);

@@ -9,7 +9,7 @@ fn restart(cluster: &mut TestCluster, node: u64, max_version: u16) -> Reply {
     let incarnation = cluster.member(node).incarnation.next();
     let command = Command::MemberUp {
         max_version,
-        memory_bytes: None,
+        memory_limit: None,
         incarnation,
         addresses: Vec::new(),
         version: String::new(),

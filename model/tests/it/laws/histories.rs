@@ -211,7 +211,7 @@ fn member_up(incarnation: u64) -> Command {
         incarnation: Incarnation::new(incarnation),
         addresses: vec!["10.0.0.1:4370".into()],
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "0.1.1".into(),
     }
 }

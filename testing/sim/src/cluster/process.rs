@@ -135,7 +135,7 @@ impl<S: Scenario> Process<S> {
             cluster_name: ClusterName::new(cluster_name).unwrap_or_else(|error| panic!("{error}")),
             advertise: vec![self.machine.endpoint()],
             version: String::from("sim"),
-            memory_bytes: None,
+            memory_limit: None,
             cookie: None,
             replicant_secret: None,
             pki: None,

@@ -127,7 +127,7 @@ fn founder(id: NodeId) -> Member {
         addresses: Vec::new(),
         version: String::new(),
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
         lease: Lease::default(),
@@ -268,7 +268,7 @@ impl World {
         let origin = self.cores[core].origin;
         let up = Command::MemberUp {
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             incarnation: origin.incarnation,
             addresses: Vec::new(),
             version: String::new(),

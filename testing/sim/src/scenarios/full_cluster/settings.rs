@@ -65,7 +65,7 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         discovered_cores: watch::channel(Some(core_addresses.collect())).1,
         advertise: vec![machine.endpoint()],
         version: String::from("sim"),
-        memory_bytes: None,
+        memory_limit: None,
         cookie: None,
         replicant_secret: Some(REPLICANT_SECRET.clone()),
         token: None,

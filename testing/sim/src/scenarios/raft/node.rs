@@ -357,7 +357,7 @@ fn founding_member(node: u64) -> Member {
         key: [0; 32],
         addresses: Vec::new(),
         max_version: 1,
-        memory_bytes: None,
+        memory_limit: None,
         version: "sim".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -317,7 +317,7 @@ fn to_command(action: Action, process: NodeIncarnation, world: &World) -> Comman
             incarnation: quorate_model::ids::Incarnation::new(process.incarnation),
             addresses: Vec::new(),
             max_version: 1,
-            memory_bytes: None,
+            memory_limit: None,
             version: "sim".to_owned(),
         },
         Action::Write(Object::Client(_), _) | Action::Read(_) | Action::ReadStale(_) => {
