@@ -237,15 +237,15 @@ impl Replication<'_> {
                     return None;
                 }
             }
-            if self.should_leave(core, selector).await {
+            if self.try_preferred_core(core, selector).await {
                 return None;
             }
         }
     }
 
-    /// Whether to leave `core`, which works, for the one that `selector` prefers. A core that has
-    /// joined or restarted takes minutes to load a large state, and is passed over until then.
-    async fn should_leave(&self, core: NodeId, selector: &mut CoreSelector) -> bool {
+    /// Returns whether to leave `core`, which works, for the one that `selector` prefers. A core that
+    /// has joined or restarted takes minutes to load a large state; `selector` is told to avoid it.
+    async fn try_preferred_core(&self, core: NodeId, selector: &mut CoreSelector) -> bool {
         let cores = self.view.cores(self.identity);
         let preferred = match selector.choose(&cores, Instant::now()) {
             Some(preferred) if preferred == core => return false,

@@ -133,10 +133,10 @@ impl<'a> Survey<'a> {
             let mut listed_count = 0;
             for (rank, (consumer, usage)) in filter.charged.iter().rev().enumerate() {
                 // Those that will not be listed must not crowd out the others.
-                let has_place =
+                let is_within_limit =
                     listed_count < MAX_CONSUMERS_PER_FILTER && is_listed(consumer, usage);
-                listed_count += usize::from(has_place);
-                let is_recorded = has_place || rank < MAX_CONSUMERS_PER_FILTER;
+                listed_count += usize::from(is_within_limit);
+                let is_recorded = is_within_limit || rank < MAX_CONSUMERS_PER_FILTER;
                 let user = self.sessions.user_of(consumer);
                 let holder = Holder::of(consumer, user.as_ref());
                 if !is_recorded && !holders.contains_key(&holder) {

@@ -50,8 +50,10 @@ impl ReplayLimit {
 
     /// Records a snapshot that was built or installed. An installed state counts its work from zero.
     fn record_snapshot(&mut self, work: u64, now: Instant) {
-        self.snapshot_work = self.snapshot_work.min(work);
-        if let Some(since) = self.building_since.take() {
+        let building_since = self.building_since.take();
+        if work < self.snapshot_work {
+            self.snapshot_work = 0;
+        } else if let Some(since) = building_since {
             self.paused_until = Some(now + (now - since) * PAUSE_FACTOR);
         }
     }
@@ -180,6 +182,7 @@ mod tests {
         let now = Instant::now();
         let mut limit = ReplayLimit::default();
         limit.record_trigger(200_000, now);
+        let now = now + Duration::from_secs(180);
         limit.record_snapshot(0, now);
         assert_eq!(limit.due_at(250_000, 0, now), Some(now));
     }

@@ -196,7 +196,9 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
-        quota_metrics(scrape, state);
+        if state.is_complete() {
+            quota_metrics(scrape, state);
+        }
         scrape.gauge(
             "quorate_persistent_sessions",
             "Number of persistent sessions in the cluster.",
