@@ -691,27 +691,35 @@ impl Reactor {
         }
     }
 
-    /// Ends a connection whose socket was closed or has failed.
+    /// Ends a connection whose socket was closed or has failed, or queues it in a mass disconnect.
     fn on_hangup(&mut self, key: ConnectionKey) {
-        if self.is_idle_client(key) && self.turn.may_yield() {
-            self.end_or_queue(key, Hangup::Closed);
-        } else {
+        if !self.is_idle_client(key) || !self.turn.may_yield() {
             self.lifecycle_handler().abort(key);
+        } else if self.hangups.must_wait(&self.shared.proposals) {
+            self.queue_hangup(key, Hangup::Closed);
+        } else {
+            self.end_hangup(key, Hangup::Closed);
         }
     }
 
     fn on_session_timer(&mut self, session: SessionKey) {
-        let handle = self.sessions.handle(session);
         let entry = &self.sessions[session];
         // The only timeout of a connected session is its keep-alive.
-        if let Some(key) = entry.connection
-            && entry.session.next_timeout() <= self.turn.now()
-            && self.is_idle_client(key)
-        {
-            self.end_or_queue(key, Hangup::TimedOut);
-        }
-        if self.sessions.contains(handle) {
-            self.lifecycle_handler().tick(session);
+        let is_due = entry.session.next_timeout() <= self.turn.now();
+        let silent = entry
+            .connection
+            .filter(|key| is_due && self.is_idle_client(*key));
+        match silent {
+            None => self.lifecycle_handler().tick(session),
+            Some(key) if self.hangups.must_wait(&self.shared.proposals) => {
+                self.queue_hangup(key, Hangup::TimedOut);
+                // The tick spares a paused connection, unless its credentials have expired.
+                self.lifecycle_handler().tick(session);
+            }
+            Some(_) => {
+                self.lifecycle_handler().tick(session);
+                self.hangups.record_end(&self.shared.proposals);
+            }
         }
     }
 
@@ -723,14 +731,9 @@ impl Reactor {
         })
     }
 
-    /// Ends a connection whose client has gone, or queues it during a mass disconnect.
-    fn end_or_queue(&mut self, key: ConnectionKey, hangup: Hangup) {
-        if self.hangups.must_wait(&self.shared.proposals) {
-            self.connections.pause(key, PauseReason::HungUp, &self.turn);
-            self.hangups.push(key, hangup);
-        } else {
-            self.end_hangup(key, hangup);
-        }
+    fn queue_hangup(&mut self, key: ConnectionKey, hangup: Hangup) {
+        self.connections.pause(key, PauseReason::HungUp, &self.turn);
+        self.hangups.push(key, hangup);
     }
 
     fn end_hangup(&mut self, key: ConnectionKey, hangup: Hangup) {
