@@ -1,6 +1,7 @@
 //! The `[quotas]` section.
 
-use quorate_model::quota::{Quotas, SmallestMemory};
+use quorate_model::cluster::memory::SmallestMemory;
+use quorate_model::quota::Quotas;
 
 use super::declare::section;
 use crate::value::byte_size::ByteSize;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_model::quota::SmallestMemory;
+use quorate_model::cluster::memory::SmallestMemory;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 

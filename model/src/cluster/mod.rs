@@ -1,6 +1,7 @@
 //! The cluster's identity, and the types that describe its membership.
 //!
 //! - `member`, `candidate`, `node_name`: nodes that are members or ask to join.
+//! - `memory`: the smallest memory limits among the members.
 //! - `token`, `authority`: join tokens and the cluster's certificate authorities.
 //! - `probe`: what the Raft nodes exchange to agree on which of them creates a new cluster.
 //! - `event`: the membership history shown to operators.
@@ -25,6 +26,7 @@ pub mod hints;
 pub mod lease;
 pub mod log_layout;
 pub mod member;
+pub mod memory;
 pub mod node_name;
 pub mod probe;
 pub mod rebalance;
