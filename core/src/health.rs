@@ -7,11 +7,13 @@
 //!
 //! See `docs/design/storage.md` for the invariants, and for what happens at each failure.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_model::protocol::control::DiskState;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::metrics::{CoreMetrics, Role};
@@ -95,7 +97,23 @@ impl Health {
     /// Samples this core's replica of `group` until it stops, and hands over its leadership while
     /// the disk is bad.
     pub(crate) async fn watch(self: Arc<Self>, peers: Peers, group: Arc<Group>) {
-        let is_metadata = Arc::ptr_eq(&group, peers.core().replica().group());
+        // A handover waits for the slow disk, and the replica must be seen to stall meanwhile.
+        let handover_due = Notify::new();
+        let handovers = async {
+            loop {
+                handover_due.notified().await;
+                let _ = timeout(HANDOVER_INTERVAL, hand_over(&peers, &group)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.sample(&peers, &group, &handover_due) => {}
+            () = handovers => {}
+        }
+    }
+
+    async fn sample(&self, peers: &Peers, group: &Arc<Group>, handover_due: &Notify) {
+        let is_metadata = Arc::ptr_eq(group, peers.core().replica().group());
         let timing = group.config.timing;
         let mut receipt = Delay::default();
         let mut sync = Delay::default();
@@ -122,7 +140,8 @@ impl Health {
             }
             let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {
                 Ok(Some(position)) => {
-                    blocked_for = Duration::ZERO;
+                    tracing::trace!(node = %group.node(), is_metadata, ?position, "sampled the log");
+                    let was_blocked_for = mem::take(&mut blocked_for);
                     // Losing contact with the majority shows in no log index.
                     let mut watches_contact = false;
                     if is_metadata {
@@ -138,8 +157,9 @@ impl Health {
                     previous_synced = position.synced;
                     // Entries that were committed at the first sample may predate this process.
                     synced = position.synced.max(synced.or(position.received));
+                    receipt.sample(position.committed, position.received);
                     (
-                        receipt.sample(position.committed, position.received),
+                        receipt.add_blocked_time(was_blocked_for),
                         sync.sample(position.received, synced),
                     )
                 }
@@ -155,7 +175,7 @@ impl Health {
             let leads = group.leader() == Some(group.node());
             if leads && now >= next_handover && self.disk() != DiskState::Ok {
                 next_handover = now + HANDOVER_INTERVAL;
-                let _ = timeout(HANDOVER_INTERVAL, hand_over(&peers, &group)).await;
+                handover_due.notify_one();
             }
         }
     }
@@ -225,11 +245,31 @@ impl Delay {
         };
         self.awaited.map_or(Duration::ZERO, |(_, delay)| delay)
     }
+
+    /// Adds the time without samples before the last one, and returns the new delay. A replica that
+    /// responds again but still trails would otherwise seem to have caught up.
+    fn add_blocked_time(&mut self, blocked_for: Duration) -> Duration {
+        let Some((_, delay)) = &mut self.awaited else {
+            return Duration::ZERO;
+        };
+        *delay += blocked_for;
+        *delay
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocked_time_counts_until_the_replica_has_caught_up() {
+        let mut delay = Delay::default();
+        delay.sample(Some(20), Some(10));
+        delay.add_blocked_time(STALL_THRESHOLD);
+        assert!(delay.sample(Some(21), Some(10)) > STALL_THRESHOLD);
+        delay.sample(Some(22), Some(22));
+        assert_eq!(delay.add_blocked_time(STALL_THRESHOLD), Duration::ZERO);
+    }
 
     #[test]
     fn delay_grows_only_while_one_entry_is_awaited() {

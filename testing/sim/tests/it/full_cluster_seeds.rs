@@ -28,11 +28,12 @@ fn seeds_hold_invariants_and_are_deterministic() {
 }
 
 /// In the first, cluster time jumps while all cores are down. In the second, a group becomes logged
-/// while a message waits behind a retained one.
+/// while a message waits behind a retained one. In the third, a client leaves a core that has just
+/// handed over its leadership because of its slow disk.
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn seeds_of_past_failures_pass() {
-    for seed in [651_225, 651_866] {
+    for seed in [651_225, 651_866, 672_235] {
         assert_seeds_pass(seed..=seed, FullClusterPlan::new);
     }
 }
