@@ -1334,6 +1334,8 @@ impl Reactor {
 
     fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
+        // A batch that has arrived during this turn must not get a longer expiry interval.
+        batch.received_at = batch.received_at.min(self.turn.now());
         let result = read_entries_while(&batch.messages, batch.received_at, |received| {
             self.forward_handler().receive(from, &received);
             self.settle();
