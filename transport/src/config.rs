@@ -134,6 +134,9 @@ impl TransportConfig {
 
     fn base_quic_config(&self) -> quinn::TransportConfig {
         let mut quic = quinn::TransportConfig::default();
+        // QUIC resends a lost handshake packet after three times this estimate. With the default,
+        // that takes a second, which is most of the time allowed for a failover.
+        quic.initial_rtt(self.timing.max_round_trip / 2);
         quic.max_concurrent_bidi_streams(VarInt::from_u32(self.limits.max_streams))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None)

@@ -33,7 +33,7 @@ fn seeds_hold_invariants_and_are_deterministic() {
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn seeds_of_past_failures_pass() {
-    for seed in [651_225, 651_866, 672_235] {
+    for seed in [651_225, 651_866, 672_235, 672_999, 673_390] {
         assert_seeds_pass(seed..=seed, FullClusterPlan::new);
     }
 }
