@@ -180,6 +180,10 @@ impl LocalNode {
         if self.cluster.cores().is_empty() {
             return Err(problems::not_in_cluster());
         }
+        // A core asks only itself, so it can say why it has no answer while it installs a snapshot.
+        if matches!(self.cluster, ClusterHandle::Core(_)) {
+            self.read_clients(|_| ())?;
+        }
         let response = self
             .cluster
             .first_core(|core| self.cluster.call(core, request.clone()));

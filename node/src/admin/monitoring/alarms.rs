@@ -118,7 +118,8 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
                 format!("{percent}% of the quota {quota} is in use"),
                 format!(
                     "Requests beyond it are refused. Delete what is no longer needed, or \
-                     raise `quotas.max_{quota}` on the cores."
+                     raise `quotas.max_{quota}` on the cores. By default, it follows the memory of \
+                     the smallest node that holds the data."
                 ),
             ));
         }

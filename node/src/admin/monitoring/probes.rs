@@ -121,6 +121,11 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
         check("leader", leader.is_some(), Some(leader_name)),
         check("message log", is_log_open, log_closed),
     ];
+    if let Some(raft) = core.core()
+        && let Err(error) = raft.read_complete(|_| ())
+    {
+        checks.push(check("state", false, Some(error.to_string())));
+    }
     if core.disk_state() == Some(DiskState::Low) {
         let detail = "less than sessions.min_free_disk is free".to_owned();
         checks.push(check("disk", false, Some(detail)));
