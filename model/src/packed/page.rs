@@ -56,7 +56,7 @@ pub(super) struct Position {
 pub(super) struct PageCursor<'a> {
     remaining: &'a [u8],
     /// The key that was last read or sought. No passed row is above it, and no remaining row below.
-    /// It therefore starts with the bytes that the next row shares with its predecessor.
+    /// This key therefore starts with the bytes that the next row shares with its predecessor.
     key: Writer,
 }
 

@@ -145,6 +145,9 @@ pub struct SessionGrant {
     /// No message published after this time has been sent to the client. Together with
     /// `Cursor::sent`, it tells the new owner which messages may be duplicates.
     pub sent_until: Timestamp,
+    /// The session has been through a restore or recovery, so its client may hold packet IDs that
+    /// no checkpoint lists.
+    pub is_rolled_back: bool,
     /// Empty if the claiming node already has the subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// Those of `subscriptions` that still await retained messages, in the order of their replays.
@@ -174,6 +177,8 @@ pub(crate) struct PersistentSession {
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// While set, the session has also consumed everything before that reactor's cursor.
     pub follows: Option<ReactorId>,
+    /// See `SessionGrant::is_rolled_back`.
+    pub is_rolled_back: bool,
 }
 
 /// A subscription's row in the cluster state: a `Subscription` without its filter, which is part of

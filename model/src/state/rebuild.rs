@@ -169,7 +169,7 @@ fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
     }
 }
 
-/// A new epoch invalidates the copies of sessions that nodes hold in memory.
+/// Marks every session as rolled back. A new epoch invalidates the copies that nodes hold in memory.
 fn reset_sessions(tx: &mut Transaction<'_>) {
     let epoch = Epoch::new(tx.revision);
     let mut from = String::new();
@@ -190,6 +190,7 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
             let mut client = stored.clone();
             if let Some(session) = &mut client.session {
                 session.epoch = epoch;
+                session.is_rolled_back = true;
             }
             tx.core.clients.store(&stored, &client);
         }

@@ -135,15 +135,15 @@ impl OutboundMessage {
     }
 
     /// Placeholder for a QoS 2 log message that the client has received, so that only PUBREL and
-    /// PUBCOMP remain.
-    pub(super) const fn awaiting_release(log_position: LogPosition) -> Self {
+    /// PUBCOMP remain. It has no position if a rollback has lost the message.
+    pub(super) const fn awaiting_release(log_position: Option<LogPosition>) -> Self {
         Self {
             message: None,
             qos: QoS::ExactlyOnce,
             retain: false,
             subscription_ids: SubscriptionIdList::None,
             group: None,
-            log_position: Some(log_position),
+            log_position,
             lease: None,
             is_redelivery: true,
             resumes_exchange: false,

@@ -373,11 +373,11 @@ impl Session {
             // forget the ID. The broker drains `sent_rejections` to make the message log forget it
             // too.
             inbound.on_rejection_sent(ack.packet_id);
-            if self.is_persistent {
+            if self.persistence.is_stored() {
                 inbound.sent_rejections.insert(ack.packet_id);
             }
         }
-        if ack.reason.is_error() && self.is_persistent {
+        if ack.reason.is_error() && self.persistence.is_stored() {
             self.inbound().refused.insert(ack.packet_id);
         }
         outbox.send(&Packet::PubRec(acknowledgement));
@@ -440,7 +440,7 @@ impl Session {
         // code as the result of the publish.
         let inbound = self.inbound.as_mut();
         let was_refused = inbound.is_some_and(|inbound| inbound.refused.remove(&id));
-        if self.is_persistent && !was_refused {
+        if self.persistence.is_stored() && !was_refused {
             // The message log must release the packet ID before the PUBCOMP lets the client reuse
             // it. This applies even to an unknown ID: the PUBLISH may have gone to another node.
             Output::Release(token, reason)

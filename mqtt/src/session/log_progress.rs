@@ -13,6 +13,9 @@
 //! For that list to be complete, a QoS 2 message is first *announced*: a checkpoint lists it as
 //! unconfirmed, and it is sent only once that checkpoint has committed.
 //!
+//! After a restore or recovery, the list is not complete. Such a *rolled back* session releases the
+//! packet ID of each QoS 2 message, and announces the message once the PUBCOMP has arrived.
+//!
 //! The retained messages for the session's new subscriptions are tracked in the same way, as if
 //! they were one more shard.
 
@@ -58,6 +61,8 @@ pub(super) struct LogProgress {
     received: BTreeSet<LogPosition>,
     /// Each of these is listed by a committed checkpoint, and by all later ones.
     unconfirmed: BTreeSet<LogPosition>,
+    /// Queued messages of a rolled back session whose packet IDs have yet to get a PUBREL.
+    needing_release: BTreeSet<LogPosition>,
     /// Queued messages, each with the sequence number of the first checkpoint that lists it.
     announced: BTreeMap<LogPosition, u32>,
     /// The sequence number of the latest checkpoint that is known to be committed.
@@ -74,6 +79,22 @@ impl LogProgress {
             && self.received.is_empty()
             && self.unconfirmed.is_empty()
             && self.maybe_committed.is_empty()
+    }
+
+    pub(super) fn require_release(&mut self, position: LogPosition) {
+        assert!(
+            !self.is_unconfirmed(position),
+            "a PUBREL would make the client accept {position:?} twice"
+        );
+        self.needing_release.insert(position);
+    }
+
+    pub(super) fn needs_release(&self, position: LogPosition) -> bool {
+        self.needing_release.contains(&position)
+    }
+
+    pub(super) fn on_release_scheduled(&mut self, position: LogPosition) {
+        self.needing_release.remove(&position);
     }
 
     /// Whether a QoS 2 message has to be announced before it can be sent.
@@ -166,6 +187,7 @@ impl LogProgress {
 
     pub(super) fn remove_outstanding(&mut self, position: LogPosition) {
         self.outstanding.remove(&position);
+        self.needing_release.remove(&position);
         self.announced.remove(&position);
     }
 

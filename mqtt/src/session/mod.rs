@@ -88,7 +88,7 @@ pub struct Session {
     unacked_qos1: u16,
     /// The inbound publishes whose PUBACK or PUBREC has not been sent, in order of arrival.
     acks: AckWindow,
-    is_persistent: bool,
+    persistence: Persistence,
     /// Sequence number of the latest checkpoint.
     checkpoint_seq: u32,
     inbound: Option<Box<Inbound>>,
@@ -107,6 +107,21 @@ enum Phase {
     Closing(ReasonCode),
     /// The client is offline and the session has not expired.
     Detached,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Persistence {
+    /// Only this node has the session.
+    Local,
+    Stored,
+    /// Stored, but see [`Session::mark_rolled_back`].
+    RolledBack,
+}
+
+impl Persistence {
+    fn is_stored(self) -> bool {
+        self != Self::Local
+    }
 }
 
 /// The current time and configuration, passed in with every input.
@@ -131,7 +146,7 @@ impl Session {
             timers: Timers::new(),
             unacked_qos1: 0,
             acks: AckWindow::default(),
-            is_persistent: false,
+            persistence: Persistence::Local,
             checkpoint_seq: 0,
             inbound: None,
             outbound: None,
@@ -183,10 +198,18 @@ impl Session {
     ///
     /// `received` lists the outbound messages for which the client has sent PUBREC.
     pub fn make_persistent(&mut self, received: &[LogPosition]) {
-        self.is_persistent = true;
+        if !self.persistence.is_stored() {
+            self.persistence = Persistence::Stored;
+        }
         for position in received {
             self.outbound().restore(*position);
         }
+    }
+
+    /// Records that the cluster may have lost checkpoints of this session, so that the client may
+    /// hold any packet ID. Each new QoS 2 message is then preceded by a PUBREL for its ID.
+    pub const fn mark_rolled_back(&mut self) {
+        self.persistence = Persistence::RolledBack;
     }
 
     /// Restores a QoS 2 message that the last checkpoint lists as unconfirmed.
@@ -479,6 +502,7 @@ impl Session {
             negotiated: &self.negotiated,
             max_inflight_bytes: context.limits.max_inflight_bytes,
             is_fenced: context.is_fenced,
+            is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,
         };
         let outbound = match &mut self.outbound {
@@ -519,6 +543,7 @@ impl Session {
             negotiated: &self.negotiated,
             max_inflight_bytes: context.limits.max_inflight_bytes,
             is_fenced: context.is_fenced,
+            is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,
         });
         Some(outbound)

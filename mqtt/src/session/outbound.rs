@@ -138,6 +138,18 @@ impl Outbound {
             };
             delivery = &retransmission;
         }
+        if sender.is_rolled_back
+            && let Some(position) = log_position
+            && delivery.qos == QoS::ExactlyOnce
+            && !self.resumes_exchange(delivery)
+        {
+            let (outcome, evicted) = self.enqueue(delivery, sender.now, limits);
+            if outcome == DeliveryOutcome::Queued {
+                self.log_progress.require_release(position);
+                self.release_packet_ids(sender);
+            }
+            return (outcome, evicted);
+        }
         let can_send_now = match delivery.qos {
             QoS::AtMostOnce => {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
@@ -244,7 +256,36 @@ impl Outbound {
             return true;
         };
         let is_announced = qos != QoS::ExactlyOnce || self.log_progress.may_send_qos2(position);
-        is_announced && self.is_packet_id_available(position)
+        is_announced && self.is_packet_id_ready(position)
+    }
+
+    fn is_packet_id_ready(&self, position: LogPosition) -> bool {
+        self.is_packet_id_available(position) && !self.log_progress.needs_release(position)
+    }
+
+    /// If the next queued message waits for the release of its packet ID, sends the PUBRELs for as
+    /// many messages as one checkpoint announces. Each ID is in flight until its PUBCOMP.
+    fn release_packet_ids(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
+        let next = self.queue.next_reliable();
+        let next = next.and_then(OutboundMessage::qos2_log_position);
+        let is_waiting = next.is_some_and(|next| self.log_progress.needs_release(next));
+        if !is_waiting || !self.may_send_new(sender) {
+            return;
+        }
+        let send_window = usize::from(sender.negotiated.send_window.get());
+        let batch = self.queue.reliable().take(send_window.min(MAX_ANNOUNCED));
+        for position in batch.filter_map(OutboundMessage::qos2_log_position) {
+            if !self.log_progress.needs_release(position) {
+                continue;
+            }
+            if !self.is_packet_id_available(position) {
+                break;
+            }
+            self.log_progress.on_release_scheduled(position);
+            let placeholder = OutboundMessage::awaiting_release(None);
+            self.inflight.restore(position.packet_id, placeholder);
+        }
+        self.retransmit(sender);
     }
 
     /// A log message has a fixed packet ID, and must wait while another message with that ID is in
@@ -298,7 +339,7 @@ impl Outbound {
     pub(super) fn restore(&mut self, position: LogPosition) {
         self.inflight.restore(
             position.packet_id,
-            OutboundMessage::awaiting_release(position),
+            OutboundMessage::awaiting_release(Some(position)),
         );
         self.log_progress.restore(position);
     }
@@ -318,7 +359,7 @@ impl Outbound {
     }
 
     fn may_announce(&self, position: LogPosition) -> bool {
-        self.is_packet_id_available(position) && self.log_progress.is_below_received_limit(position)
+        self.is_packet_id_ready(position) && self.log_progress.is_below_received_limit(position)
     }
 
     pub(super) fn has_announced_in(&self, seq: u32) -> bool {
@@ -442,7 +483,7 @@ impl Outbound {
     /// Sends as much as the outbox and the send quota allow: retransmissions first, then queued
     /// messages.
     pub(super) fn flush(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
-        while sender.outbox.has_room() && self.retransmit_next(sender) {}
+        self.retransmit(sender);
         while sender.outbox.has_room()
             && let Some(outbound) = self.queue.pop_unreliable()
         {
@@ -455,6 +496,13 @@ impl Outbound {
         {
             self.send_queued(outbound, sender);
         }
+        if sender.is_rolled_back {
+            self.release_packet_ids(sender);
+        }
+    }
+
+    fn retransmit(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
+        while sender.outbox.has_room() && self.retransmit_next(sender) {}
     }
 
     /// Retransmits the next PUBLISH or PUBREL left by an earlier connection. Returns `false` if

@@ -19,6 +19,7 @@ pub(super) struct SendContext<'a, O> {
     pub(super) negotiated: &'a NegotiatedLimits,
     pub(super) max_inflight_bytes: usize,
     pub(super) is_fenced: bool,
+    pub(super) is_rolled_back: bool,
     pub(super) outbox: &'a mut O,
 }
 

@@ -795,6 +795,9 @@ impl ClaimHandler<'_> {
         let received = qos2_positions(cursors, |cursor| &cursor.received, shards);
         let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, shards);
         entry.session.make_persistent(&received);
+        if grant.is_rolled_back {
+            entry.session.mark_rolled_back();
+        }
         for position in &unconfirmed {
             entry.session.restore_unconfirmed(*position);
         }

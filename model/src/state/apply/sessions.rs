@@ -131,6 +131,7 @@ fn grant_session(
         previous_epoch,
         checkpoint: session.checkpoint(),
         sent_until: session.sent_until,
+        is_rolled_back: session.is_rolled_back,
         subscriptions: Vec::new(),
         replays: Vec::new(),
         will,
@@ -180,6 +181,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         sent_until: tx.time,
         replay: None,
         follows: None,
+        is_rolled_back: false,
     }
 }
 

@@ -224,8 +224,14 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         sent_until,
         replay,
         follows,
+        is_rolled_back,
     } = session;
-    out.flags([expires.is_some(), replay.is_some(), follows.is_some()]);
+    out.flags([
+        expires.is_some(),
+        replay.is_some(),
+        follows.is_some(),
+        *is_rolled_back,
+    ]);
     out.varint(epoch.revision().get());
     out.varint(user_since.get());
     out.varint(u64::from(*expiry_s));
@@ -244,7 +250,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
 }
 
 fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<PersistentSession> {
-    let [expires, has_replay, follows] = input.flags()?;
+    let [expires, has_replay, follows, is_rolled_back] = input.flags()?;
     Some(PersistentSession {
         id: summary.session?,
         user: decode_user(summary.session_user)?,
@@ -261,6 +267,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
                 reactor: input.byte()?,
             })
         })?,
+        is_rolled_back,
     })
 }
 

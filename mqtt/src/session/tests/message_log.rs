@@ -418,3 +418,48 @@ fn new_replay_is_not_taken_for_a_duplicate_of_the_previous_one() {
     let (seq, _) = client.checkpoint(0);
     assert!(client.commit(seq).starts_with("PUBLISH"));
 }
+
+fn rolled_back_client() -> Client {
+    let mut client = persistent_client(v5());
+    client.session_mut().mark_rolled_back();
+    client
+}
+
+/// A node that resumed an announced message could not tell whether its ID had been released.
+#[test]
+fn rolled_back_session_announces_a_message_only_after_releasing_its_packet_id() {
+    let mut client = rolled_back_client();
+    let [first, second, third] = [7, 8, 9].map(packet_id_for);
+    let sent = client.deliver_from_log(7, 2);
+    assert!(sent.contains(&format!("PUBREL #{first}")), "{sent}");
+    assert_eq!(client.deliver_from_log(8, 2), "queued");
+    assert_eq!(client.deliver_from_log(9, 2), "queued");
+    let (seq, cursors) = client.session_mut().checkpoint(&[Offset::new(10)]);
+    assert_eq!(cursors[0].unconfirmed, []);
+    assert_eq!(client.commit(seq), "");
+
+    client.pubcomp(first);
+    assert!(client.session_mut().needs_announcement());
+    let (seq, cursor) = client.checkpoint(10);
+    assert_eq!(cursor, (7, vec![]));
+    let sent = client.commit(seq);
+    assert!(
+        sent.starts_with(&format!("PUBLISH t q2 #{first}")),
+        "{sent}"
+    );
+    assert_eq!(sent.matches("PUBREL").count(), 2);
+
+    client.pubcomp(second);
+    client.pubcomp(third);
+    let (seq, _) = client.checkpoint(10);
+    assert_eq!(client.commit(seq).matches("PUBLISH").count(), 2);
+}
+
+#[test]
+fn rolled_back_session_releases_no_packet_id_that_is_in_use() {
+    let mut client = rolled_back_client();
+    client.session_mut().restore_unconfirmed(log_position(7));
+    assert!(client.deliver_from_log(7, 2).starts_with("PUBLISH"));
+    assert!(client.deliver_from_log(8, 1).starts_with("PUBLISH"));
+    assert_eq!(client.deliver_from_log(7 + 8_128, 2), "queued");
+}

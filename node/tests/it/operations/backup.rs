@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Packet;
 
 use super::{cli_with_key, wait_serving};
 use crate::support::client::{connect_v5, message};
@@ -85,6 +86,35 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     assert!(output("user list").contains("alice"));
     assert!(output("audit list").contains("backup.restore"));
     assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));
+}
+
+/// The client may hold any packet ID from after the backup, and would take a message with that ID
+/// for a duplicate.
+#[test]
+fn restored_session_releases_a_packet_id_before_it_is_used_at_qos_2() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let old = Node::start_serving(directory.path(), "old", Vec::new());
+    resume(old.mqtt_address(), "device").subscribe_to("commands", QoS::ExactlyOnce);
+    back_up(&old, &file);
+    drop(old);
+
+    restore(&Node::new(directory.path(), "new"), &file).expect_success();
+    let new = Node::start_serving(directory.path(), "new", Vec::new());
+    let mut restored = resume(new.mqtt_address(), "device");
+    let mut fresh = resume(new.mqtt_address(), "fresh");
+    fresh.subscribe_to("commands", QoS::ExactlyOnce);
+    let command = message("commands", QoS::ExactlyOnce, b"open");
+    connect_v5(new.mqtt_address(), "operator").publish(&command);
+
+    let first = restored.receive();
+    let Packet::PubRel(pubrel) = first.packet() else {
+        panic!("expected a PUBREL, got {:?}", first.packet());
+    };
+    let released = Some(pubrel.packet_id);
+    restored.send(&Packet::PubComp(pubrel));
+    assert_eq!(restored.receive().as_publish().packet_id, released);
+    assert_eq!(fresh.receive().as_publish().payload, b"open");
 }
 
 #[test]
