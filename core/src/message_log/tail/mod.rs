@@ -33,7 +33,7 @@ const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 const MAX_READ_BYTES: usize = 1 << 20;
 
 /// Returns the next messages for the sessions of `node` or addressed to it, or none at the
-/// [`idle_deadline`].
+/// [`idle_deadline`] or when the shard gets another leader.
 pub(super) async fn read(
     shard: &Shard,
     core: &Core,
@@ -45,6 +45,8 @@ pub(super) async fn read(
         return Ok(MessageBatch::empty(shard.end_offset()));
     }
     let deadline = idle_deadline(core);
+    let group = shard.replica.group();
+    let leader = group.leader().unwrap_or(core.node());
     // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
     let entry_count = read.min_revision.get().saturating_add(1);
     let caught_up = core.replica().wait_applied(entry_count);
@@ -58,7 +60,12 @@ pub(super) async fn read(
     } else {
         Reader::Node(node, read.min_revision)
     };
-    reader.poll(shard, core, read.from, deadline).await
+    // A former leader learns late what is committed. The leader hint in its reply redirects the node.
+    tokio::select! {
+        biased;
+        batch = reader.poll(shard, core, read.from, deadline) => batch,
+        () = group.wait_for_other_leader(leader) => Ok(MessageBatch::empty(read.from)),
+    }
 }
 
 /// When a request without messages gets its response: with the last heartbeat of the feed that is
