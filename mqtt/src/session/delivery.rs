@@ -135,7 +135,7 @@ impl OutboundMessage {
     }
 
     /// Placeholder for a QoS 2 log message that the client has received, so that only PUBREL and
-    /// PUBCOMP remain. It has no position if a rollback has lost the message.
+    /// PUBCOMP remain. Without a position, it only releases a packet ID before that is used.
     pub(super) const fn awaiting_release(log_position: Option<LogPosition>) -> Self {
         Self {
             message: None,

@@ -101,7 +101,7 @@ impl Inflight {
         self.quota_used
     }
 
-    /// Whether every entry left by an earlier connection has been retransmitted.
+    /// Whether every entry has been sent on the current connection.
     pub(super) fn is_fully_retransmitted(&self) -> bool {
         self.sent_count == self.entries.len()
     }
@@ -220,6 +220,11 @@ impl Inflight {
             uses_quota: false,
             outbound,
         });
+    }
+
+    /// Schedules a PUBREL for an ID that belongs to no message.
+    pub(super) fn release(&mut self, packet_id: PacketId) {
+        self.restore(packet_id, OutboundMessage::awaiting_release(None));
     }
 
     pub(super) fn remove(&mut self, id: PacketId) -> Option<Entry> {

@@ -114,7 +114,7 @@ enum Persistence {
     /// Only this node has the session.
     Local,
     Stored,
-    /// Stored, but see [`Session::mark_rolled_back`].
+    /// Stored since before a restore or recovery, which may have lost checkpoints.
     RolledBack,
 }
 
@@ -198,6 +198,7 @@ impl Session {
     ///
     /// `received` lists the outbound messages for which the client has sent PUBREC.
     pub fn make_persistent(&mut self, received: &[LogPosition]) {
+        // A second call, for the replay's messages, must leave a session rolled back.
         if !self.persistence.is_stored() {
             self.persistence = Persistence::Stored;
         }
@@ -207,9 +208,24 @@ impl Session {
     }
 
     /// Records that the cluster may have lost checkpoints of this session, so that the client may
-    /// hold any packet ID. Each new QoS 2 message is then preceded by a PUBREL for its ID.
+    /// hold any packet ID. Each new QoS 2 message from the log then follows a PUBREL for its ID.
     pub const fn mark_rolled_back(&mut self) {
         self.persistence = Persistence::RolledBack;
+    }
+
+    pub fn is_rolled_back(&self) -> bool {
+        self.persistence == Persistence::RolledBack
+    }
+
+    /// Schedules a PUBREL for `id`, which is then in flight until its PUBCOMP. Does nothing if it
+    /// is in flight already. Follow with [`Input::Writable`].
+    pub fn release_packet_id(&mut self, id: PacketId) {
+        self.outbound().release_packet_id(id);
+    }
+
+    pub fn is_in_flight(&self, id: PacketId) -> bool {
+        let outbound = self.outbound.as_ref();
+        outbound.is_some_and(|outbound| outbound.is_in_flight(id))
     }
 
     /// Restores a QoS 2 message that the last checkpoint lists as unconfirmed.

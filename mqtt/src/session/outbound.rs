@@ -138,10 +138,12 @@ impl Outbound {
             };
             delivery = &retransmission;
         }
+        // A release would make the client accept a resent message twice. The replay of retained
+        // messages releases its own IDs.
         if sender.is_rolled_back
             && let Some(position) = log_position
             && delivery.qos == QoS::ExactlyOnce
-            && !self.resumes_exchange(delivery)
+            && !self.log_progress.may_client_hold(position)
         {
             let (outcome, evicted) = self.enqueue(delivery, sender.now, limits);
             if outcome == DeliveryOutcome::Queued {
@@ -259,6 +261,7 @@ impl Outbound {
         is_announced && self.is_packet_id_ready(position)
     }
 
+    /// Whether the ID is available, and has been released if the session is rolled back.
     fn is_packet_id_ready(&self, position: LogPosition) -> bool {
         self.is_packet_id_available(position) && !self.log_progress.needs_release(position)
     }
@@ -282,17 +285,25 @@ impl Outbound {
                 break;
             }
             self.log_progress.on_release_scheduled(position);
-            let placeholder = OutboundMessage::awaiting_release(None);
-            self.inflight.restore(position.packet_id, placeholder);
+            self.inflight.release(position.packet_id);
         }
         self.retransmit(sender);
+    }
+
+    pub(super) fn release_packet_id(&mut self, id: PacketId) {
+        if !self.is_in_flight(id) {
+            self.inflight.release(id);
+        }
+    }
+
+    pub(super) fn is_in_flight(&self, id: PacketId) -> bool {
+        self.inflight.awaiting(id).is_some()
     }
 
     /// A log message has a fixed packet ID, and must wait while another message with that ID is in
     /// flight or may still be listed in a committed checkpoint.
     fn is_packet_id_available(&self, position: LogPosition) -> bool {
-        self.inflight.awaiting(position.packet_id).is_none()
-            && !self.log_progress.has_id_conflict(position)
+        !self.is_in_flight(position.packet_id) && !self.log_progress.has_id_conflict(position)
     }
 
     /// Returns `true` if messages were deferred and the queue has drained to half its limits.
@@ -505,8 +516,8 @@ impl Outbound {
         while sender.outbox.has_room() && self.retransmit_next(sender) {}
     }
 
-    /// Retransmits the next PUBLISH or PUBREL left by an earlier connection. Returns `false` if
-    /// there is none or the send quota is exhausted.
+    /// Sends the next PUBLISH or PUBREL in flight that this connection has not had. Returns `false`
+    /// if there is none or the send quota is exhausted.
     fn retransmit_next(&mut self, sender: &mut SendContext<'_, impl Outbox>) -> bool {
         let Some(entry) = self.inflight.next_unsent() else {
             return false;

@@ -298,6 +298,13 @@ impl ReplayHandler<'_> {
             if !may_queue && !self.can_send_now(session) {
                 break;
             }
+            if !is_resent && self.sessions[session].session.is_rolled_back() {
+                self.release_packet_ids(session);
+                // Messages wait here rather than in the queue, where a successor could overtake them.
+                if self.awaits_release(session) {
+                    break;
+                }
+            }
             if !self.send_from_window(session, position, &message, is_resent) {
                 break;
             }
@@ -306,6 +313,34 @@ impl ReplayHandler<'_> {
             }
         }
         self.sessions[session].trim_replay_window();
+    }
+
+    /// Sends one PUBREL for each new QoS 2 message in the window.
+    fn release_packet_ids(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        let Some(window) = entry.replay_window() else {
+            return;
+        };
+        let unreleased = window.take_unreleased();
+        if unreleased.is_empty() {
+            return;
+        }
+        for position in unreleased {
+            entry.session.release_packet_id(position.packet_id);
+        }
+        self.sessions
+            .notify(session, Input::Writable, self.connections, self.turn);
+    }
+
+    /// Whether the client has yet to answer a PUBREL of [`Self::release_packet_ids`].
+    fn awaits_release(&self, session: SessionKey) -> bool {
+        let Some(window) = self.window(session) else {
+            return false;
+        };
+        let session = &self.sessions[session].session;
+        window
+            .unsent_qos2()
+            .any(|position| session.is_in_flight(position.packet_id))
     }
 
     /// Sends or skips one message. Returns false if that has to be tried again.

@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 
 use quorate_model::ids::Offset;
+use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 use quorate_model::session::replay::{
     ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage,
@@ -36,6 +37,8 @@ pub(crate) struct ReplayWindow {
     next_unsent: Offset,
     /// A previous node may have sent the messages before this offset.
     maybe_sent: Offset,
+    /// A rolled back session has scheduled the PUBRELs for the messages before this offset.
+    next_unreleased: Offset,
     durability: Durability,
     /// The first scan that starts after each SUBACK, with the slot of its pending SUBSCRIBE.
     reserved: Vec<(u32, ReplayKey)>,
@@ -124,6 +127,29 @@ impl ReplayWindow {
         let message = self.messages.get(self.unsent_index())?;
         let position = LogPosition::replayed(self.next_unsent);
         (self.durability == Durability::Committed).then(|| (position, message.clone()))
+    }
+
+    /// The positions of the QoS 2 messages that have not been passed to the session.
+    pub(crate) fn unsent_qos2(&self) -> impl Iterator<Item = LogPosition> {
+        let unsent = self.messages.iter().skip(self.unsent_index());
+        let numbered = unsent.zip(self.next_unsent.get()..);
+        numbered
+            .filter(|(message, _)| message.qos == QoS::ExactlyOnce)
+            .map(|(_, offset)| LogPosition::replayed(Offset::new(offset)))
+    }
+
+    /// Returns each of [`Self::unsent_qos2`] once, for the caller to release its packet ID.
+    pub(crate) fn take_unreleased(&mut self) -> Vec<LogPosition> {
+        assert!(
+            !self.may_have_been_sent(self.next_unsent),
+            "a PUBREL would make the client accept a resent message twice"
+        );
+        let is_unreleased = |position: &LogPosition| position.offset >= self.next_unreleased;
+        let unreleased: Vec<_> = self.unsent_qos2().filter(is_unreleased).collect();
+        if let Some(last) = unreleased.last() {
+            self.next_unreleased = last.offset.next();
+        }
+        unreleased
     }
 
     pub(crate) fn mark_sent(&mut self) {

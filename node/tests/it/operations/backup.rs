@@ -10,7 +10,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
 
 use super::{cli_with_key, wait_serving};
-use crate::support::client::{connect_v5, message};
+use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::command::{CommandOutput, quorate, run, run_to_exit};
 use crate::support::load::reserve_cpu;
@@ -105,16 +105,34 @@ fn restored_session_releases_a_packet_id_before_it_is_used_at_qos_2() {
     let mut fresh = resume(new.mqtt_address(), "fresh");
     fresh.subscribe_to("commands", QoS::ExactlyOnce);
     let command = message("commands", QoS::ExactlyOnce, b"open");
-    connect_v5(new.mqtt_address(), "operator").publish(&command);
-
-    let first = restored.receive();
-    let Packet::PubRel(pubrel) = first.packet() else {
-        panic!("expected a PUBREL, got {:?}", first.packet());
-    };
-    let released = Some(pubrel.packet_id);
-    restored.send(&Packet::PubComp(pubrel));
-    assert_eq!(restored.receive().as_publish().packet_id, released);
+    let mut operator = connect_v5(new.mqtt_address(), "operator");
+    operator.publish(&command);
     assert_eq!(fresh.receive().as_publish().payload, b"open");
+    expect_releases_then_messages(&mut restored, 1);
+
+    for topic in ["state/a", "state/b"] {
+        let mut state = message(topic, QoS::ExactlyOnce, b"on");
+        state.retain = true;
+        operator.publish(&state);
+    }
+    restored.subscribe_to("state/+", QoS::ExactlyOnce);
+    expect_releases_then_messages(&mut restored, 2);
+}
+
+/// Expects `count` PUBRELs in one round trip, and then as many messages with their packet IDs.
+fn expect_releases_then_messages(client: &mut Client, count: usize) {
+    let releases: Vec<_> = (0..count).map(|_| client.receive()).collect();
+    let mut released = Vec::new();
+    for release in releases {
+        let Packet::PubRel(pubrel) = release.packet() else {
+            panic!("expected a PUBREL, got {:?}", release.packet());
+        };
+        released.push(pubrel.packet_id);
+        client.send(&Packet::PubComp(pubrel));
+    }
+    for packet_id in released {
+        assert_eq!(client.receive().as_publish().packet_id, Some(packet_id));
+    }
 }
 
 #[test]
