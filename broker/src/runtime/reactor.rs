@@ -1724,7 +1724,7 @@ impl Reactor {
     }
 
     fn admission_handler(&mut self) -> AdmissionHandler<'_> {
-        handler!(self => AdmissionHandler { shared, turn, connections, waiting })
+        handler!(self => AdmissionHandler { shared, turn, connections, sessions, waiting })
     }
 
     fn claim_handler(&mut self) -> ClaimHandler<'_> {

@@ -306,3 +306,30 @@ fn shutdown_lets_another_node_claim_a_client_and_its_will_at_once() {
     let has_will = matches!(reply, Reply::ClaimedWithPreviousWill { .. });
     assert!(has_will, "{reply:?}");
 }
+
+/// After a connect storm, TCP can deliver an abandoned attempt long after the next has succeeded.
+#[cfg(target_os = "linux")]
+#[test]
+fn abandoned_connect_takes_over_only_if_it_has_further_packets() {
+    let broker = broker();
+    let send_and_close = |packets: &[Packet<'_>]| {
+        let socket = std::net::TcpStream::connect(broker.address).unwrap();
+        // The packets and the close then arrive in one segment.
+        socket2::SockRef::from(&socket).set_tcp_cork(true).unwrap();
+        let mut client = Client::from_socket(socket.try_clone().unwrap(), Version::V5);
+        client.send_bytes(&encode_all(Version::V5, packets));
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        client
+    };
+    let mut watcher = broker.watcher("t");
+    let connect = Connect::new(Version::V5, ID);
+    let mut current = broker.connect(&connect);
+
+    send_and_close(&[Packet::Connect(connect.clone())]).expect_closed();
+    current.expect_nothing_pending();
+
+    let publish = Packet::Publish(message("t", QoS::AtMostOnce, b"x"));
+    let _late = send_and_close(&[Packet::Connect(connect), publish]);
+    watcher.expect_message("t", b"x");
+    current.expect_disconnect(ReasonCode::SessionTakenOver);
+}

@@ -9,6 +9,7 @@ use super::admission::{Admission, REVIEW_INTERVAL_MS};
 use super::refusal::Applicant;
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections, LoginBudget, PauseReason, Phase};
+use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
 use crate::telemetry::refusals::{Refusal, RefusalCause};
 use crate::util::ids::ConnectionKey;
@@ -37,6 +38,7 @@ pub(crate) struct AdmissionHandler<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) turn: &'a mut Turn,
     pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
     pub(crate) waiting: &'a mut WaitingConnections,
 }
 
@@ -62,11 +64,13 @@ impl AdmissionHandler<'_> {
     /// Returns whether an authenticated client may claim its ID now. On a fenced node it waits,
     /// because the lease usually returns at once.
     pub(crate) fn admit_claim(&mut self, key: ConnectionKey) -> bool {
-        let admission = &mut self.waiting.admission;
-        // Under overload, a client that has given up may be connected elsewhere by now. The queue
-        // drops its connection, unless that has packets to handle.
+        // Under overload, a client that has given up may be connected elsewhere by now, and TCP can
+        // deliver its CONNECT long afterwards. The queue drops such a connection, unless that has
+        // packets to handle.
+        let may_be_stale = self.waiting.admission.is_active() || self.is_local_takeover(key);
         let connection = self.connections.get(key);
-        let has_given_up = admission.is_active() && connection.is_some_and(Connection::has_hung_up);
+        let has_given_up = may_be_stale && connection.is_some_and(Connection::has_hung_up);
+        let admission = &mut self.waiting.admission;
         let must_wait = has_given_up || self.turn.is_fenced() || !admission.may_claim_at_once();
         // After the grace period of a fenced node, `ClaimHandler::check` refuses the client.
         if !must_wait || self.turn.refuses_connects() {
@@ -85,6 +89,13 @@ impl AdmissionHandler<'_> {
             self.refuse(key);
         }
         false
+    }
+
+    /// Whether the client of a pending CONNECT has another connection on this node.
+    fn is_local_takeover(&self, key: ConnectionKey) -> bool {
+        let pending = self.connections.pending_connect(key);
+        let session = pending.and_then(|pending| self.sessions.find(&pending.params.client_id));
+        session.is_some_and(|session| self.sessions[session].connection.is_some())
     }
 
     fn start_waiting(&mut self, key: ConnectionKey) {
