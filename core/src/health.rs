@@ -53,6 +53,7 @@ struct State {
     is_disk_low: bool,
     is_hung: bool,
     may_be_cut_off: bool,
+    followed_at: Option<Instant>,
     slow_until: Option<Instant>,
     lagging_until: Option<Instant>,
     stalled_until: Option<Instant>,
@@ -92,6 +93,20 @@ impl Health {
     /// cannot tell which.
     pub(crate) fn may_be_cut_off(&self) -> bool {
         self.0.lock().may_be_cut_off
+    }
+
+    /// When this core was last seen to be in touch with another core that leads the metadata group.
+    pub(crate) fn followed_at(&self) -> Option<Instant> {
+        self.0.lock().followed_at
+    }
+
+    fn record_contact(&self, metrics: &CoreMetrics, may_be_cut_off: bool) {
+        let mut state = self.0.lock();
+        state.may_be_cut_off = may_be_cut_off;
+        let has_other_leader = metrics.role != Role::Leader && metrics.leader.is_some();
+        if has_other_leader && !may_be_cut_off {
+            state.followed_at = Some(Instant::now());
+        }
     }
 
     /// Samples this core's replica of `group` until it stops, and hands over its leadership while
@@ -148,8 +163,8 @@ impl Health {
                         let metrics = peers.core().metrics();
                         watches_contact = !is_sole_voter(&metrics);
                         let silence = silence(&metrics, position.leader_silence);
-                        self.0.lock().may_be_cut_off =
-                            silence >= timing.with_latency(CUT_OFF_THRESHOLD);
+                        let may_be_cut_off = silence >= timing.with_latency(CUT_OFF_THRESHOLD);
+                        self.record_contact(&metrics, may_be_cut_off);
                     }
                     let indexes = [position.committed, position.received, position.synced];
                     let is_idle = indexes == [previous_synced; 3];

@@ -16,6 +16,7 @@ use quorate_model::timing::Timing;
 use quorate_transport::{SupportedLease, aligned_delay};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use crate::health::Health;
 use crate::lease::service::LeaseService;
 use crate::state::core::Core;
 use crate::state::members::member_name;
@@ -28,32 +29,48 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A timer that fires this late shows that this process was not running.
 const PAUSE_THRESHOLD: Duration = Duration::from_millis(200);
+/// Being without a quorum for this many heartbeat intervals is an *outage*, not an election.
+/// Replicants get no updates meanwhile, and stop renewing their leases.
+const OUTAGE_HEARTBEATS: u32 = 20;
+/// How long the nodes have to reconnect and catch up after an outage.
+const OUTAGE_GRACE: Duration = Duration::from_millis(2_500);
 
 pub(crate) struct FailureDetector {
     core: Core,
     service: Arc<LeaseService>,
+    health: Arc<Health>,
     timing: Timing,
     last_check: Instant,
+    /// The last check at which this core led with a quorum, or else its start.
+    led_at: Instant,
+    /// No node is suspended before this time, because an outage has just ended.
+    grace_until: Instant,
     /// For how long this leader has watched each suspended node without hearing from it.
     silences: BTreeMap<NodeId, Duration>,
 }
 
 impl FailureDetector {
-    pub(crate) fn new(service: Arc<LeaseService>) -> Self {
+    pub(crate) fn new(service: Arc<LeaseService>, health: Arc<Health>) -> Self {
         let core = service.peers.core().clone();
         Self {
             timing: core.config().timing,
             core,
             service,
+            health,
             last_check: Instant::now(),
+            led_at: Instant::now(),
+            grace_until: Instant::now(),
             silences: BTreeMap::new(),
         }
     }
 
     pub(crate) async fn run(mut self) {
+        // A core that has restarted may lead from the start.
+        self.detect_outage();
         loop {
             self.wait_for_check().await;
             let previous_check = mem::replace(&mut self.last_check, Instant::now());
+            self.detect_outage();
             if !self.leads() || self.core.metrics().has_lost_quorum() {
                 self.silences.clear();
                 continue;
@@ -71,6 +88,23 @@ impl FailureDetector {
 
     fn leads(&self) -> bool {
         self.core.replica().leader_term().is_some()
+    }
+
+    /// Starts the grace period if this core leads at the end of an outage.
+    fn detect_outage(&mut self) {
+        if !self.leads() {
+            return;
+        }
+        let now = Instant::now();
+        let followed_at = self.health.followed_at().unwrap_or(self.led_at);
+        let without_quorum = now - followed_at.max(self.led_at);
+        let is_restarting = self.service.supporter.lock().is_restarting();
+        if is_restarting || without_quorum > OUTAGE_HEARTBEATS * self.timing.heartbeat_interval {
+            self.grace_until = now + self.timing.with_latency(OUTAGE_GRACE);
+        }
+        if !self.health.may_be_cut_off() {
+            self.led_at = now;
+        }
     }
 
     async fn wait_for_check(&self) {
@@ -105,16 +139,19 @@ impl FailureDetector {
         // Time in which this core was not running does not count.
         let watched = (self.last_check - previous_check).min(CHECK_INTERVAL + PAUSE_THRESHOLD);
         let earlier_silences = mem::take(&mut self.silences);
+        // The grace period delays a silent node's suspension, but not its being marked down.
+        let was_in_grace = previous_check < self.grace_until;
         let mut commands = Vec::new();
         for supported in leases {
             let was_heard = supported.heard_at >= Some(previous_check);
-            if !supported.lease.is_suspended || was_heard {
+            let is_watched = supported.lease.is_suspended || was_in_grace;
+            if !is_watched || was_heard {
                 continue;
             }
             let node = supported.node;
             let silence = earlier_silences.get(&node).copied().unwrap_or_default() + watched;
             self.silences.insert(node, silence);
-            if silence >= self.timing.max_suspension {
+            if supported.lease.is_suspended && silence >= self.timing.max_suspension {
                 let name = self.name_of(node);
                 tracing::warn!(
                     name,
@@ -130,6 +167,9 @@ impl FailureDetector {
     /// Returns the commands that suspend the leases from which a majority withdraws.
     async fn suspensions(&self, leases: &[SupportedLease]) -> Vec<Command> {
         let now = Instant::now();
+        if now < self.grace_until {
+            return Vec::new();
+        }
         let suspects: Vec<(NodeId, Revision)> = leases
             .iter()
             .filter(|supported| !supported.lease.is_suspended && supported.promised_until <= now)

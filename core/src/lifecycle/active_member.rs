@@ -271,7 +271,7 @@ impl ActiveMember {
             };
             tasks.spawn(host.run());
         }
-        tasks.spawn(FailureDetector::new(leases).run());
+        tasks.spawn(FailureDetector::new(leases, Arc::clone(&health)).run());
         tasks.spawn(reported_cursors.run(core.clone()));
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));

@@ -63,6 +63,11 @@ impl Supporter {
         }
     }
 
+    /// Whether this core has run before, and no leader has registered it since.
+    pub const fn is_restarting(&self) -> bool {
+        self.origin.incarnation.get() > 1 && !self.is_registered
+    }
+
     pub const fn voters(&self) -> &BTreeSet<NodeId> {
         &self.voters
     }

@@ -1,5 +1,6 @@
 //! A silent node is suspended within the availability limit, and loses nothing if it returns soon.
 
+use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Publish};
 use quorate_mqtt::reason::ReasonCode;
@@ -233,4 +234,35 @@ fn paused_node_delivers_the_last_message_of_a_client_that_has_left() {
         sim.heal(pause);
         watcher.expect_and_ack("status", &1_u16.to_be_bytes());
     });
+}
+
+/// A suspension would let a takeover publish a will whose DISCONNECT has yet to be committed.
+#[test]
+fn healthy_replicant_is_not_suspended_when_an_outage_of_the_cores_ends() {
+    run(cluster(3, 2), |sim| {
+        let outages = [
+            FaultKind::Partition(vec![(1, 2), (1, 3), (2, 3)]),
+            FaultKind::Kill(vec![1, 2, 3]),
+            FaultKind::Pause(vec![1, 2]),
+        ];
+        let before = lease_ids(sim);
+        for outage in outages {
+            let fault = sim.inject(outage.clone());
+            sim.sleep(5_000);
+            sim.heal(fault);
+            sim.wait_healthy();
+            sim.sleep(3_000);
+            assert_eq!(lease_ids(sim), before, "{outage:?}");
+        }
+    });
+}
+
+/// A replicant needs a new lease after each suspension.
+fn lease_ids(sim: &Script) -> Vec<Revision> {
+    let mut ids = Vec::new();
+    sim.node(4).view(|view| {
+        let replicants = view.members().filter(|member| member.roles.is_replicant());
+        ids.extend(replicants.map(|member| member.lease.id));
+    });
+    ids
 }
