@@ -567,10 +567,9 @@ impl ClaimHandler<'_> {
             self.on_unused_grant(client, &grant);
             self.refuse(key, &pending, reason, detail);
         } else if self.local_session_expired(&pending, &grant) {
-            // On its next attempt, the client gets the full session from the cluster.
+            // Giving up the claim leaves no owner, and the next grant carries the full session.
             self.on_unused_grant(client, &grant);
-            let detail = "the session expired during the claim";
-            self.refuse(key, &pending, ReasonCode::ServerUnavailable, detail);
+            self.retry(key, pending, None);
         } else {
             // End an outdated local session first, so that it is not resumed.
             self.end_session_if_outdated(&client, &grant);
