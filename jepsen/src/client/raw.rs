@@ -342,6 +342,10 @@ impl Driver {
     fn handle_packet(&mut self, packet: Packet) -> io::Result<()> {
         let session = Arc::clone(&self.session);
         let mut session = session.lock();
+        // This lock is held until a message is recorded, so that the history shows which of two
+        // overlapping connections accepted its copy first.
+        let awaiting_rel = Arc::clone(&session.awaiting_rel);
+        let mut awaiting_rel = awaiting_rel.lock();
         match &packet {
             Packet::Publish(publish) => {
                 let packet_id = publish.pkid;
@@ -355,7 +359,7 @@ impl Driver {
                         self.write_packet(&Packet::PubRec(PubRec::new(packet_id, None)))?;
                         // Without DUP, a known packet ID is a new message: the node may have
                         // started a new session that reuses the ID.
-                        session.awaiting_rel.lock().insert(packet_id) || !publish.dup
+                        awaiting_rel.insert(packet_id) || !publish.dup
                     }
                 };
                 if !is_new {
@@ -363,7 +367,7 @@ impl Driver {
                 }
             }
             Packet::PubRel(pubrel) => {
-                session.awaiting_rel.lock().remove(&pubrel.pkid);
+                awaiting_rel.remove(&pubrel.pkid);
                 return self.write_packet(&Packet::PubComp(PubComp::new(pubrel.pkid, None)));
             }
             Packet::PubRec(ack) if is_accepted(&packet) => {
@@ -393,6 +397,7 @@ impl Driver {
         }
         drop(session);
         let finished_read = self.reporter.tracker.lock().handle_packet(&packet);
+        drop(awaiting_rel);
         if let Some(filter) = finished_read {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
             self.reporter
@@ -449,5 +454,68 @@ impl Driver {
             Err(CodecError::InsufficientBytes(_)) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use quorate_checkers::history::Entry;
+
+    use super::*;
+    use crate::recorder::Recorder;
+
+    fn driver(recorder: &Recorder, connection: u32, session: &SessionState) -> Driver {
+        let tracker = RequestTracker::new(recorder.clone(), connection);
+        Driver {
+            stream: Box::new(tokio::io::empty()),
+            is_mqtt3: false,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            reporter: StateReporter {
+                connect_operation: 0,
+                tracker: Arc::new(Mutex::new(tracker)),
+                state: watch::Sender::new(ConnectionState::Connecting),
+            },
+            session: Arc::new(Mutex::new(session.clone())),
+            last_received: Instant::now(),
+        }
+    }
+
+    #[test]
+    fn overlapping_connections_record_copies_in_the_order_of_their_acceptance() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let recorder = Recorder::new(file.path(), "run".to_owned()).unwrap();
+        let session = SessionState::default();
+        let mut old = driver(&recorder, 1, &session);
+        let mut new = driver(&recorder, 2, &session);
+        let mut original = Publish::new("t", QoS::ExactlyOnce, payload::encode("m", 0), None);
+        original.pkid = 7;
+        let mut resent = original.clone();
+        resent.dup = true;
+
+        let tracker = Arc::clone(&new.reporter.tracker);
+        thread::scope(|scope| {
+            // This lock stops the new connection between accepting its copy and recording it.
+            let _preempted = tracker.lock();
+            scope.spawn(|| new.handle_packet(Packet::Publish(resent)).unwrap());
+            let awaiting_rel = &session.awaiting_rel;
+            while awaiting_rel.try_lock().is_some_and(|ids| ids.is_empty()) {
+                thread::yield_now();
+            }
+            scope.spawn(|| old.handle_packet(Packet::Publish(original)).unwrap());
+            thread::sleep(Duration::from_millis(50));
+        });
+
+        recorder.finish().unwrap();
+        let mut connections = Vec::new();
+        for line in std::fs::read_to_string(file.path()).unwrap().lines() {
+            let entry: Entry = serde_json::from_str(line).unwrap();
+            if let Event::Received(message) = entry.event {
+                connections.push(message.connection);
+            }
+        }
+        assert_eq!(connections, [2, 1]);
     }
 }
