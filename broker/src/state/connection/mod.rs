@@ -231,6 +231,12 @@ impl Connection {
         }
     }
 
+    /// Whether the client has closed the connection and left no packet to handle. Must not be
+    /// called during a read of this connection, whose remaining packets are not in `input` yet.
+    pub(crate) fn is_at_eof(&self) -> bool {
+        self.input.is_empty() && self.socket.peek() == Peeked::Eof
+    }
+
     pub(crate) fn awaits_admission(&self) -> bool {
         self.pause == Some(PauseReason::AwaitingAdmission)
     }
@@ -244,9 +250,9 @@ impl Connection {
         if self.awaits_admission() {
             // Before its handshake, a client cannot have sent a packet.
             let awaits_handshake = !matches!(self.phase, Phase::Claiming(_));
-            return awaits_handshake || self.socket.peek() == Peeked::Eof;
+            return awaits_handshake || self.is_at_eof();
         }
-        matches!(self.phase, Phase::Authenticating(_)) && self.socket.peek() == Peeked::Eof
+        matches!(self.phase, Phase::Authenticating(_)) && self.is_at_eof()
     }
 
     /// The identity of the client before it has authenticated.
