@@ -1,11 +1,13 @@
 """Connects thousands of devices with persistent sessions from one thread."""
 
+import fcntl
 import math
 import random
 import select
 import socket
 import ssl
 import struct
+import termios
 import time
 from collections import deque
 
@@ -22,6 +24,11 @@ def connect_packet(device):
     properties = mqtt.encode_length(len(mqtt.NEVER_EXPIRES)) + mqtt.NEVER_EXPIRES
     client_id = mqtt.prefixed(f"device-{device}")
     return mqtt.encode_packet(mqtt.CONNECT << 4, header + properties + client_id)
+
+
+def undelivered_bytes(stream):
+    (count,) = struct.unpack("i", fcntl.ioctl(stream, termios.TIOCOUTQ, bytes(4)))
+    return count
 
 
 class Connection:
@@ -59,6 +66,16 @@ class Connection:
             return self.received[start], self.received[start + 1]
         except IndexError:
             return None
+
+    def close(self):
+        """Discards a CONNECT that TCP has not delivered yet.
+
+        The kernel would otherwise retransmit it for a minute, ahead of the close, and the device
+        would rightly take over its own next connection.
+        """
+        if self.has_sent and undelivered_bytes(self.socket):
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.socket.close()
 
 
 class Storm:
@@ -167,6 +184,6 @@ class Storm:
 
     def retry(self, connection):
         connection.is_pending = False
-        connection.socket.close()
+        connection.close()
         del self.connections[connection.descriptor]
         self.waiting.append((time.monotonic() + self.backoff, connection.device))
