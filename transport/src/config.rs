@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, VarInt};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::timing::Timing;
@@ -21,9 +20,6 @@ pub(crate) const PEER_WINDOW_BYTES: u32 = 64 << 20;
 /// Larger sends are dropped silently; quinn mistakes the loss for an MTU black hole and falls back
 /// to small datagrams permanently.
 pub(crate) const MAX_DATAGRAM_BYTES: u16 = 6_500;
-/// A node that stops receiving gets no acknowledgements. If its heartbeats filled the window, its
-/// last lease renewal would leave late, and delay its suspension.
-const INITIAL_CONGESTION_WINDOW_BYTES: u64 = 64 * 1024;
 /// Send and receive window of an incoming connection until the dialler has authenticated.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 const MAX_UNAUTHENTICATED_STREAMS: u32 = 2;
@@ -141,9 +137,6 @@ impl TransportConfig {
         // QUIC resends a lost handshake packet after three times this estimate. With the default,
         // that takes a second, which is most of the time allowed for a failover.
         quic.initial_rtt(self.timing.max_round_trip / 2);
-        let mut congestion = CubicConfig::default();
-        congestion.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
-        quic.congestion_controller_factory(Arc::new(congestion));
         quic.max_concurrent_bidi_streams(VarInt::from_u32(self.limits.max_streams))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None)

@@ -52,7 +52,7 @@ pub use endpoint::Transport;
 pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
-pub use lease::{Fitness, LeaseHolder, LeaseHost, SupportedLease, Supporter, Tally};
+pub use lease::{Fitness, LeaseHolder, LeaseHost, SupportedLease, Supporter, Tally, UptimeSample};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };

@@ -48,14 +48,19 @@ impl LeaseService {
         let mut supporter = self.supporter.lock();
         let now = Instant::now();
         match request {
-            LeaseRequest::Renew(lease) => {
+            LeaseRequest::Renew { lease, max_uptime } => {
                 supporter.record_contact(from, now);
+                let sent_by = supporter.sent_by(max_uptime, now);
                 let outcome = match lease {
-                    Some(lease) => supporter.renew(from, lease, stored_voters.as_ref(), now),
+                    Some(lease) => supporter.renew(from, lease, stored_voters.as_ref(), sent_by),
                     None => RenewalOutcome::Unavailable,
                 };
                 let voters = supporter.voters().iter().copied().collect();
-                LeaseResponse::Renewal { outcome, voters }
+                LeaseResponse::Renewal {
+                    outcome,
+                    voters,
+                    uptime: supporter.uptime(now),
+                }
             }
             LeaseRequest::Withdraw(mut leases) => {
                 leases.retain(|(node, id)| supporter.withdraw(*node, *id, now));

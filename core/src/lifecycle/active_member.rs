@@ -126,7 +126,8 @@ impl ActiveMember {
         let peer_sync = Arc::new(peer_sync);
         let origin = Origin { node, incarnation };
         let timing = context.settings.timing;
-        let supporter = Arc::new(Mutex::new(Supporter::new(origin, timing.lease())));
+        let supporter = Supporter::new(origin, timing.lease(), Instant::now());
+        let supporter = Arc::new(Mutex::new(supporter));
         let lease = Arc::new(LeaseHolder::new(timing, context.cluster_clock.clone()));
         let lease_observer = LeaseObserver {
             origin,

@@ -1,21 +1,28 @@
 //! The requests with which a node renews its lease, and the leader collects withdrawals. See
 //! `docs/design/liveness.md`.
 
+use std::time::Duration;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::lease::Lease;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::{Incarnation, NodeId, Revision};
 
-const REQUEST: Format = Format::new(*b"QLSQ", 1);
-const RESPONSE: Format = Format::new(*b"QLSA", 1);
+const REQUEST: Format = Format::new(*b"QLSQ", 2);
+const RESPONSE: Format = Format::new(*b"QLSA", 2);
 /// A message of this size can list every member.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// Asks for a promise. Without a lease, it only keeps the sender from being marked down.
-    Renew(Option<Lease>),
+    /// Asks for a promise.
+    Renew {
+        /// Without a lease, the request only keeps its sender from being marked down.
+        lease: Option<Lease>,
+        /// An upper bound on the core's uptime when the request was sent, if the sender has one.
+        max_uptime: Option<Duration>,
+    },
     /// From the leader: withdraw from those of these leases whose promises have run out.
     Withdraw(Vec<(NodeId, Revision)>),
 }
@@ -26,6 +33,8 @@ pub enum LeaseResponse {
         outcome: RenewalOutcome,
         /// The voters of the metadata group, as far as the core has applied it.
         voters: Vec<NodeId>,
+        /// How long the core had been running when it handled the request.
+        uptime: Duration,
     },
     Withdrawn {
         nodes: Vec<NodeId>,

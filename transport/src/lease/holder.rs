@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster_clock::{ClusterClock, aligned_delay};
+use crate::lease::drift::UptimeSample;
 use crate::lease::tally::Tally;
 
 /// Whether a node could use a lease.
@@ -167,6 +168,7 @@ impl LeaseHolder {
     ) {
         let retry_delay = self.timing.heartbeat_interval;
         let started_at = Instant::now();
+        let mut sample: Option<UptimeSample> = None;
         loop {
             let fitness = host.fitness();
             if fitness == Fitness::Hung {
@@ -177,14 +179,26 @@ impl LeaseHolder {
             let last_contact = responses.lock().all.confirmed_at().unwrap_or(started_at);
             let is_cut_off = last_contact.elapsed() > 2 * self.timing.lease();
             let may_renew = fitness == Fitness::Fit && lease.is_renewable() && !is_cut_off;
-            let request = LeaseRequest::Renew(may_renew.then_some(lease));
             let requested_at = Instant::now();
+            let request = LeaseRequest::Renew {
+                lease: may_renew.then_some(lease),
+                max_uptime: sample.map(|sample| sample.max_uptime(requested_at)),
+            };
             let interval = aligned_delay(self.clock.now(), self.timing.lease_renewal());
             let response = host.call(core, request, 2 * self.timing.lease()).await;
-            let Some(LeaseResponse::Renewal { outcome, voters }) = response else {
+            let Some(LeaseResponse::Renewal {
+                outcome,
+                voters,
+                uptime,
+            }) = response
+            else {
                 sleep_until(requested_at + retry_delay).await;
                 continue;
             };
+            sample = Some(UptimeSample {
+                requested_at,
+                uptime,
+            });
             let voters = BTreeSet::from_iter(voters);
             let (contact, promise) = {
                 let mut responses = responses.lock();

@@ -6,10 +6,12 @@
 //!
 //! See `docs/design/liveness.md` for the protocol and its invariants.
 
+mod drift;
 mod holder;
 mod supporter;
 mod tally;
 
+pub use drift::UptimeSample;
 pub use holder::{Fitness, LeaseHolder, LeaseHost};
 pub use supporter::{SupportedLease, Supporter};
 pub use tally::Tally;

@@ -13,12 +13,12 @@ use quorate_model::protocol::lease::RenewalOutcome;
 use quorate_model::state::ClusterState;
 use tokio::time::Instant;
 
-/// A promise outlasts the lease by one part in this many, which absorbs a difference in clock rates.
-const DRIFT_DIVISOR: u32 = 24;
+use crate::lease::drift::drift_margin;
 
 #[derive(Debug)]
 pub struct Supporter {
     origin: Origin,
+    started_at: Instant,
     /// How long a node that has just come up has for acquiring its first lease.
     startup_grace: Duration,
     /// Whether this core has applied the registration of its own incarnation. Until then, a
@@ -52,9 +52,10 @@ pub struct SupportedLease {
 }
 
 impl Supporter {
-    pub fn new(origin: Origin, startup_grace: Duration) -> Self {
+    pub fn new(origin: Origin, startup_grace: Duration, now: Instant) -> Self {
         Self {
             origin,
+            started_at: now,
             startup_grace,
             is_registered: false,
             revision: Revision::default(),
@@ -66,6 +67,18 @@ impl Supporter {
     /// Whether this core has run before, and no leader has registered it since.
     pub const fn is_restarting(&self) -> bool {
         self.origin.incarnation.get() > 1 && !self.is_registered
+    }
+
+    pub fn uptime(&self, now: Instant) -> Duration {
+        now - self.started_at
+    }
+
+    /// The latest time at which a renewal that arrives `now` can have been sent.
+    pub fn sent_by(&self, max_uptime: Option<Duration>, now: Instant) -> Instant {
+        match max_uptime {
+            Some(max_uptime) if max_uptime < self.uptime(now) => self.started_at + max_uptime,
+            _ => now,
+        }
     }
 
     pub const fn voters(&self) -> &BTreeSet<NodeId> {
@@ -114,13 +127,14 @@ impl Supporter {
     }
 
     /// Handles a renewal, even of a lease whose entry this core has yet to apply. `stored_voters` are
-    /// the voters of the last membership in this core's Raft log, unless that is joint.
+    /// the voters of the last membership in this core's Raft log, unless that is joint. The promise
+    /// runs from [`Self::sent_by`], so that a delayed renewal does not postpone a suspension.
     pub fn renew(
         &mut self,
         node: NodeId,
         lease: Lease,
         stored_voters: Option<&BTreeSet<NodeId>>,
-        now: Instant,
+        sent_by: Instant,
     ) -> RenewalOutcome {
         let Some(support) = self.nodes.get_mut(&node) else {
             return RenewalOutcome::Unavailable;
@@ -134,7 +148,7 @@ impl Supporter {
         if !self.is_registered || !are_voters_current || lease.duration_ms > MAX_LEASE_MS {
             return RenewalOutcome::Unavailable;
         }
-        support.promise(lease.duration(), now);
+        support.promise(lease.duration(), sent_by);
         RenewalOutcome::Promised
     }
 
@@ -165,9 +179,9 @@ impl Supporter {
 }
 
 impl NodeSupport {
-    fn promise(&mut self, duration: Duration, now: Instant) {
-        let margin = duration / DRIFT_DIVISOR;
-        self.promised_until = self.promised_until.max(now + duration + margin);
+    fn promise(&mut self, duration: Duration, from: Instant) {
+        let margin = drift_margin(duration);
+        self.promised_until = self.promised_until.max(from + duration + margin);
     }
 
     fn end_leases_through(&mut self, id: Revision) {

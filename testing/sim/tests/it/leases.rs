@@ -16,7 +16,7 @@ use quorate_model::ids::{ClusterId, Incarnation, NodeId, Origin, Revision, Seque
 use quorate_model::protocol::lease::RenewalOutcome;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
-use quorate_transport::{Supporter, Tally};
+use quorate_transport::{Supporter, Tally, UptimeSample};
 use tokio::time::Instant;
 
 /// A node is fenced before it is suspended or marked down, and stays so until it has a new lease.
@@ -27,12 +27,12 @@ const HOLDER: NodeId = NodeId::new(9);
 /// Submits the commands that a leader would, and never restarts.
 const PROPOSER: NodeId = NodeId::new(8);
 const LEASE_MS: u32 = 1_200;
-/// The holder's clock is 3% slower than those of the cores.
-const LEASE_IN_REAL_TIME: Duration = Duration::from_millis(1_236);
+/// The clocks of the cores run at this percentage of the holder's rate.
+const CORE_RATE_PERCENT: u32 = 103;
 const STEPS: usize = 150;
 
 /// Each step is given a random core.
-const ACTIONS: [fn(&mut World, usize); 12] = [
+const ACTIONS: [fn(&mut World, usize); 13] = [
     World::advance_time,
     World::renew,
     World::renew_with_all,
@@ -45,6 +45,7 @@ const ACTIONS: [fn(&mut World, usize); 12] = [
     World::change_voters,
     World::acquire,
     World::expire,
+    World::send_renewal,
 ];
 
 enum Entry {
@@ -68,11 +69,17 @@ struct Core {
     supporter: Supporter,
     state: ClusterState,
     stored_voters: BTreeSet<NodeId>,
+    /// What the holder knows about this core's uptime.
+    sample: Option<UptimeSample>,
+    /// When the holder sent the renewal that is on its way to this core.
+    requested_at: Option<Instant>,
 }
 
 struct World {
     rng: Rng,
+    /// The time on the clocks of the cores.
     now: Instant,
+    holder_now: Instant,
     log: Vec<Entry>,
     committed: ClusterState,
     cores: Vec<Core>,
@@ -99,7 +106,7 @@ pub(crate) fn run(seed: u64) -> Result<bool, String> {
         let action = *world.rng.pick(&actions);
         let core = world.rng.below(CORES as u64) as usize;
         action(&mut world, core);
-        if world.ended >= Some(world.lease.id) && world.deadline > Some(world.now) {
+        if world.ended >= Some(world.lease.id) && world.deadline > Some(world.holder_now) {
             let lease = world.lease.id;
             return Err(format!(
                 "the node serves under the ended lease {lease} at step {step}"
@@ -139,16 +146,20 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let voters = (1..=rng.between(1, 3)).map(NodeId::new);
+        let now = Instant::now();
         let ids = (1..=CORES as u64).map(NodeId::new);
         let cores = ids.clone().map(first_incarnation).map(|origin| Core {
             origin,
-            supporter: Supporter::new(origin, Duration::ZERO),
+            supporter: Supporter::new(origin, Duration::ZERO, now),
             state: ClusterState::new(seed),
             stored_voters: BTreeSet::new(),
+            sample: None,
+            requested_at: None,
         });
         let mut world = Self {
             rng,
-            now: Instant::now(),
+            now,
+            holder_now: now,
             log: vec![Entry::Voters(voters.collect())],
             committed: ClusterState::new(seed),
             cores: cores.collect(),
@@ -195,19 +206,37 @@ impl World {
     }
 
     fn advance_time(&mut self, _: usize) {
-        self.now += Duration::from_millis(*self.rng.pick(&[10, 400, 1_210, 1_300]));
+        let elapsed = Duration::from_millis(*self.rng.pick(&[10, 400, 1_210, 1_300]));
+        self.now += elapsed;
+        self.holder_now += elapsed * 100 / CORE_RATE_PERCENT;
+    }
+
+    /// The renewal arrives with the core's next `renew`.
+    fn send_renewal(&mut self, core: usize) {
+        self.cores[core].requested_at = Some(self.holder_now);
     }
 
     fn renew(&mut self, core: usize) {
         let core = &mut self.cores[core];
+        let requested_at = core.requested_at.take().unwrap_or(self.holder_now);
+        let max_uptime = core.sample.map(|sample| sample.max_uptime(requested_at));
+        let sent_by = core.supporter.sent_by(max_uptime, self.now);
         let stored_voters = Some(&core.stored_voters);
         let outcome = core
             .supporter
-            .renew(HOLDER, self.lease, stored_voters, self.now);
+            .renew(HOLDER, self.lease, stored_voters, sent_by);
+        let uptime = core.supporter.uptime(self.now);
+        core.sample = Some(UptimeSample {
+            requested_at,
+            uptime,
+        });
         if outcome == RenewalOutcome::Promised {
             let voters = core.supporter.voters().clone();
-            self.tally.record(core.origin.node, voters, self.now);
-            let extended = self.tally.confirmed_at().map(|at| at + LEASE_IN_REAL_TIME);
+            self.tally.record(core.origin.node, voters, requested_at);
+            let extended = self
+                .tally
+                .confirmed_at()
+                .map(|at| at + self.lease.duration());
             self.deadline = self.deadline.max(extended);
         }
     }
@@ -260,7 +289,7 @@ impl World {
     fn restart(&mut self, core: usize) {
         let core = &mut self.cores[core];
         core.origin.incarnation = core.origin.incarnation.next();
-        core.supporter = Supporter::new(core.origin, Duration::ZERO);
+        core.supporter = Supporter::new(core.origin, Duration::ZERO, self.now);
         core.supporter.observe(&core.state, self.now);
     }
 
@@ -323,6 +352,25 @@ fn assert_seeds_pass(count: u64) {
     let is_suspended = |seed: &u64| run(*seed).unwrap_or_else(|error| panic!("{seed}: {error}"));
     let suspensions = (0..count).filter(is_suspended).count() as u64;
     assert!(suspensions > count / 10, "{suspensions}");
+}
+
+#[test]
+fn delay_of_a_renewal_does_not_lengthen_its_promise() {
+    let promised_uptime = |delay_ms| {
+        let mut world = World::new(0);
+        world.renew(0);
+        world.now += Duration::from_millis(500);
+        world.holder_now += Duration::from_millis(500);
+        world.send_renewal(0);
+        world.now += Duration::from_millis(delay_ms);
+        world.renew(0);
+        let supporter = &world.cores[0].supporter;
+        let promised_until = supporter.leases().next().unwrap().promised_until;
+        supporter.uptime(promised_until).as_millis()
+    };
+    assert_eq!(promised_uptime(0), 1_750);
+    assert_eq!(promised_uptime(100), 1_770);
+    assert_eq!(promised_uptime(700), 1_770);
 }
 
 #[test]

@@ -67,6 +67,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("LeaseFromNewestRenewal", Leases, &[FENCED_FIRST]),
     ("MixedVoters", Leases, &[FENCED_FIRST]),
     ("NoDriftMargin", Leases, &[FENCED_FIRST]),
+    ("NoUptimeMargin", Leases, &[FENCED_FIRST]),
     ("EarlyWithdrawal", Leases, &[FENCED_FIRST]),
     ("RenewAfterWithdrawal", Leases, &[FENCED_FIRST]),
     ("RenewEndedLease", Leases, &[FENCED_FIRST]),
