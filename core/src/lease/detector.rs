@@ -45,7 +45,8 @@ pub(crate) struct FailureDetector {
     led_at: Instant,
     /// No node is suspended before this time, because an outage has just ended.
     grace_until: Instant,
-    /// For how long this leader has watched each suspended node without hearing from it.
+    /// For how long this leader has watched each suspended node without hearing from it. During the
+    /// grace period, it watches all nodes.
     silences: BTreeMap<NodeId, Duration>,
 }
 

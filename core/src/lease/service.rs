@@ -50,9 +50,10 @@ impl LeaseService {
         match request {
             LeaseRequest::Renew { lease, max_uptime } => {
                 supporter.record_contact(from, now);
-                let sent_by = supporter.sent_by(max_uptime, now);
                 let outcome = match lease {
-                    Some(lease) => supporter.renew(from, lease, stored_voters.as_ref(), sent_by),
+                    Some(lease) => {
+                        supporter.renew(from, lease, max_uptime, stored_voters.as_ref(), now)
+                    }
                     None => RenewalOutcome::Unavailable,
                 };
                 let voters = supporter.voters().iter().copied().collect();

@@ -21,7 +21,8 @@ pub struct UptimeSample {
 }
 
 impl UptimeSample {
-    /// An upper bound on the core's uptime. It survives a restart, which only lowers the uptime.
+    /// An upper bound on the core's uptime. It also holds for a later run of that core, whose
+    /// uptime is lower. An earlier run has ended, and handles no request.
     pub fn max_uptime(self, now: Instant) -> Duration {
         let elapsed = now - self.requested_at;
         let margin = drift_margin(elapsed);

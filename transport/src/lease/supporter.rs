@@ -73,12 +73,16 @@ impl Supporter {
         now - self.started_at
     }
 
-    /// The latest time at which a renewal that arrives `now` can have been sent.
-    pub fn sent_by(&self, max_uptime: Option<Duration>, now: Instant) -> Instant {
-        match max_uptime {
-            Some(max_uptime) if max_uptime < self.uptime(now) => self.started_at + max_uptime,
-            _ => now,
-        }
+    /// When the promise for a renewal begins: at the latest time at which it can have been sent, so
+    /// that its delay does not postpone a suspension.
+    fn promise_start(&self, lease: Lease, max_uptime: Option<Duration>, now: Instant) -> Instant {
+        let Some(max_uptime) = max_uptime else {
+            return now;
+        };
+        let delay = self.uptime(now).saturating_sub(max_uptime);
+        // This core may have been paused, so the rest of the promise must allow for another renewal.
+        let max_delay = lease.duration() * 3 / 4;
+        now - delay.min(max_delay)
     }
 
     pub const fn voters(&self) -> &BTreeSet<NodeId> {
@@ -127,15 +131,16 @@ impl Supporter {
     }
 
     /// Handles a renewal, even of a lease whose entry this core has yet to apply. `stored_voters` are
-    /// the voters of the last membership in this core's Raft log, unless that is joint. The promise
-    /// runs from [`Self::sent_by`], so that a delayed renewal does not postpone a suspension.
+    /// the voters of the last membership in this core's Raft log, unless that is joint.
     pub fn renew(
         &mut self,
         node: NodeId,
         lease: Lease,
+        max_uptime: Option<Duration>,
         stored_voters: Option<&BTreeSet<NodeId>>,
-        sent_by: Instant,
+        now: Instant,
     ) -> RenewalOutcome {
+        let promise_start = self.promise_start(lease, max_uptime, now);
         let Some(support) = self.nodes.get_mut(&node) else {
             return RenewalOutcome::Unavailable;
         };
@@ -148,7 +153,7 @@ impl Supporter {
         if !self.is_registered || !are_voters_current || lease.duration_ms > MAX_LEASE_MS {
             return RenewalOutcome::Unavailable;
         }
-        support.promise(lease.duration(), sent_by);
+        support.promise(lease.duration(), promise_start);
         RenewalOutcome::Promised
     }
 

@@ -115,7 +115,7 @@ impl AdmissionHandler<'_> {
         if self.turn.is_fenced() {
             return None;
         }
-        // A connection that has closed since the last poll is skipped, and the next poll ends it.
+        // A connection that has closed since the last poll leaves the queue. The next poll ends it.
         let is_at_eof = |key| self.connections.get(key).is_some_and(Connection::is_at_eof);
         let is_waiting = |key| is_waiting(self.connections, key) && !is_at_eof(key);
         self.waiting

@@ -220,11 +220,10 @@ impl World {
         let core = &mut self.cores[core];
         let requested_at = core.requested_at.take().unwrap_or(self.holder_now);
         let max_uptime = core.sample.map(|sample| sample.max_uptime(requested_at));
-        let sent_by = core.supporter.sent_by(max_uptime, self.now);
         let stored_voters = Some(&core.stored_voters);
         let outcome = core
             .supporter
-            .renew(HOLDER, self.lease, stored_voters, sent_by);
+            .renew(HOLDER, self.lease, max_uptime, stored_voters, self.now);
         let uptime = core.supporter.uptime(self.now);
         core.sample = Some(UptimeSample {
             requested_at,
@@ -355,7 +354,7 @@ fn assert_seeds_pass(count: u64) {
 }
 
 #[test]
-fn delay_of_a_renewal_does_not_lengthen_its_promise() {
+fn promise_runs_from_when_a_delayed_renewal_was_sent() {
     let promised_uptime = |delay_ms| {
         let mut world = World::new(0);
         world.renew(0);
@@ -371,6 +370,8 @@ fn delay_of_a_renewal_does_not_lengthen_its_promise() {
     assert_eq!(promised_uptime(0), 1_750);
     assert_eq!(promised_uptime(100), 1_770);
     assert_eq!(promised_uptime(700), 1_770);
+    // The core may have been paused, so the node gets the time to renew again.
+    assert_eq!(promised_uptime(1_800), 500 + 1_800 + 350);
 }
 
 #[test]
