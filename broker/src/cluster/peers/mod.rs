@@ -112,6 +112,9 @@ impl Peers {
             .write()
             .retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
+        for (node, sender) in self.inner.senders.read().iter() {
+            sender.set_peer_suspended(view.is_suspended(*node));
+        }
         self.check_for_lost_hints(view);
         if let Some(broker) = self.inner.broker() {
             broker.mailboxes.broadcast(|| ReactorEvent::MembersChanged);

@@ -40,6 +40,9 @@ const MAX_HINT_BYTES: usize = 64 * 1024 * 1024;
 /// A lane is stalled after this many ticks without an ack. Counting ticks instead of reading the
 /// clock keeps a node that was itself paused from blaming its peers.
 const STALL_TICKS: u8 = 5;
+/// The same for a suspended peer, which has probably failed. A takeover that has waited for an
+/// election cannot wait long for its will as well. Two ticks span at least one whole interval.
+const SUSPENDED_STALL_TICKS: u8 = 2;
 /// A tick in which a busy link has sent this much does not count: its batches are large, and still
 /// on their way.
 const PROGRESS_BYTES: u64 = 16 * 1024;
@@ -152,6 +155,7 @@ struct State {
     is_relayed: bool,
     /// Whether any lane is stalled.
     is_stalled: bool,
+    is_peer_suspended: bool,
     hint_record: HintRecord,
     window: LinkWindow,
     /// The incarnation of this node that the buffered batches date from.
@@ -496,6 +500,10 @@ impl PeerSender {
         self.state.lock().busy_period()
     }
 
+    pub(crate) fn set_peer_suspended(&self, is_suspended: bool) {
+        self.state.lock().is_peer_suspended = is_suspended;
+    }
+
     pub(crate) fn set_relayed(&self, is_relayed: bool) {
         self.state.lock().is_relayed = is_relayed;
     }
@@ -548,8 +556,13 @@ impl State {
     }
 
     fn has_stalled_lane(&self) -> bool {
+        let stall_ticks = if self.is_peer_suspended {
+            SUSPENDED_STALL_TICKS
+        } else {
+            STALL_TICKS
+        };
         let mut lanes = self.lanes.values();
-        lanes.any(|lane| lane.idle_ticks >= STALL_TICKS)
+        lanes.any(|lane| lane.idle_ticks >= stall_ticks)
     }
 
     fn condition(&self) -> Condition {
@@ -859,6 +872,22 @@ mod tests {
         sender.on_reported(true);
         assert_eq!(receive_ack(&sender, 0, 4).acked[&REACTOR_0], [waiter(4)]);
         assert!(sender.is_settled());
+    }
+
+    #[test]
+    fn link_to_a_suspended_peer_stalls_after_one_interval_without_an_ack() {
+        let sender = new_sender();
+        sender.set_peer_suspended(true);
+        for index in [1, 2] {
+            sender
+                .send(REACTOR_0, batch(1), vec![waiter(index)])
+                .unwrap();
+        }
+        take_batches(&sender);
+        assert_eq!(sender.tick(0).1, None);
+        receive_ack(&sender, 0, 1);
+        assert_eq!(sender.tick(0).1, None);
+        assert_eq!(sender.tick(0).1, Some(HintStatus::Held));
     }
 
     #[test]

@@ -31,12 +31,13 @@ fn seeds_hold_invariants_and_are_deterministic() {
 /// while a message waits behind a retained one. In the third, a client leaves a core that has just
 /// handed over its leadership because of its slow disk. In the fourth and fifth, a connection
 /// between nodes loses its first packet. In the sixth, a client disconnects while all cores restart.
-/// In the seventh, a node's copy of a session expires during its client's claim.
+/// In the seventh, a node's copy of a session expires during its client's claim. In the eighth, a
+/// takeover waits for an election, and then its will has a subscriber on the failed leader.
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
 fn seeds_of_past_failures_pass() {
     for seed in [
-        651_225, 651_866, 672_235, 672_999, 673_390, 674_055, 675_057,
+        651_225, 651_866, 672_235, 672_999, 673_390, 674_055, 675_057, 677_145,
     ] {
         assert_seeds_pass(seed..=seed, FullClusterPlan::new);
     }
