@@ -380,7 +380,11 @@ impl IndexedHistory {
                 }
             }
             (Operation::Publish(id), _) => {
-                if let Some(sent) = self.messages.get_mut(id) {
+                // A connection that was taken over can acknowledge a message long after its
+                // retransmission has been acknowledged on the new one.
+                if let Some(sent) = self.messages.get_mut(id)
+                    && !sent.is_last_transmission_acknowledged()
+                {
                     // A QoS 0 publish completes without an acknowledgement from the broker.
                     sent.acknowledged_at = Some(at).filter(|_| sent.message.qos > 0);
                     sent.acknowledgement_sequence = self.operations_succeeded;

@@ -104,6 +104,13 @@ pub struct SentMessage {
     pub retransmitted_at: Option<Micros>,
 }
 
+impl SentMessage {
+    pub(super) fn is_last_transmission_acknowledged(&self) -> bool {
+        let last_sent_at = self.retransmitted_at.unwrap_or(self.sent_at);
+        self.acknowledged_at.is_some_and(|at| at > last_sent_at)
+    }
+}
+
 /// A SUBSCRIBE for one filter, and when its SUBACK granted it.
 #[derive(Debug)]
 pub struct SubscribeRequest {

@@ -291,6 +291,25 @@ mod tests {
     }
 
     #[test]
+    fn retransmission_ends_with_its_first_acknowledgement() {
+        let violations = |delay_ms: Micros| {
+            cluster(&[("rep2", Unreachable)])
+                .publish(2, "m1", "stored", 1)
+                .resume(3, "device", "rep1")
+                .retransmit(3, "m1")
+                .wait(delay_ms * 1_000)
+                .acknowledge("m1")
+                .wait(5_000_000)
+                .heal()
+                .acknowledge("m1")
+                .finish()
+                .violations(check)
+        };
+        assert_eq!(violations(30), 0);
+        assert_eq!(violations(3_000), 1);
+    }
+
+    #[test]
     fn only_own_node_lost_majority_and_degraded_network_lift_the_limit() {
         let majority: Faults<'_> = &[("core1", Crash), ("core2", Unreachable)];
         assert!(!is_late(&[("rep1", Unreachable)], "plain", 20_000));
