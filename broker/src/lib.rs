@@ -41,7 +41,7 @@ pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use internode::control_plane::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, CatchUpCallback, Committed, ControlPlane,
-    ProposalCallback, ReadCallback, Unavailable, WriteCallback,
+    ObjectCallback, ProposalCallback, ReadCallback, Unavailable, WriteCallback,
 };
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};

@@ -62,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) max_sessions_warning: LogThrottle,
     pub(crate) denial_notice: LogThrottle,
     pub(crate) reserved_prefix_warning: LogThrottle,
+    pub(crate) stream_gap_warning: LogThrottle,
 }
 
 impl Shared {
@@ -135,6 +136,7 @@ impl Shared {
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),
             reserved_prefix_warning: LogThrottle::default(),
+            stream_gap_warning: LogThrottle::default(),
         }
     }
 

@@ -50,6 +50,8 @@ impl CoreMetrics {
 #[derive(Debug, Clone)]
 pub struct ShardMetrics {
     pub shard: u8,
+    /// Whether this is the object shard, to which `sessions.max_log_bytes` does not apply.
+    pub stores_objects: bool,
     pub raft: CoreMetrics,
     /// The offsets that have not been trimmed. Compaction leaves gaps in them.
     pub offsets: Range<Offset>,

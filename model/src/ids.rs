@@ -78,6 +78,17 @@ integer_newtype! {
     Offset(u64), "{}"
 }
 integer_newtype! {
+    /// The position of a message in a stream. A stream's offsets start at 0, and are consecutive
+    /// except across a restore.
+    StreamOffset(u64), "{}"
+}
+
+integer_newtype! {
+    /// Identifies a stream or queue, even among successive ones with the same name.
+    ObjectId(u64), "{}"
+}
+
+integer_newtype! {
     /// Uniquely identifies a persistent session, even among successive sessions of one client.
     SessionId(u64), "{:x}"
 }

@@ -13,6 +13,7 @@
 //! - `packed`: compact tables, for the rows that grow with the number of clients.
 //! - `quota`: the configurable limits on what clients store.
 //! - `topic`: topic names and filters, and filter matching.
+//! - `object`: the definitions of streams and queues.
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `session`: client ownership, persistent sessions, wills and client events.
@@ -21,7 +22,7 @@
 //! - `cluster`: members, join tokens, CAs, bans, shard placement and the membership rules.
 //! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
 //! - `protocol`: messages between nodes.
-//! - `message_log`: the state machine of a shard of the message log for persistent sessions.
+//! - `message_log`: the state machine of a shard of the message log.
 
 mod digest;
 mod packed;
@@ -43,6 +44,7 @@ pub mod histogram;
 pub mod ids;
 pub mod limits;
 pub mod message_log;
+pub mod object;
 pub mod quota;
 pub mod retained;
 pub mod session;

@@ -108,6 +108,7 @@ pub enum Resource {
     RetainedMessages,
     ComplexShapes,
     ClientsPerPrincipal,
+    DelayedBytes,
 }
 
 /// Which of the limits on a resource was reached.
@@ -122,7 +123,7 @@ pub enum Scope {
 
 impl Resource {
     /// In the order of the discriminants.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::RouteBytes,
         Self::SessionBytes,
         Self::WillBytes,
@@ -130,6 +131,7 @@ impl Resource {
         Self::RetainedMessages,
         Self::ComplexShapes,
         Self::ClientsPerPrincipal,
+        Self::DelayedBytes,
     ];
 
     /// The key in the `[quotas]` section, without its prefix `max_`.
@@ -142,6 +144,7 @@ impl Resource {
             Self::RetainedMessages => "retained_messages",
             Self::ComplexShapes => "complex_shapes",
             Self::ClientsPerPrincipal => "clients_per_principal",
+            Self::DelayedBytes => "delayed_bytes",
         }
     }
 }

@@ -27,6 +27,7 @@ pub struct Quotas {
     pub will_bytes: u64,
     pub retained_bytes: u64,
     pub retained_messages: u64,
+    pub delayed_bytes: u64,
     pub complex_shapes: u64,
     pub clients_per_principal: u64,
     pub principal_percent: u64,
@@ -49,6 +50,7 @@ impl Quotas {
         will_bytes: 2 * GIB,
         retained_bytes: GIB,
         retained_messages: u64::MAX,
+        delayed_bytes: GIB,
         complex_shapes: 256,
         clients_per_principal: u64::MAX,
         principal_percent: 75,
@@ -63,6 +65,7 @@ impl Quotas {
             Resource::WillBytes => self.will_bytes,
             Resource::RetainedBytes => self.retained_bytes,
             Resource::RetainedMessages => self.retained_messages,
+            Resource::DelayedBytes => self.delayed_bytes,
             Resource::ComplexShapes => self.complex_shapes,
             Resource::ClientsPerPrincipal => self.clients_per_principal,
         }

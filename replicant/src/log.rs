@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead, LogReply,
-    LogRequest, ShardCommand, ShardReply, TailMessages, Urgency,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogLayout, LogRead,
+    LogReply, LogRequest, ShardCommand, ShardReply, TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::timing::Timing;
@@ -65,6 +66,18 @@ impl MessageLog {
         self.client
             .fetch_group(self, GroupFetchRequest { origin, fetch })
             .await
+    }
+
+    pub(crate) async fn read_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, FeedRefusal> {
+        let shard = self
+            .view
+            .read(|view| view.log_layout().map(LogLayout::object_shard));
+        let no_view = || FeedRefusal::unavailable("this node has not loaded the cluster state");
+        let shard = shard.flatten().ok_or_else(no_view)?;
+        self.client.read_objects(self, shard, request).await
     }
 
     fn transport(&self) -> Result<Transport, FeedRefusal> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
     TailMessages, Urgency,
@@ -207,6 +208,14 @@ impl Replicant {
     /// Fetches messages for this node's members of a shared subscription.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, FeedRefusal> {
         self.log.fetch_group(fetch).await
+    }
+
+    /// Reads streams, queues or the delayed messages.
+    pub async fn read_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, FeedRefusal> {
+        self.log.read_objects(request).await
     }
 
     /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the

@@ -13,6 +13,9 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// Called, also with the view locked, when users, rules or bans may have changed.
     fn access_changed(&self, view: &ClusterView);
 
+    /// The same for streams and queues.
+    fn catalog_changed(&self, _view: &ClusterView) {}
+
     /// Passes notices to the broker, which carries them out before it uses a later lease.
     fn notices(&self, notices: Vec<Notice>);
 

@@ -93,6 +93,7 @@ impl View {
             }
             self.update_members(replica.view(), local_node);
             self.observer.access_changed(replica.view());
+            self.observer.catalog_changed(replica.view());
             current.replace(replica)
         };
         if let Some(previous) = previous
@@ -163,6 +164,9 @@ impl View {
             }
             for node in effects.removed {
                 self.directory.mark_removed(node);
+            }
+            if effects.catalog_changed {
+                self.observer.catalog_changed(replica.view());
             }
             if effects.access_changed {
                 self.observer.access_changed(replica.view());

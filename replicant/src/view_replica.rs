@@ -39,6 +39,7 @@ pub(crate) struct UpdateEffects {
     pub(crate) members_changed: bool,
     pub(crate) removed: Vec<NodeId>,
     pub(crate) access_changed: bool,
+    pub(crate) catalog_changed: bool,
 }
 
 /// Reassembles the changes of a Raft entry that is too large for one update and so arrives in
@@ -107,6 +108,7 @@ impl ViewReplica {
             for change in feed::decode_changes(encoded)? {
                 effects.members_changed |= change.affects_members();
                 effects.access_changed |= change.affects_access();
+                effects.catalog_changed |= change.affects_catalog();
                 if let Change::MemberRemoved { node } = &change {
                     effects.removed.push(*node);
                 }

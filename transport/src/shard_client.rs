@@ -17,6 +17,7 @@ use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Origin};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, LogRead, LogReply,
     LogRequest, LogResponse, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand, ShardOutcome,
@@ -447,6 +448,24 @@ impl ShardClient {
         }
     }
 
+    pub async fn read_objects(
+        &self,
+        cores: &impl LogCores,
+        shard: u8,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, FeedRefusal> {
+        let hedge = match request {
+            ObjectRequest::Seek(..) | ObjectRequest::Stats(_) => RECENT_READ_HEDGE,
+            ObjectRequest::Read(_) | ObjectRequest::List(_) => READ_HEDGE,
+        };
+        let request = LogRequest::Objects { shard, request };
+        let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);
+        match response.await? {
+            LogResponse::Objects(response) => Ok(response),
+            _ => Err(unexpected_response()),
+        }
+    }
+
     pub async fn size(&self, cores: &impl LogCores, shard: u8) -> Result<ShardSize, FeedRefusal> {
         let request = LogRequest::Size { shard };
         let response = self.call(cores, &request, Some(END_OFFSET_HEDGE), READ_TIMEOUT);
@@ -595,7 +614,10 @@ fn merge_arrived(messages: &mut TailMessages, replies: &mut PushedReplies, leade
 /// committed.
 fn needs_newest(request: &LogRequest) -> bool {
     match request {
-        LogRequest::Read(_) | LogRequest::FetchGroup(_) | LogRequest::Backlogs(_) => true,
+        LogRequest::Read(_)
+        | LogRequest::FetchGroup(_)
+        | LogRequest::Backlogs(_)
+        | LogRequest::Objects { .. } => true,
         LogRequest::CatchUp(read) => read.depth == ReadDepth::Recent,
         _ => false,
     }

@@ -116,7 +116,8 @@ impl RevocationHandler<'_> {
             entry.filters.shared().cloned().collect()
         };
         let mut may_receive_all = reviews_all;
-        for filter in filters {
+        // The subscriptions to streams and queues have a review of their own.
+        for filter in filters.into_iter().filter(|filter| !filter.is_for_object()) {
             let subscription = self.shared.router.read().subscription(addr, &filter);
             // A subscription that is not in the router is still suspended.
             let Some(subscription) = subscription else {

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use quorate_model::ids::{NodeId, Offset};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, ShardReply,
     TailMessages,
@@ -23,6 +24,7 @@ use crate::util::Clock;
 use crate::util::ids::ReactorNumber;
 
 pub(crate) struct LogClient {
+    /// The session shards, and then the object shard, whose tail is never started.
     shards: OnceLock<Box<[LogShard]>>,
     /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
     /// then, publishing skips the check for them.
@@ -33,6 +35,8 @@ pub(crate) struct LogClient {
     local_node: RwLock<Option<NodeId>>,
     /// The cost of the messages that this node holds for its members of logged groups.
     leased_bytes: Arc<AtomicU64>,
+    /// The same for its consumers of queues.
+    leased_object_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
     mailboxes: Arc<Mailboxes>,
     clock: Clock,
@@ -67,29 +71,50 @@ impl LogClient {
             has_early_clients: AtomicBool::new(false),
             local_node: RwLock::default(),
             leased_bytes: Arc::default(),
+            leased_object_bytes: Arc::default(),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
             clock,
         }
     }
 
-    /// Returns the shards, creating their local state on first use. `None` while this node's view
-    /// has no message log.
+    /// Returns the session shards, creating the local state of all shards on first use. `None` while
+    /// this node's view has no message log.
     pub(crate) fn open(&self) -> Option<&[LogShard]> {
-        if let Some(shards) = self.shards.get() {
-            return Some(shards);
+        if self.shards.get().is_none() {
+            let mut session_shards = 0;
+            self.control.view(&mut |view| {
+                session_shards = view.log_layout().map_or(0, LogLayout::session_shard_count);
+            });
+            if session_shards == 0 {
+                return None;
+            }
+            self.shards
+                .get_or_init(|| (0..=session_shards).map(|_| LogShard::default()).collect());
         }
-        let mut shard_count = 0;
-        self.control.view(&mut |view| {
-            shard_count = view.log_layout().map_or(0, LogLayout::shard_count);
-        });
-        let create_shards = || (0..shard_count).map(|_| LogShard::default()).collect();
-        (shard_count > 0).then(|| &**self.shards.get_or_init(create_shards))
+        Some(self.shards())
     }
 
-    /// Returns the shards; empty until `open` has succeeded.
+    /// Returns the session shards; empty until `open` has succeeded.
     pub(crate) fn shards(&self) -> &[LogShard] {
+        self.all_shards()
+            .split_last()
+            .map_or(&[], |(_, session_shards)| session_shards)
+    }
+
+    /// Includes the object shard.
+    pub(crate) fn all_shards(&self) -> &[LogShard] {
         self.shards.get().map_or(&[], |shards| shards)
+    }
+
+    /// Any shard. The log must be open.
+    pub(crate) fn shard(&self, number: u8) -> &LogShard {
+        &self.all_shards()[usize::from(number)]
+    }
+
+    /// Opens the log if necessary.
+    pub(crate) fn object_shard(&self) -> Option<u8> {
+        self.open().map(|session_shards| session_shards.len() as u8)
     }
 
     pub(crate) fn mark_used(&self) {
@@ -141,13 +166,15 @@ impl LogClient {
 
     /// Returns whether no write is queued or in flight.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.shards().iter().all(|shard| shard.writer.is_empty())
+        self.all_shards()
+            .iter()
+            .all(|shard| shard.writer.is_empty())
     }
 
     /// Sends the next queued batch of each shard that has no write in flight. Returns the time at
     /// which to call this again for the batches that linger.
     pub(crate) fn write(self: &Arc<Self>) -> MonotonicTime {
-        let shards = self.shards();
+        let shards = self.all_shards();
         if shards.is_empty() {
             return MonotonicTime::NEVER;
         }
@@ -184,7 +211,7 @@ impl LogClient {
             Ok(replies) => !replies.iter().any(is_rejected),
             Err(_) => false,
         };
-        let log_shard = &self.shards()[usize::from(shard)];
+        let log_shard = self.shard(shard);
         if is_written {
             log_shard.completed_writes.fetch_add(1, Ordering::Relaxed);
         } else {
@@ -305,6 +332,24 @@ impl LogClient {
 
     pub(crate) fn leased_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.leased_bytes)
+    }
+
+    pub(crate) fn leased_object_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.leased_object_bytes)
+    }
+
+    /// Posts the response, or `None` after a failure, to the reactor as the event that `to_event` makes.
+    pub(crate) fn read_objects(
+        &self,
+        reactor: ReactorNumber,
+        request: ObjectRequest,
+        to_event: impl FnOnce(Option<ObjectResponse>) -> ReactorEvent + Send + 'static,
+    ) {
+        let mailboxes = Arc::clone(&self.mailboxes);
+        let done = move |response: Result<ObjectResponse, Unavailable>| {
+            mailboxes[reactor.index()].push(to_event(response.ok()));
+        };
+        self.control.read_objects(request, Box::new(done));
     }
 
     /// Sends a report or a poll for a reactor's groups. The response arrives in its mailbox.

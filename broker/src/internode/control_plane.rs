@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
     TailMessages, Urgency,
@@ -68,6 +69,11 @@ pub trait ControlPlane: Send + Sync + 'static {
         done(Err(no_log_error()));
     }
 
+    /// Reads or searches a stream, then calls `done` from any thread.
+    fn read_objects(&self, _request: ObjectRequest, done: ObjectCallback) {
+        done(Err(no_log_error()));
+    }
+
     /// Sends a report or a poll for the shared subscriptions of one reactor to a shard's leader,
     /// then calls `done` from any thread.
     fn fetch_for_group(&self, _fetch: GroupFetch, done: AssignmentCallback) {
@@ -92,6 +98,9 @@ pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + S
 
 /// Receives the result of [`ControlPlane::fetch_for_group`]: the assignments, oldest first.
 pub type AssignmentCallback = Box<dyn FnOnce(Result<Vec<Assignment>, Unavailable>) + Send>;
+
+/// Receives the result of [`ControlPlane::read_objects`].
+pub type ObjectCallback = Box<dyn FnOnce(Result<ObjectResponse, Unavailable>) + Send>;
 
 /// Receives the outcome of a proposal.
 pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;

@@ -89,7 +89,7 @@ pub(crate) fn refuses_prefix(
         tracing::warn!(
             ?client,
             prefix,
-            "refused a topic: this prefix is not supported"
+            "refused a topic: this prefix is reserved, and cannot be used here"
         );
     }
     true

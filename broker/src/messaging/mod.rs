@@ -2,6 +2,7 @@
 //!
 //! - `subscribe` handles SUBSCRIBE and UNSUBSCRIBE.
 //! - `publish` admits a message, plans where it goes, and acknowledges it.
+//! - `objects` serves the subscriptions to streams and queues.
 //! - `persistent` appends messages to the message log and delivers them from it.
 //! - `retained` stores retained messages and replays them to new subscriptions.
 //! - `forwarding` passes messages to and from other nodes.
@@ -11,6 +12,7 @@
 pub(crate) mod authorization;
 pub(crate) mod delivery;
 pub(crate) mod forwarding;
+pub(crate) mod objects;
 pub(crate) mod persistent;
 pub(crate) mod publish;
 pub(crate) mod retained;

@@ -131,7 +131,7 @@ impl Monitor {
     }
 
     fn check_log(&mut self, elapsed: Duration, conditions: &mut Vec<Condition>) {
-        let log_shards = self.shared.log.shards();
+        let log_shards = self.shared.log.all_shards();
         self.shards.resize(log_shards.len(), Default::default());
         // A fenced node suspends delivery on purpose, and is reported as fenced.
         let is_serving = self.shared.lease.is_valid_at(self.shared.clock.now());

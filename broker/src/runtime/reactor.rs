@@ -23,6 +23,8 @@ use std::{io, mem};
 
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Offset, Revision};
+use quorate_model::message_log::FetchedMessage;
+use quorate_model::message_log::objects::{StreamBatch, StreamPart, StreamPosition};
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
@@ -50,6 +52,9 @@ use crate::internode::peers::{ReceivedBatch, read_entries_while};
 use crate::internode::proposals::{Continuation, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{DeferredBatches, ForwardHandler, Forwarder};
+use crate::messaging::objects::{
+    ObjectHandler, ObjectSubscribers, QueueHandler, Queues, StreamHandler, Streams,
+};
 use crate::messaging::persistent::{
     AddressedMessage, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
     LogReader, ReadHandler,
@@ -59,7 +64,7 @@ use crate::messaging::retained::{ReplayHandler, Replays};
 use crate::messaging::subscribe::{self, SubscribeHandler, Subscriptions};
 use crate::shared::Shared;
 use crate::state::connection::{Connections, PauseReason, Received, Resource, key_for_token};
-use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
+use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient, StreamReadId};
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
@@ -103,6 +108,9 @@ pub(crate) struct Reactor {
     checkpoints: Checkpoints,
     log_reader: LogReader,
     groups: GroupConsumers,
+    streams: Streams,
+    queues: Queues,
+    object_subscribers: ObjectSubscribers,
     publishes: Publishes,
     subscriptions: Subscriptions,
     deferred_batches: DeferredBatches,
@@ -183,6 +191,9 @@ impl Reactor {
             checkpoints: Checkpoints::default(),
             log_reader: LogReader::default(),
             groups: GroupConsumers::default(),
+            streams: Streams::new(),
+            queues: Queues::new(&shared),
+            object_subscribers: ObjectSubscribers::default(),
             publishes: Publishes::new(),
             subscriptions: Subscriptions::default(),
             deferred_batches: DeferredBatches::default(),
@@ -281,6 +292,9 @@ impl Reactor {
         for key in self.connections.take_woken() {
             self.drain_packet_queue(key);
         }
+        self.advance_object_sweep();
+        self.queue_handler().advance();
+        self.run_effects();
         for session in self.delivery.take_overflowed() {
             self.evict(session, Loss::QueueFull);
         }
@@ -297,6 +311,8 @@ impl Reactor {
         self.send_queued();
         self.log_reader
             .start_catch_up_reads(self.turn.reactor(), &self.shared);
+        self.collect_stream_acks();
+        self.stream_handler().start_reads();
         // Connections move last, when nothing else refers to them.
         self.connections.migrate(|owner, connection| {
             let event = ReactorEvent::MigratedConnection(Box::new(connection));
@@ -337,6 +353,8 @@ impl Reactor {
             || self.sessions.has_due_announcements()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
+            || self.object_subscribers.is_sweeping()
+            || self.queues.has_work()
             || self.wake_ups.is_active()
             || self.has_due_hangups()
             || self.ownership.has_due_resync(&self.shared)
@@ -373,6 +391,7 @@ impl Reactor {
             && !self.has_unhandled_mail()
             && self.postponed_redispatches.is_empty()
             && !self.releases.has_active_wills()
+            && !self.queues.has_unreported()
             && !self.sessions.is_any_going_offline();
         // The timeout is needed because the reactor may never become idle: peers can keep filling
         // the mailbox, and marking a session offline requires a quorum.
@@ -461,6 +480,7 @@ impl Reactor {
                 }
             }
         }
+        self.collect_stream_acks();
         let evicted = self.packet_handler().finish(key, received, consumed);
         self.reading = outer;
         if self.interrupted.take_if(|other| *other == key).is_some() {
@@ -530,6 +550,9 @@ impl Reactor {
     #[inline]
     fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
         self.turn.counters().packets_received += 1;
+        if !frame.is_acknowledgement() {
+            self.collect_stream_acks();
+        }
         // Clear the cost, so that the check below sees only this packet's proposals.
         self.turn.take_proposed_cost();
         self.turn.add_work(if frame.is_subscription_change() {
@@ -813,8 +836,19 @@ impl Reactor {
                 &mut self.turn,
             );
             self.run_effects();
+            self.collect_stream_acks();
         }
         self.on_session_progress(session, false);
+    }
+
+    /// Must follow a client's acks before its connection can close, or its session would get those
+    /// messages again.
+    #[inline]
+    fn collect_stream_acks(&mut self) {
+        if self.streams.has_progress() {
+            self.stream_handler().store_positions();
+            self.run_effects();
+        }
     }
 
     /// Runs the effects, and writes large output buffers early, so that their connections can take
@@ -889,7 +923,17 @@ impl Reactor {
             Effect::PublishEvent(event) => self.publish_handler().publish_event(&event),
             Effect::WillSettled(id) => _ = self.releases.begin_will(id),
             Effect::WillFailed(id) => self.ownership_handler().on_will_failed(&id),
-            Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
+            Effect::ReviewSubscriptions(session) => {
+                // This comes first, so that a reader which loses its stream skips no withdrawn message.
+                self.object_handler().review_session(session);
+                self.revocation_handler().review(session);
+            }
+            Effect::ReviewObjects(session) => self.object_handler().review_session(session),
+            Effect::ReviewObject(change) => {
+                self.object_handler()
+                    .review(change.session, &change.filter, change.start);
+            }
+            Effect::PublishDelayed(due) => self.publish_handler().publish_delayed(*due),
             Effect::ConfirmPublish {
                 ack_id,
                 fallback_peers,
@@ -967,6 +1011,11 @@ impl Reactor {
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
+            Timer::Streams => self.stream_handler().on_timer(),
+            Timer::Queues => {
+                let stalled = self.queue_handler().on_timer();
+                self.disconnect_each(stalled, DisconnectReason::new(ReasonCode::QuotaExceeded));
+            }
             Timer::Admission => {
                 self.admission_handler().on_timer();
                 let limit = self.waiting.admission.backlog_limit();
@@ -1122,6 +1171,21 @@ impl Reactor {
                 let response = response.map(|batch| *batch);
                 self.read_handler().on_catch_up(depth, shard, response);
             }
+            ReactorEvent::StreamBatch(read, batch) => self.on_stream_batch(read, batch),
+            ReactorEvent::SeekDone(done) => {
+                let (seek, response) = *done;
+                self.subscribe_handler()
+                    .on_seek_done(seek, response.as_ref());
+            }
+            ReactorEvent::CatalogChanged => {
+                self.object_subscribers.on_catalog_changed(&self.shared);
+                self.queue_handler().review_delayed();
+            }
+            ReactorEvent::GroupResponse(response)
+                if self.shared.log.object_shard() == Some(response.shard) =>
+            {
+                self.on_queue_response(*response);
+            }
             ReactorEvent::GroupResponse(response) => self.on_group_response(*response),
             ReactorEvent::GroupOutcomes { shard } => self.group_handler().on_outcomes(shard),
             ReactorEvent::GroupChanged(group) => self.group_handler().on_group_changed(&group),
@@ -1133,6 +1197,7 @@ impl Reactor {
             ReactorEvent::Notice(notice) => self.on_notice(notice),
             ReactorEvent::MembersChanged => {
                 self.forwarder.forget_closed_links(&self.shared);
+                self.queue_handler().review_delayed();
                 self.claim_handler().review_handovers();
                 self.claim_handler().on_log_changed();
             }
@@ -1151,6 +1216,7 @@ impl Reactor {
             }
             ReactorEvent::Resync(guard) => {
                 self.delivery.copies().clear();
+                self.queue_handler().review_delayed();
                 self.claim_handler().refuse_all();
                 self.ownership_handler().resync(guard);
                 self.claim_handler().on_log_changed();
@@ -1287,12 +1353,12 @@ impl Reactor {
                 }
             }
             Continuation::Retain {
-                append_slot,
+                append_slots,
                 publisher,
                 detached_ack,
                 forwarded_to,
             } => {
-                if let Some(slot) = append_slot {
+                for slot in append_slots {
                     self.publish_handler().unblock_append(slot, reply.as_ref());
                     self.run_effects();
                 }
@@ -1389,17 +1455,87 @@ impl Reactor {
         let shard = response.shard;
         for assignment in self.group_handler().on_response(response) {
             self.group_handler().on_cursors(shard, &assignment);
-            let mut messages = assignment.batch.messages().peekable();
-            for deliveries in assignment.deliveries.chunk_by(|a, b| a.offset == b.offset) {
-                let offset = deliveries[0].offset;
-                while messages.next_if(|next| next.offset < offset).is_some() {}
-                let fetched = messages.next_if(|next| next.offset == offset);
+            for (deliveries, fetched) in assignment.by_message() {
                 self.group_handler()
                     .deliver(shard, &assignment.groups, deliveries, fetched);
                 self.settle();
             }
         }
         self.group_handler().send_requests(shard);
+    }
+
+    fn on_queue_response(&mut self, response: GroupResponse) {
+        for assignment in self.queue_handler().on_response(response) {
+            self.queue_handler().on_commits(&assignment);
+            for (deliveries, fetched) in assignment.by_message() {
+                for delivery in deliveries {
+                    if let Some(key) = assignment.groups.get(delivery.group as usize) {
+                        self.queue_handler()
+                            .accept(key, *delivery, fetched.as_ref());
+                    }
+                }
+                self.settle();
+            }
+        }
+    }
+
+    fn on_stream_batch(&mut self, read: StreamReadId, mut response: Box<StreamBatch>) {
+        let messages: Vec<FetchedMessage<'_>> = response.batch.messages().collect();
+        while let Some(part) = response.parts.last_mut() {
+            if !self.deliver_stream_part(read, part, &messages) {
+                return self
+                    .unhandled_events
+                    .push_front(ReactorEvent::StreamBatch(read, response));
+            }
+            response.parts.pop();
+        }
+        self.stream_handler().finish_read(read);
+    }
+
+    /// Returns false if the work budget has left some of `part` for a later turn.
+    fn deliver_stream_part(
+        &mut self,
+        read: StreamReadId,
+        part: &mut StreamPart,
+        messages: &[FetchedMessage<'_>],
+    ) -> bool {
+        if !self.stream_handler().start_part(read, part) {
+            return true;
+        }
+        for (count, &(offset, index)) in part.messages.iter().enumerate() {
+            let Some(fetched) = messages.get(index as usize) else {
+                return true;
+            };
+            if self.turn.is_over_budget() {
+                let next = StreamPosition {
+                    offset,
+                    shard_offset: fetched.offset,
+                };
+                self.stream_handler().pause_part(read, part.stream, next);
+                part.from = offset;
+                part.messages.drain(..count);
+                return false;
+            }
+            let continues = self
+                .stream_handler()
+                .deliver(read, part.stream, offset, fetched);
+            self.settle();
+            if !continues {
+                return true;
+            }
+        }
+        self.stream_handler().finish_part(read, part);
+        true
+    }
+
+    fn advance_object_sweep(&mut self) {
+        let started_at = self.turn.work();
+        while !self.turn.must_yield(started_at)
+            && let Some(session) = self.object_subscribers.next_to_sweep()
+        {
+            self.object_handler().review_session(session);
+            self.run_effects();
+        }
     }
 
     // Sequences that alternate between components and a connection's packets.
@@ -1475,6 +1611,8 @@ impl Reactor {
         self.on_writable(session);
         self.log_reader
             .resume(session, &mut self.sessions, &self.shared);
+        let session = self.sessions.handle(session);
+        self.object_handler().review_session(session);
         // Handle the packets that the client has sent after its CONNECT.
         self.resume_reads(key);
     }
@@ -1640,6 +1778,7 @@ impl Reactor {
     /// Starts shutdown: stops accepting connections and disconnects all clients.
     fn drain(&mut self) {
         self.turn.start_draining();
+        self.queue_handler().review_delayed();
         self.publish_handler().confirm_delivered_wills();
         self.acceptor.close(self.poll.registry());
         self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
@@ -1686,6 +1825,23 @@ impl Reactor {
 
     fn group_handler(&mut self) -> GroupHandler<'_> {
         handler!(self => GroupHandler { shared, turn, connections, sessions, delivery, groups })
+    }
+
+    fn stream_handler(&mut self) -> StreamHandler<'_> {
+        handler!(self => StreamHandler {
+            shared, turn, connections, sessions, delivery, checkpoints, streams
+        })
+    }
+
+    fn queue_handler(&mut self) -> QueueHandler<'_> {
+        handler!(self => QueueHandler { shared, turn, connections, sessions, delivery, queues })
+    }
+
+    fn object_handler(&mut self) -> ObjectHandler<'_> {
+        handler!(self => ObjectHandler {
+            shared, turn, connections, sessions, delivery, checkpoints, streams, queues,
+            object_subscribers
+        })
     }
 
     fn publish_handler(&mut self) -> PublishHandler<'_> {

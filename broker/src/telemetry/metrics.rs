@@ -43,6 +43,11 @@ pub struct Metrics {
     pub dropped_events: AtomicU64,
     /// Wills and events that were not logged for a backlog that has used up its reserve.
     pub skipped_for_backlog: AtomicU64,
+    /// QoS 0 messages, wills and events that a full stream or queue, or the quota on delayed messages,
+    /// had no room for.
+    pub not_captured: AtomicU64,
+    /// Messages that a stream had removed before a reader got to them.
+    pub missed_in_streams: AtomicU64,
 
     pub packets_received: AtomicU64,
     pub packets_sent: AtomicU64,

@@ -103,6 +103,7 @@ impl Fixture {
                 author: Author::default(),
                 properties: &[],
                 payload,
+                delay: None,
             };
             writer.add(&StoredMessage {
                 id: None,

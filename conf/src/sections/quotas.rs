@@ -41,6 +41,12 @@ section! {
         #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_retained_messages: Option<u32>,
 
+        /// Maximum size of all delayed messages. Their payloads stay on disk, and each counts 512
+        /// bytes more for the memory that it takes on a core. Further ones are refused, apart from
+        /// those already on their way. "auto" is 4% of a core's memory.
+        #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
+        pub max_delayed_bytes: Option<ByteSize>,
+
         /// Maximum number of distinct complex filter shapes on each node, and among all persistent
         /// sessions. A shape is a filter's number of levels and the positions of its wildcards. It
         /// is complex if the filter has a + and more than 8 levels, unless it has at most 12 levels
@@ -53,7 +59,7 @@ section! {
         #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_clients_per_principal: Option<u32>,
 
-        /// Percentage of each of the four sizes, and of mqtt.max_sessions, that one principal may
+        /// Percentage of each of the five sizes, and of mqtt.max_sessions, that one principal may
         /// use. An anonymous client is a principal of its own.
         #[key(integer(1..=100), default = 75, live = true)]
         pub principal_percent: u8,
@@ -63,7 +69,7 @@ section! {
         #[key(integer(1..=100), default = 25, live = true)]
         pub client_percent: u8,
 
-        /// Percentage of each of the four sizes that is reserved for principals that use at most
+        /// Percentage of each of the five sizes that is reserved for principals that use at most
         /// 16KB of it. The same part of quotas.max_complex_shapes is reserved for each client's
         /// first complex shape.
         #[key(integer(0..=100), default = 10, live = true)]
@@ -90,6 +96,7 @@ impl QuotasConfig {
         let sessions = share(memory.of_cores, 33);
         let wills = share(memory.of_cores, 12);
         let retained = on_all_nodes(5, 15);
+        let delayed = share(memory.of_cores, 4);
         let fallback = Quotas::DEFAULT;
         Quotas {
             route_bytes: size(self.max_route_bytes, routes, fallback.route_bytes),
@@ -97,6 +104,7 @@ impl QuotasConfig {
             will_bytes: size(self.max_will_bytes, wills, fallback.will_bytes),
             retained_bytes: size(self.max_retained_bytes, retained, fallback.retained_bytes),
             retained_messages: or_unlimited(self.max_retained_messages),
+            delayed_bytes: size(self.max_delayed_bytes, delayed, fallback.delayed_bytes),
             complex_shapes: self.max_complex_shapes.into(),
             clients_per_principal: or_unlimited(self.max_clients_per_principal),
             principal_percent: self.principal_percent.into(),

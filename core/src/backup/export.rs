@@ -292,8 +292,10 @@ impl Export {
             Self::State(snapshot) => Ok(snapshot.next_chunk().map(Record::State)),
             Self::Shard(shard, export) => {
                 let shard = *shard;
-                let batch = export.next().await?;
-                Ok(batch.map(|batch| Record::Messages { shard, batch }))
+                match export.next().await? {
+                    Some(batch) => Ok(Some(Record::Messages { shard, batch })),
+                    None => Ok(export.next_object_rows().map(Record::Objects)),
+                }
             }
         }
     }

@@ -14,6 +14,7 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::ids::{ClusterId, Timestamp};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::message_log::MessageBatch;
+use quorate_model::message_log::objects::ObjectRow;
 use quorate_model::protocol::compression;
 use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_model::state::RestoreError;
@@ -26,7 +27,7 @@ use crate::local::platform::DiskError;
 
 const MAGIC: &[u8; 16] = b"quorate backup\n\0";
 /// The header is read first, so its version guards the whole file.
-const HEADER_FORMAT: Format = Format::new(*b"QBKH", 8);
+const HEADER_FORMAT: Format = Format::new(*b"QBKH", 9);
 const ITEM_FORMAT: Format = Format::new(*b"QBKI", 1);
 const MAX_FRAME_BYTES: usize = 2 * MAX_ENTRY_BYTES;
 
@@ -51,6 +52,8 @@ pub(crate) enum Record {
         shard: u8,
         batch: MessageBatch,
     },
+    /// Follows the messages of the object shard.
+    Objects(Vec<ObjectRow>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]

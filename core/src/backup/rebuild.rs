@@ -3,6 +3,7 @@
 
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Sequence, ShardIndex};
 use quorate_model::limits::MAX_ENTRY_BYTES;
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{Compaction, LogLayout, MessageBatch, ShardCommand, ShardState};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Request};
@@ -81,7 +82,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Offset, BackupError> {
         let is_own = |record: &mut Record| match record {
             Record::Messages { shard, .. } => *shard == number,
-            Record::State(_) => false,
+            Record::State(_) | Record::Objects(_) => false,
         };
         let mut from = Offset::default();
         while let Some(Record::Messages { batch, .. }) = self.peeked.take_if(is_own) {
@@ -105,6 +106,17 @@ impl<'a> Reader<'a> {
         Ok(from)
     }
 
+    /// Reads the rows that follow the messages of the object shard.
+    fn read_objects(&mut self) -> Result<ObjectTables, BackupError> {
+        let mut objects = ObjectTables::default();
+        let has_rows = |record: &mut Record| matches!(record, Record::Objects(_));
+        while let Some(Record::Objects(rows)) = self.peeked.take_if(has_rows) {
+            objects.apply_rows(rows);
+            self.peeked = (self.next)()?;
+        }
+        Ok(objects)
+    }
+
     fn finish(self) -> Result<Contents, BackupError> {
         match self.peeked {
             None => Ok(self.contents),
@@ -125,6 +137,7 @@ pub(crate) fn check(next: NextRecord<'_>) -> Result<Contents, BackupError> {
     for shard in 0..shard_count(&state) {
         reader.read_shard(shard, |_, _| Ok(()))?;
     }
+    reader.read_objects()?;
     reader.finish()
 }
 
@@ -153,7 +166,13 @@ pub(crate) fn write_stores(
         // new ones with the same offsets.
         let end = Offset::new(plan.beyond(seen_end.get()));
         write(copied_end, MessageBatch::empty(end))?;
-        let initial = ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end);
+        let mut objects = ObjectTables::default();
+        if state.view().log_layout().map(LogLayout::object_shard) == Some(shard) {
+            objects = reader.read_objects()?;
+            objects.rebuild(state.view().catalog(), plan.time);
+        }
+        let initial =
+            ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end, objects);
         let mut snapshot = initial.snapshot();
         seeder.finish(
             plan.node.get(),

@@ -285,6 +285,7 @@ impl Recovery {
                 let bytes = match &next {
                     Ok(Some(Record::State(chunk))) => Some(chunk.len()),
                     Ok(Some(Record::Messages { batch, .. })) => Some(batch.bytes()),
+                    Ok(Some(Record::Objects(rows))) => Some(size_of_val(rows.as_slice())),
                     Ok(None) | Err(_) => None,
                 };
                 let (Ok(()), Some(bytes)) = (sender.send(next).await, bytes) else {

@@ -21,7 +21,7 @@ use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::message_log::retention::collector;
 use crate::message_log::server::LogServer;
 use crate::message_log::shared::fetch;
-use crate::message_log::{Shard, leader_balance, tail};
+use crate::message_log::{Shard, leader_balance, objects, tail};
 use crate::raft::membership::{FormError, form};
 use crate::raft::supervisor::CoreFailure;
 use crate::state::core::Core;
@@ -215,18 +215,23 @@ impl ShardHost {
         let peers = &self.log.peers;
         let stop = watch::Sender::new(());
         let group = ReconciledGroup::Shard(shard.clone());
-        let tasks = [
+        let mut tasks = vec![
             Arc::clone(&self.reconciler)
                 .run(group, self.changed.clone())
                 .boxed(),
             collector::run(Arc::clone(&self.log), shard.clone()).boxed(),
-            fetch::run(self.core().clone(), shard.clone()).boxed(),
-            tail::wake_readers(self.core().clone(), shard.clone()).boxed(),
+            fetch::scan(self.core().clone(), shard.clone()).boxed(),
             leader_balance::run(peers.clone(), shard.clone()).boxed(),
             Arc::clone(&self.health)
                 .watch(peers.clone(), Arc::clone(shard.replica.group()))
                 .boxed(),
         ];
+        if shard.stores_objects {
+            tasks.push(objects::leader::run(Arc::clone(&self.log), shard.clone()).boxed());
+        } else {
+            tasks.push(fetch::commit_cursors(self.core().clone(), shard.clone()).boxed());
+            tasks.push(tail::wake_readers(self.core().clone(), shard.clone()).boxed());
+        }
         for task in tasks {
             let mut stopped = stop.subscribe();
             self.tasks.spawn(async move {

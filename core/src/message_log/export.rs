@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_model::ids::{Offset, Revision, ShardIndex, Timestamp};
+use quorate_model::message_log::objects::ObjectRow;
 use quorate_model::message_log::{MessageBatch, MessageBatchWriter, Run, ShardState};
 use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
@@ -32,6 +33,7 @@ pub(crate) struct ShardExport {
     /// `None` once the last batch has been closed.
     open_batch: Option<MessageBatchWriter>,
     closed_batches: VecDeque<MessageBatch>,
+    object_rows: Option<Box<dyn Iterator<Item = Vec<ObjectRow>> + Send + Sync>>,
     _purge_hold: watch::Receiver<()>,
 }
 
@@ -68,6 +70,7 @@ impl ShardExport {
             replay,
             open_batch: Some(MessageBatchWriter::default()),
             closed_batches: VecDeque::new(),
+            object_rows: None,
             _purge_hold: purge_hold,
         }
     }
@@ -89,6 +92,15 @@ impl ShardExport {
             tokio::task::yield_now().await;
         }
         Ok(self.closed_batches.pop_front())
+    }
+
+    /// Returns what the objects hold of the exported messages. Call it after the last of those.
+    pub(crate) fn next_object_rows(&mut self) -> Option<Vec<ObjectRow>> {
+        let objects = self.replay.objects();
+        let rows = self
+            .object_rows
+            .get_or_insert_with(|| Box::new(objects.row_batches()));
+        rows.next()
     }
 
     async fn read_run(&mut self, run: Run) -> Result<(), String> {

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! Raft purges the entries that a snapshot covers, so a snapshot of the current state would lose
-//! messages. The machine therefore keeps copies of its state at intervals (*snapshot points*), and
+//! messages. The machine therefore records its state at intervals (*snapshot points*), and
 //! snapshots the oldest, the *purge point*. Each point is stored with the index of its entries, so
 //! that a restart applies only the entries after the newest.
 //!
@@ -59,10 +59,11 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
 const POINT_FORMAT: Format = Format::new(*b"QPNT", 2);
+const DELTA_FORMAT: Format = Format::new(*b"QDLT", 1);
 /// Far above the size of any point's summary.
 const MAX_SUMMARY_BYTES: usize = 1 << 30;
 /// An entry takes a whole number of blocks of this size on disk.
-const DISK_BLOCK_BYTES: usize = 4_096;
+pub(super) const DISK_BLOCK_BYTES: usize = 4_096;
 
 pub(crate) struct ShardMachine {
     state: ShardState,
@@ -74,6 +75,10 @@ pub(crate) struct ShardMachine {
     restored_at: (ShardIndex, Offset),
     /// Earlier states, oldest first. The first is the purge point.
     snapshot_points: VecDeque<SnapshotPoint>,
+    /// The states at the first and the last point. Copies of the others would keep every row that
+    /// has existed since the oldest message was appended.
+    oldest_state: ShardState,
+    newest_point_state: ShardState,
     /// The record of the newest point, until the store has taken it.
     new_point: Option<PointRecord>,
     /// Cumulative size of the applied entries and of their index. Messages count uncompressed, so
@@ -90,7 +95,10 @@ pub(crate) struct ShardMachine {
 /// The state at an earlier entry, up to which the Raft log can later be purged.
 #[derive(Clone)]
 struct SnapshotPoint {
-    state: ShardState,
+    index: ShardIndex,
+    next_offset: Offset,
+    /// The compressed [`ShardDelta`] from the previous point. Empty for the purge point.
+    delta: Vec<u8>,
     /// Cumulative size of the entries up to this point.
     total_bytes: u64,
 }
@@ -118,7 +126,9 @@ impl ShardMachine {
             new_point: None,
             oldest_run_entry: None,
             restored_at: Default::default(),
-            snapshot_points: VecDeque::from([SnapshotPoint::initial(ShardState::default())]),
+            snapshot_points: VecDeque::from([SnapshotPoint::initial(&ShardState::default())]),
+            oldest_state: ShardState::default(),
+            newest_point_state: ShardState::default(),
             total_bytes: 0,
             append_credit: AppendCredit::default(),
             point_interval_bytes,
@@ -159,7 +169,7 @@ impl ShardMachine {
         let pairs = points.clone().zip(points.skip(1));
         let size = |(previous, point): (&SnapshotPoint, &SnapshotPoint)| {
             let bytes = point.total_bytes - previous.total_bytes;
-            (point.state.last_applied(), bytes)
+            (point.index, bytes)
         };
         pairs.map(size).collect()
     }
@@ -170,15 +180,12 @@ impl ShardMachine {
 
     /// The entry up to which the Raft log may be purged.
     pub(super) fn purge_point(&self) -> ShardIndex {
-        self.snapshot_points
-            .front()
-            .map_or_else(ShardIndex::default, |point| point.state.last_applied())
+        self.oldest_state.last_applied()
     }
 
     /// The state at the purge point.
     pub(super) fn oldest_state(&self) -> &ShardState {
-        let oldest = self.snapshot_points.front();
-        oldest.map_or(&self.state, |point| &point.state)
+        &self.oldest_state
     }
 
     /// Size of the entries after the purge point.
@@ -192,8 +199,7 @@ impl ShardMachine {
     pub(super) fn start_of_newest(&self, max_bytes: u64) -> Offset {
         let mut points = self.snapshot_points.iter();
         let oldest = points.find(|point| self.total_bytes - point.total_bytes <= max_bytes);
-        let state = oldest.map_or(&self.state, |point| &point.state);
-        state.next_offset()
+        oldest.map_or(self.state.next_offset(), |point| point.next_offset)
     }
 
     pub(super) const fn total_bytes(&self) -> u64 {
@@ -249,7 +255,9 @@ impl ShardMachine {
                     has_removed_messages = true;
                 }
                 ShardCommand::Trim { .. } => has_removed_messages = true,
-                ShardCommand::ReleaseIds { .. } | ShardCommand::MarkCounted { .. } => {}
+                ShardCommand::Object(..)
+                | ShardCommand::ReleaseIds { .. }
+                | ShardCommand::MarkCounted { .. } => {}
             }
         }
         if has_removed_messages {
@@ -276,8 +284,8 @@ impl ShardMachine {
         self.total_bytes += sealed.charge;
         let previous = self.newest_point();
         let summary = PointSummary {
-            state: ShardDelta::between(&previous.state, &self.state),
-            offsets: self.offsets.record_from(previous.state.next_offset()),
+            state: ShardDelta::between(&self.newest_point_state, &self.state),
+            offsets: self.offsets.record_from(previous.next_offset),
             blocks: sealed.record,
             bytes: self.total_bytes - previous.total_bytes,
         };
@@ -285,12 +293,15 @@ impl ShardMachine {
             summary: compression::compress(frame::encode(POINT_FORMAT, &summary)),
             attachments: sealed.attachments,
         });
-        self.push_point();
+        self.push_point(encode_delta(&summary.state));
     }
 
-    fn push_point(&mut self) {
+    fn push_point(&mut self, delta: Vec<u8>) {
+        self.newest_point_state = self.state.clone();
         self.snapshot_points.push_back(SnapshotPoint {
-            state: self.state.clone(),
+            index: self.state.last_applied(),
+            next_offset: self.state.next_offset(),
+            delta,
             total_bytes: self.total_bytes,
         });
     }
@@ -309,12 +320,20 @@ impl ShardMachine {
     /// entries.
     fn advance_to(&mut self, index: ShardIndex) {
         // Invariant 2: the second point becomes the purge point once no entry up to it is needed.
-        while let Some(second) = self.snapshot_points.get(1)
-            && second.state.next_offset() <= self.state.compacted_to()
+        while let Some(second) = self.snapshot_points.get_mut(1)
+            && second.next_offset <= self.state.compacted_to()
             && self
                 .oldest_run_entry
-                .is_none_or(|entry| second.state.last_applied() < entry)
+                .is_none_or(|entry| second.index < entry)
         {
+            let delta = std::mem::take(&mut second.delta);
+            self.oldest_state = match apply_delta(&delta, &self.oldest_state) {
+                Ok(state) => state,
+                Err(error) => panic!(
+                    "cannot advance the purge point to {}: {error}",
+                    second.index
+                ),
+            };
             self.snapshot_points.pop_front();
         }
         assert!(
@@ -381,6 +400,7 @@ impl Machine for ShardMachine {
             compression::decompress(summary, MAX_SUMMARY_BYTES).map_err(MachineError::new)?;
         let summary: PointSummary =
             frame::decode(POINT_FORMAT, &bytes).map_err(MachineError::new)?;
+        let delta = encode_delta(&summary.state);
         let state = summary
             .state
             .apply_to(&self.state)
@@ -392,7 +412,7 @@ impl Machine for ShardMachine {
         self.index.restore(&self.state, &summary.blocks);
         self.update_oldest_run_entry();
         self.total_bytes += summary.bytes;
-        self.push_point();
+        self.push_point(delta);
         self.advance_to(ShardIndex::new(index));
         Ok(())
     }
@@ -408,7 +428,9 @@ impl Machine for ShardMachine {
     fn replace(&mut self, restored: ShardState) -> ShardState {
         self.offsets = OffsetIndex::default();
         self.index = MessageIndex::starting_at(restored.next_offset());
-        self.snapshot_points = VecDeque::from([SnapshotPoint::initial(restored.clone())]);
+        self.snapshot_points = VecDeque::from([SnapshotPoint::initial(&restored)]);
+        self.oldest_state = restored.clone();
+        self.newest_point_state = restored.clone();
         self.total_bytes = 0;
         self.restored_at = (restored.last_applied(), restored.next_offset());
         let previous = std::mem::replace(&mut self.state, restored);
@@ -420,9 +442,11 @@ impl Machine for ShardMachine {
 }
 
 impl SnapshotPoint {
-    const fn initial(state: ShardState) -> Self {
+    fn initial(state: &ShardState) -> Self {
         Self {
-            state,
+            index: state.last_applied(),
+            next_offset: state.next_offset(),
+            delta: Vec::new(),
             total_bytes: 0,
         }
     }
@@ -432,6 +456,18 @@ impl SnapshotEncoder for ShardSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
     }
+}
+
+fn encode_delta(delta: &ShardDelta) -> Vec<u8> {
+    let mut encoded = compression::compress(frame::encode(DELTA_FORMAT, delta));
+    encoded.shrink_to_fit();
+    encoded
+}
+
+fn apply_delta(encoded: &[u8], earlier: &ShardState) -> Result<ShardState, MachineError> {
+    let bytes = compression::decompress(encoded, MAX_SUMMARY_BYTES).map_err(MachineError::new)?;
+    let delta: ShardDelta = frame::decode(DELTA_FORMAT, &bytes).map_err(MachineError::new)?;
+    delta.apply_to(earlier).map_err(MachineError::new)
 }
 
 fn check_index(restored: &ShardState, expected: u64) -> Result<(), MachineError> {

@@ -18,7 +18,8 @@
 //! - `backlog`, `survey`: measure given backlogs, and find the largest.
 //! - `export`: copies a shard for a backup or a recovery.
 //! - `index`: finds messages by offset and filter.
-//! - `shared`: assigns the messages of shared subscriptions to nodes.
+//! - `shared`: assigns the messages of shared subscriptions and queues to nodes.
+//! - `objects`: reads streams, and enforces the limits of streams and queues.
 //! - `retention`: frees space and enforces limits.
 //! - `leader_balance`: spreads shard leadership across the cores.
 
@@ -30,6 +31,7 @@ mod index;
 pub(crate) mod leader_balance;
 mod link;
 mod machine;
+pub(crate) mod objects;
 pub(crate) mod push;
 pub(crate) mod retention;
 pub(crate) mod server;

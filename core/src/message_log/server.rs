@@ -5,13 +5,17 @@
 //! the older messages of specific sessions. Both select messages by the subscriptions in this core's
 //! copy of the cluster state.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp};
+use quorate_model::message_log::objects::{
+    ObjectCommand, ObjectRequest, ObjectResponse, PendingAction,
+};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
     LogReply, LogRequest, LogResponse, MessageBatch, ShardBacklogs, ShardCommand, ShardReply,
@@ -27,8 +31,9 @@ use quorate_transport::{
 
 use crate::health::Health;
 use crate::message_log::index::{IndexError, IndexSnapshot, Period, Subscriptions};
+use crate::message_log::objects;
 use crate::message_log::retention::{backpressure, budget};
-use crate::message_log::shards::Shards;
+use crate::message_log::shards::{Shards, object_shard};
 use crate::message_log::shared::fetch;
 use crate::message_log::survey::Survey;
 use crate::message_log::tail::{self, MAX_WAIT};
@@ -82,6 +87,9 @@ impl LogServer {
             LogRequest::Read(read) => self.serve_read(from, read).await,
             LogRequest::FetchGroup(request) => self.serve_fetch(from, request).await,
             LogRequest::CatchUp(read) => self.serve_catch_up(from, read).await,
+            LogRequest::Objects { shard, request } => {
+                self.serve_objects(from, *shard, request).await
+            }
             LogRequest::Size { shard } => self.serve_size(from, *shard),
             LogRequest::Survey(query) => self.serve_survey(from, *query).await,
             LogRequest::Backlogs(query) => self.serve_backlogs(from, query).await,
@@ -237,6 +245,18 @@ impl LogServer {
             detail: String::from("the node owns none of the requested sessions"),
         })?;
         Ok(LogResponse::CaughtUp(batch))
+    }
+
+    async fn serve_objects(
+        &self,
+        from: Option<&KnownPeer>,
+        shard: u8,
+        request: &ObjectRequest,
+    ) -> Result<LogResponse, FeedRefusal> {
+        self.check_live(from)?;
+        let shard = self.shard(shard)?;
+        let response = objects::read::serve(self.peers.core(), &shard, request).await?;
+        Ok(LogResponse::Objects(response))
     }
 
     fn serve_size(&self, from: Option<&KnownPeer>, shard: u8) -> Result<LogResponse, FeedRefusal> {
@@ -415,6 +435,36 @@ impl LogServer {
 
     pub(crate) async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
         self.client.catch_up(self, read).await
+    }
+
+    pub(crate) async fn read_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, FeedRefusal> {
+        let shard = object_shard(self.peers.core()).ok_or_else(no_shard)?;
+        self.client.read_objects(self, shard, request).await
+    }
+
+    /// Returns the number of messages that `action` has applied to.
+    pub(crate) async fn resolve_pending(
+        &self,
+        object: ObjectId,
+        action: PendingAction,
+        mut range: Range<Offset>,
+    ) -> Result<u64, ProposeError> {
+        let shard = object_shard(self.peers.core()).ok_or(ProposeError::Stopped)?;
+        let mut total = 0;
+        while !range.is_empty() {
+            let command = Box::new(ObjectCommand::Resolve(action, range.clone()));
+            let commands = vec![ShardCommand::Object(object, command)];
+            let replies = self.write(shard, commands, Urgency::Immediate).await?;
+            let [ShardReply::Resolved { count, next }] = replies[..] else {
+                break;
+            };
+            total += u64::from(count);
+            range.start = next;
+        }
+        Ok(total)
     }
 
     pub(crate) async fn size(&self, shard: u8) -> Result<ShardSize, FeedRefusal> {

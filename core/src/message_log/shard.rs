@@ -13,6 +13,7 @@ use bytes::Bytes;
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, ShardIndex};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     FetchedMessage, MessageBatch, MessageBatchWriter, Run, ShardChunkValidator, ShardCommand,
     ShardSize, ShardState, read_messages,
@@ -46,6 +47,8 @@ const MAX_BLOCKING_TASKS: usize = 8;
 #[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
+    /// Whether this is the object shard, rather than a session shard.
+    pub(crate) stores_objects: bool,
     pub(crate) replica: Arc<Replica<ShardCommand>>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
@@ -87,6 +90,7 @@ impl Shard {
     /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
     pub(crate) async fn start(
         number: u8,
+        stores_objects: bool,
         mut config: CoreConfig,
         engine: Arc<dyn Engine>,
         io: IoMode,
@@ -118,6 +122,7 @@ impl Shard {
         builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
+            stores_objects,
             dispatcher: Arc::default(),
             routed: Arc::default(),
             parked_reads: Arc::default(),
@@ -203,6 +208,17 @@ impl Shard {
         machine::read(&self.machine).index(store)
     }
 
+    /// Copies of the state and the index at the same entry.
+    pub(super) fn state_and_index(&self) -> Result<(ShardState, IndexSnapshot), IndexError> {
+        let store = Arc::clone(&self.replica);
+        let machine = machine::read(&self.machine);
+        Ok((machine.state().clone(), machine.index(store)?))
+    }
+
+    pub(crate) fn objects(&self) -> ObjectTables {
+        machine::read(&self.machine).state().objects().clone()
+    }
+
     /// See [`ShardMachine::point_sizes`].
     pub(crate) fn point_sizes(&self) -> Vec<(ShardIndex, u64)> {
         machine::read(&self.machine).point_sizes()
@@ -256,24 +272,49 @@ impl Shard {
     /// May wait for the disk.
     pub(crate) fn read_messages(
         &self,
-        mut offsets: &[Offset],
+        offsets: &[Offset],
         mut visitor: impl FnMut(FetchedMessage<'_>),
     ) -> Result<(), IndexError> {
+        let visit_all = |message: FetchedMessage<'_>| {
+            visitor(message);
+            true
+        };
+        self.read_messages_while(offsets, usize::MAX, visit_all)
+            .map(drop)
+    }
+
+    /// Like [`Self::read_messages`], but stops before a message for which `visitor` returns `false`,
+    /// or after `max_bytes` of entries. Returns the first unvisited offset, or else `Offset::MAX`.
+    pub(super) fn read_messages_while(
+        &self,
+        mut offsets: &[Offset],
+        max_bytes: usize,
+        mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
+    ) -> Result<Offset, IndexError> {
+        let mut bytes = 0;
         loop {
             let trim_offset = self.trim_offset();
             offsets = &offsets[offsets.partition_point(|offset| *offset < trim_offset)..];
             let Some(&first) = offsets.first() else {
-                return Ok(());
+                return Ok(Offset::MAX);
             };
+            if bytes >= max_bytes {
+                return Ok(first);
+            }
             let location = self.locate(first..first.next());
             let entries = self.load(location.ok_or(IndexError::Outdated)?, 0)?;
             let entries = entries.ok_or(IndexError::Outdated)?;
+            for (_, entry) in &entries.entries {
+                bytes += entry.len().max(machine::DISK_BLOCK_BYTES);
+            }
+            let mut is_stopped = false;
             let end = entries.visit(Revision::new(u64::MAX), |_, message| {
-                if offsets.binary_search(&message.offset).is_ok() {
-                    visitor(message);
-                }
-                true
+                is_stopped = offsets.binary_search(&message.offset).is_ok() && !visitor(message);
+                !is_stopped
             })?;
+            if is_stopped {
+                return Ok(end);
+            }
             if end <= first {
                 return Err(IndexError::Outdated);
             }

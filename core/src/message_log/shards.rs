@@ -46,11 +46,20 @@ pub(crate) struct Shards {
     pub(crate) drops: Drops,
     /// Set while the disk has no room for messages.
     refuses_messages: AtomicBool,
+    /// Set while the room that is left is to be kept for sessions.
+    is_disk_short: AtomicBool,
 }
 
 impl Shards {
     pub(crate) fn all(&self) -> Vec<Shard> {
         self.open.read().values().cloned().collect()
+    }
+
+    /// The shards that `sessions.max_log_bytes` applies to.
+    pub(crate) fn of_sessions(&self) -> Vec<Shard> {
+        let mut shards = self.all();
+        shards.retain(|shard| !shard.stores_objects);
+        shards
     }
 
     pub(crate) fn get(&self, number: u8) -> Option<Shard> {
@@ -112,6 +121,14 @@ impl Shards {
 
     pub(crate) fn set_refuses_messages(&self, refuses: bool) {
         self.refuses_messages.store(refuses, Relaxed);
+    }
+
+    pub(crate) fn set_disk_short(&self, is_short: bool) {
+        self.is_disk_short.store(is_short, Relaxed);
+    }
+
+    pub(crate) fn is_disk_short(&self) -> bool {
+        self.is_disk_short.load(Relaxed)
     }
 
     /// Routes a Raft RPC from another core to its shard.
@@ -223,7 +240,17 @@ impl Shards {
         };
         let config = peers.core().config().clone();
         let link = peers.transport().link(Service::Shard);
-        let shard = Shard::start(number, config, engine, platform.io_mode(), link, clock).await?;
+        let stores_objects = object_shard(peers.core()) == Some(number);
+        let shard = Shard::start(
+            number,
+            stores_objects,
+            config,
+            engine,
+            platform.io_mode(),
+            link,
+            clock,
+        )
+        .await?;
         self.open.write().insert(number, shard.clone());
         Ok(Some(shard))
     }
@@ -258,6 +285,11 @@ impl Shards {
             shard.shutdown().await;
         }
     }
+}
+
+/// `None` before the cluster is formed.
+pub(super) fn object_shard(core: &Core) -> Option<u8> {
+    core.read_local(|state| state.view().log_layout().map(LogLayout::object_shard))
 }
 
 /// The shards that `core` is to store and that satisfy `predicate`.

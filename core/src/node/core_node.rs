@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,10 @@ use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
-use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp, TokenId};
+use quorate_model::message_log::objects::{
+    ObjectRequest, ObjectResponse, ObjectTables, PendingAction,
+};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
     ShardReply, TailMessages, Urgency,
@@ -525,6 +529,39 @@ impl CoreNode {
         active.log_server.fetch_group(fetch).await
     }
 
+    /// Reads streams, queues or the delayed messages.
+    pub async fn read_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, FeedRefusal> {
+        let active = self.active().ok_or_else(no_shard)?;
+        active.log_server.read_objects(request).await
+    }
+
+    /// Retries, purges or cancels the object's messages in `range`, and returns their number. Retries
+    /// until the node stops.
+    pub async fn resolve_pending(
+        &self,
+        object: ObjectId,
+        action: PendingAction,
+        range: Range<Offset>,
+    ) -> Result<u64, ProposeError> {
+        let active = self.active().ok_or(ProposeError::Stopped)?;
+        active
+            .log_server
+            .resolve_pending(object, action, range)
+            .await
+    }
+
+    /// This core's copy of what the objects hold, if it stores the object shard.
+    pub fn object_tables(&self) -> Option<ObjectTables> {
+        let shards = self.open_shards();
+        shards
+            .iter()
+            .find(|shard| shard.stores_objects)
+            .map(Shard::objects)
+    }
+
     /// Reads a shard from offset `from`, regardless of topic.
     pub async fn read_log_unfiltered(
         &self,
@@ -550,6 +587,7 @@ impl CoreNode {
     pub fn shards(&self) -> Vec<ShardMetrics> {
         let metrics = |shard: Shard| ShardMetrics {
             shard: shard.number,
+            stores_objects: shard.stores_objects,
             raft: shard.replica.metrics(),
             offsets: shard.retained(),
             addressed: shard.state().addressed(),

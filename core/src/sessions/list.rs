@@ -50,8 +50,12 @@ pub(crate) async fn list(
     let snapshot = snapshot.map_err(unavailable)?;
     let (sessions, owners) = snapshot.value;
     let revision = snapshot.revision;
-    let shard_count =
-        core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
+    let shard_count = core.read_local(|state| {
+        state
+            .view()
+            .log_layout()
+            .map(LogLayout::session_shard_count)
+    });
     let shards = 0..shard_count.unwrap_or(0);
     let sizes = join_all(shards.clone().map(|shard| within_timeout(log.size(shard)))).await;
     let sizes = sizes.into_iter().map(Option::unwrap_or_default);

@@ -21,6 +21,7 @@ use super::rule::{Action, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
 use crate::retained::QoS;
 use crate::topic::filter::TopicFilter;
+use crate::topic::reserved::object_topic;
 
 /// A list of up to this many rules is copied for a client if that leaves some of them out. Longer
 /// ones are always shared, to bound the memory per session.
@@ -252,7 +253,8 @@ impl Permissions {
     pub fn subscribe(&self, client: Client<'_>, filter: &TopicFilter, qos: QoS) -> Decision {
         let group = filter.share_group();
         let request = Request::Subscribe { qos };
-        let decision = self.decide_in_group(client, request, filter.pattern(), group);
+        let topics = object_topic(filter.as_str()).unwrap_or_else(|| filter.pattern());
+        let decision = self.decide_in_group(client, request, topics, group);
         if decision.coverage == Coverage::Some && group.is_some() {
             Decision::new(Coverage::None, Reason::PartialShare)
         } else {

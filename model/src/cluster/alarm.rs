@@ -17,6 +17,8 @@ pub enum LogAlarm {
     LargeBacklog(Box<LargeBacklog>),
     /// The refused filters get no more wills and client events either.
     NoReserve,
+    /// Streams, queues and delayed messages are refused, to leave the rest of the disk to sessions.
+    NoDiskForObjects,
     /// Brokers refuse the messages for this route of the log, because a consumer that may lose
     /// none holds too many. The alarm ends with the route.
     RefusedFilter(TopicFilter),
@@ -37,7 +39,7 @@ impl LogAlarm {
     /// The length of the names in the alarm.
     pub fn text_bytes(&self) -> usize {
         match self {
-            Self::FullDisk(_) | Self::NoReserve => 0,
+            Self::FullDisk(_) | Self::NoReserve | Self::NoDiskForObjects => 0,
             Self::LargeBacklog(backlog) => {
                 let user = backlog.user.as_ref().map_or("", UserName::as_str);
                 backlog.consumer.name().len() + user.len()
@@ -70,6 +72,7 @@ impl Schema for LogAlarms {
                 hasher.write_str(filter.as_str());
             }
             LogAlarm::NoReserve => hasher.write_u64(3),
+            LogAlarm::NoDiskForObjects => hasher.write_u64(4),
         }
     }
 

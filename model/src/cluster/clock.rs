@@ -25,6 +25,11 @@ impl ClockOffset {
         shift(cluster_time, self.millis.saturating_neg())
     }
 
+    /// The inverse of [`Self::to_wall`].
+    pub const fn to_cluster(self, wall_time: Timestamp) -> Timestamp {
+        shift(wall_time, self.millis)
+    }
+
     /// The time of day at `cluster_time`, in RFC 3339 format.
     pub fn format(self, cluster_time: Timestamp) -> String {
         self.to_wall(cluster_time).rfc3339()

@@ -28,8 +28,9 @@ use crate::table::Row;
 pub struct LogLayout {
     /// The number of cores that store each shard, if the cluster has that many.
     replication: u8,
-    /// At most `MAX_SHARDS`. Their number is fixed, because it determines which shard holds a
-    /// message.
+    /// At most `MAX_SHARDS` *session shards*, and then the *object shard*, which stores streams,
+    /// queues and delayed messages. Their number is fixed, because it determines which shard holds
+    /// a message.
     shards: Vec<ShardPlacement>,
 }
 
@@ -110,7 +111,8 @@ impl ShardPlacement {
 }
 
 impl LogLayout {
-    /// The layout of a new cluster, whose only core is `founder`.
+    /// The layout of a new cluster, whose only core is `founder`. `shards` counts the session
+    /// shards.
     pub(crate) fn new(shards: u8, replication: u8, founder: NodeId) -> Self {
         assert!(shards <= MAX_SHARDS, "{shards} shards");
         let placement = ShardPlacement {
@@ -119,13 +121,13 @@ impl LogLayout {
         };
         Self {
             replication,
-            shards: vec![placement; usize::from(shards)],
+            shards: vec![placement; usize::from(shards) + 1],
         }
     }
 
     /// The layout of the same shards after `node` has been given the only replica of each.
     pub(crate) fn moved_to(&self, node: NodeId) -> Self {
-        let mut layout = Self::new(self.shard_count(), self.replication, node);
+        let mut layout = Self::new(self.session_shard_count(), self.replication, node);
         for shard in &mut layout.shards {
             shard.set(node, Some(ReplicaState::Active));
         }
@@ -136,6 +138,15 @@ impl LogLayout {
         self.replication
     }
 
+    pub fn session_shard_count(&self) -> u8 {
+        self.shard_count().saturating_sub(1)
+    }
+
+    pub fn object_shard(&self) -> u8 {
+        self.session_shard_count()
+    }
+
+    /// Includes the object shard.
     pub fn shard_count(&self) -> u8 {
         self.shards.len() as u8
     }
@@ -146,12 +157,6 @@ impl LogLayout {
 
     pub fn shards(&self) -> impl Iterator<Item = (u8, &ShardPlacement)> {
         (0..).zip(&self.shards)
-    }
-
-    /// The largest number of shards that one core is to store. At least 1.
-    pub fn max_shards_per_core(&self) -> usize {
-        let nodes = self.shards.iter().flat_map(|shard| shard.replicas.keys());
-        nodes.map(|node| self.load(*node)).max().unwrap_or(1).max(1)
     }
 
     /// The replica that should lead `shard`, chosen so that the cores lead similar numbers.
@@ -293,8 +298,9 @@ where
     D::Error: Source,
 {
     fn deserialize(&self, deserializer: &mut D) -> Result<LogLayout, D::Error> {
-        if self.shards.len() > usize::from(MAX_SHARDS) {
-            return Err(D::Error::new(TooManyShards(self.shards.len())));
+        let session_shards = self.shards.len().saturating_sub(1);
+        if session_shards > usize::from(MAX_SHARDS) {
+            return Err(D::Error::new(TooManyShards(session_shards)));
         }
         Ok(LogLayout {
             replication: self.replication,

@@ -3,7 +3,8 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::Format;
-use crate::ids::{NodeId, Offset, Revision, SessionId};
+use crate::ids::{NodeId, ObjectId, Offset, Revision, SessionId};
+use crate::message_log::objects::ObjectCommand;
 use crate::message_log::{Compaction, PublishId};
 use crate::protocol::wire::RaftCommand;
 use crate::state::reply::RequestOutcome;
@@ -36,6 +37,8 @@ pub enum ShardCommand {
     /// Records that the lost backlogs of the consumers that ended up to this revision have been
     /// counted, so that a later leader does not count them again.
     MarkCounted { through: Revision },
+    /// Changes which messages a stream or queue holds.
+    Object(ObjectId, Box<ObjectCommand>),
 }
 
 const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);
@@ -51,6 +54,11 @@ pub enum ShardReply {
     /// The message at byte `position` is malformed, so all messages of the `Append` are discarded.
     MalformedMessage {
         position: u64,
+    },
+    /// `ObjectCommand::Resolve` has changed `count` messages, and visited those before `next`.
+    Resolved {
+        count: u32,
+        next: Offset,
     },
 }
 

@@ -5,6 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Digest, Epoch, NodeId, Offset, SessionId};
 use crate::message_log::addressed::AddressedOffsets;
+use crate::message_log::objects::ObjectRow;
 use crate::message_log::schema::LastRequest;
 use crate::message_log::snapshot::{Header, check_restored};
 use crate::message_log::{Run, ShardState, UnreleasedId};
@@ -19,6 +20,7 @@ pub struct ShardDelta {
     unreleased: Vec<(UnreleasedId, Option<()>)>,
     runs: Vec<(Offset, Option<Run>)>,
     addressed: Vec<(NodeId, Option<AddressedOffsets>)>,
+    objects: Vec<ObjectRow>,
     digest: Digest,
 }
 
@@ -32,6 +34,7 @@ impl ShardDelta {
             unreleased: earlier.unreleased.changes_to(&later.unreleased),
             runs: earlier.runs.changes_to(&later.runs),
             addressed: earlier.addressed.changes_to(&later.addressed),
+            objects: earlier.objects.changes_to(&later.objects),
             digest: later.digest(),
         }
     }
@@ -45,6 +48,7 @@ impl ShardDelta {
         state.unreleased.apply_changes(self.unreleased);
         state.runs.apply_changes(self.runs);
         state.addressed.apply_changes(self.addressed);
+        state.objects.apply_rows(self.objects);
         check_restored(&state, self.digest)?;
         Ok(state)
     }

@@ -1,6 +1,7 @@
 //! The RPCs with which a node consumes the message log for its *members* (subscribers) of shared
 //! subscriptions. A shard's leader assigns each message of a group to one *consumer*, which is one
-//! reactor of a node, and serves all the groups of that reactor.
+//! reactor of a node, and serves all the groups of that reactor. In the object shard, a queue's
+//! consumers are the members of a group, and so is the node that publishes the delayed messages.
 //!
 //! A consumer has at most two requests in flight per shard: a *report* of what has changed, which
 //! is answered at once, and a *poll*, to which the leader goes on pushing assignments. Both belong
@@ -14,6 +15,7 @@ use std::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Origin, Revision};
+use crate::message_log::objects::{Failure, message_size};
 use crate::message_log::{FetchedMessage, MessageBatch};
 use crate::routing::affinity::Affinity;
 use crate::topic::filter::TopicFilter;
@@ -49,6 +51,8 @@ pub struct GroupFetch {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsumerReport {
+    /// Increases with each report of the consumer.
+    pub number: u64,
     /// Set in the first report of a session.
     pub opens_session: bool,
     /// The revision that the leader must have applied, so that it knows the groups.
@@ -72,16 +76,21 @@ pub enum Placement {
 /// A consumer's progress in one group since its previous report of that group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupReport {
-    /// The group's `$share/GROUP/FILTER` filter.
+    /// The group's `$share/GROUP/FILTER` filter, or its object's key.
     pub group: TopicFilter,
     /// The leader assigns messages while the consumer holds less than this, by [`delivery_cost`].
     pub limit: u64,
-    /// The number of connected members on the consumer's node.
+    /// The same for the number of messages.
+    pub max_messages: u32,
+    /// The number of connected members on the consumer's node. For a queue, that of the
+    /// reactor's members whose latest delivery has not failed.
     pub members: u32,
     /// Messages that were delivered to a member or cannot be delivered to any.
     pub acked: Vec<Offset>,
     /// Messages that no member has taken or acknowledged, to be assigned again.
     pub returned: Vec<Offset>,
+    /// Like `returned`, but each counts as an attempt. Only for an object.
+    pub failed: Vec<(Offset, Failure)>,
     /// Set to *register* the group in the session: every message that the consumer holds, with its
     /// cost, in ascending order. `acked` then has every ack that may not be committed.
     pub held: Option<Vec<(Offset, u64)>>,
@@ -99,6 +108,24 @@ pub struct Assignment {
     /// Cursors that have been committed: all of the group's messages below the offset are acked.
     /// `None` means that the group has been deleted, which ends its registration.
     pub cursors: Vec<(TopicFilter, Option<Offset>)>,
+    /// In the object shard, in place of committed cursors: the acks in the reports up to this number
+    /// have been committed.
+    pub committed_report: Option<u64>,
+}
+
+impl Assignment {
+    /// The deliveries of each message, with that message unless it has been trimmed.
+    pub fn by_message(
+        &self,
+    ) -> impl Iterator<Item = (&[GroupDelivery], Option<FetchedMessage<'_>>)> {
+        let mut messages = self.batch.messages().peekable();
+        let chunks = self.deliveries.chunk_by(|a, b| a.offset == b.offset);
+        chunks.map(move |deliveries| {
+            let offset = deliveries[0].offset;
+            while messages.next_if(|next| next.offset < offset).is_some() {}
+            (deliveries, messages.next_if(|next| next.offset == offset))
+        })
+    }
 }
 
 /// One message that the consumer is to deliver to one member of a group.
@@ -109,9 +136,14 @@ pub struct GroupDelivery {
     pub group: u32,
     /// Whether the message may already have been delivered to a member.
     pub is_redelivery: bool,
+    pub failed_attempts: u32,
 }
 
 /// What a message counts towards [`GroupReport::limit`], in bytes.
 pub const fn delivery_cost(message: &FetchedMessage<'_>) -> u64 {
-    MESSAGE_OVERHEAD_BYTES + (message.topic.len() + message.body.len()) as u64
+    delivery_cost_of_size(message_size(message.topic, message.body))
+}
+
+pub const fn delivery_cost_of_size(bytes: u32) -> u64 {
+    MESSAGE_OVERHEAD_BYTES + bytes as u64
 }

@@ -18,6 +18,7 @@
 //! - `command`: what nodes propose to a shard, and the replies.
 //! - `state`, `schema`, `compaction`, `snapshot`, `delta`: the state machine of a shard, and its
 //!   encoded forms.
+//! - `objects`: what the object shard adds for streams, queues and delayed messages.
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
 
@@ -28,6 +29,7 @@ mod command;
 mod compaction;
 mod delta;
 mod group_fetch;
+pub mod objects;
 mod protocol;
 mod record;
 mod schema;
@@ -46,10 +48,10 @@ pub use compaction::{Run, RunSource};
 pub use delta::ShardDelta;
 pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
-    Placement, delivery_cost,
+    Placement, delivery_cost, delivery_cost_of_size,
 };
 pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, TailMessages, Urgency};
-pub use record::{Author, Record};
+pub use record::{Author, Delay, Record};
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
 

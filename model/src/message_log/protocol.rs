@@ -5,6 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::frame::{self, Format, FrameError};
 use crate::ids::{NodeId, Offset, Revision};
 use crate::limits::MAX_ENTRY_BYTES;
+use crate::message_log::objects::{ObjectRequest, ObjectResponse};
 use crate::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, ShardBacklogs,
     ShardSize, ShardSurvey, SurveyQuery,
@@ -29,6 +30,10 @@ pub enum LogRequest {
     /// Fetches messages for the node's members of a shared subscription.
     FetchGroup(GroupFetchRequest),
     CatchUp(CatchUpRead),
+    Objects {
+        shard: u8,
+        request: ObjectRequest,
+    },
     /// Only cores may send this request and the following ones.
     Size {
         shard: u8,
@@ -69,6 +74,7 @@ pub enum LogResponse {
     Size(ShardSize),
     Survey(ShardSurvey),
     Backlogs(ShardBacklogs),
+    Objects(ObjectResponse),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -110,6 +116,7 @@ impl LogRequest {
             Self::Propose { shard, .. }
             | Self::Read(LogRead { shard, .. })
             | Self::CatchUp(CatchUpRead { shard, .. })
+            | Self::Objects { shard, .. }
             | Self::Size { shard }
             | Self::Survey(SurveyQuery { shard, .. })
             | Self::Backlogs(BacklogQuery { shard, .. }) => *shard,

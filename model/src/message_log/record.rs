@@ -4,14 +4,16 @@
 //!
 //! ```text
 //! version 1 | flags 1 | publisher 8 | expires 8 | client ID length 2, client ID |
-//! principal length 2, principal | properties length 4, properties | payload
+//! principal length 2, principal | delay 25 | properties length 4, properties | payload
 //! ```
 //!
-//! The four fields after the flags are present only if flagged.
+//! The five fields after the flags are present only if flagged.
+
+use std::net::IpAddr;
 
 use crate::ids::Timestamp;
 use crate::retained::QoS;
-use crate::stable_hash::ClientHash;
+use crate::stable_hash::{ClientHash, stable_hash};
 
 /// A record outlives the build that wrote it. A new version may be written only once the cluster
 /// version shows that every node can read it.
@@ -24,8 +26,14 @@ const HAS_EXPIRY: u8 = 0b1_0000;
 const HAS_CLIENT_ID: u8 = 0b10_0000;
 const HAS_PRINCIPAL: u8 = 0b100_0000;
 
+const HAS_DELAY: u8 = 0b1000_0000;
+
+/// The flags of a delay, which follow its due time and address.
+const IS_STORED_USER: u8 = 0b01;
+const IS_GRANTED: u8 = 0b10;
+
 /// The size of all fields of fixed length.
-const MAX_FIXED_BYTES: usize = 26;
+const MAX_FIXED_BYTES: usize = 51;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -37,6 +45,7 @@ pub struct Record<'a> {
     /// When the message expires. `None` if it has no Message Expiry Interval.
     pub expires: Option<Timestamp>,
     pub author: Author<'a>,
+    pub delay: Option<Delay>,
     /// The encoded MQTT 5 properties.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
@@ -51,6 +60,54 @@ pub struct Author<'a> {
     pub principal: Option<&'a str>,
 }
 
+/// When a delayed message is to be published, and what it takes to check its author's rights then.
+/// Those fields are as in `WillAuthor`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delay {
+    pub due: Timestamp,
+    pub address: IpAddr,
+    pub is_stored_user: bool,
+    pub is_granted: bool,
+}
+
+impl Author<'_> {
+    /// Identifies the principal for a quota. An anonymous client is a principal of its own.
+    pub fn principal_key(self) -> u64 {
+        match self.principal {
+            Some(principal) => stable_hash(0, principal.as_bytes()),
+            None => stable_hash(1, self.client_id.unwrap_or_default().as_bytes()),
+        }
+    }
+}
+
+impl Delay {
+    fn write(self, bytes: &mut Vec<u8>) {
+        let address = match self.address {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        };
+        bytes.extend_from_slice(&self.due.get().to_le_bytes());
+        bytes.extend_from_slice(&address.octets());
+        bytes.push(flag(IS_STORED_USER, self.is_stored_user) | flag(IS_GRANTED, self.is_granted));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let due = Timestamp::new(u64::from_le_bytes(take_array(input)?));
+        let address = IpAddr::from(take_array::<16>(input)?).to_canonical();
+        let [flags] = take_array(input)?;
+        Some(Self {
+            due,
+            address,
+            is_stored_user: flags & IS_STORED_USER != 0,
+            is_granted: flags & IS_GRANTED != 0,
+        })
+    }
+}
+
+const fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
 impl<'a> Record<'a> {
     /// # Panics
     /// If the client ID or the principal is longer than an MQTT string can be.
@@ -59,13 +116,13 @@ impl<'a> Record<'a> {
         let name_bytes: usize = names.into_iter().flatten().map(str::len).sum();
         let capacity = MAX_FIXED_BYTES + name_bytes + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(capacity);
-        let flag = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
         let flags = self.qos as u8
             | flag(RETAIN, self.retain)
             | flag(HAS_PUBLISHER, self.publisher.is_some())
             | flag(HAS_EXPIRY, self.expires.is_some())
             | flag(HAS_CLIENT_ID, self.author.client_id.is_some())
-            | flag(HAS_PRINCIPAL, self.author.principal.is_some());
+            | flag(HAS_PRINCIPAL, self.author.principal.is_some())
+            | flag(HAS_DELAY, self.delay.is_some());
         bytes.extend_from_slice(&[VERSION, flags]);
         let numbers = [
             self.publisher.map(|hash| hash.0),
@@ -80,6 +137,9 @@ impl<'a> Record<'a> {
             };
             bytes.extend_from_slice(&length.to_le_bytes());
             bytes.extend_from_slice(name.as_bytes());
+        }
+        if let Some(delay) = self.delay {
+            delay.write(&mut bytes);
         }
         bytes.extend_from_slice(&(self.properties.len() as u32).to_le_bytes());
         bytes.extend_from_slice(self.properties);
@@ -104,6 +164,7 @@ impl<'a> Record<'a> {
             publisher: None,
             expires: None,
             author: Author::default(),
+            delay: None,
             properties: &[],
             payload: &[],
         };
@@ -118,6 +179,9 @@ impl<'a> Record<'a> {
         }
         if flags & HAS_PRINCIPAL != 0 {
             record.author.principal = Some(take_name(&mut rest)?);
+        }
+        if flags & HAS_DELAY != 0 {
+            record.delay = Some(Delay::take(&mut rest)?);
         }
         let properties_len = u32::from_le_bytes(take_array(&mut rest)?);
         record.properties = rest.split_off(..properties_len as usize)?;
@@ -154,6 +218,7 @@ mod tests {
                 },
                 properties: b"properties",
                 payload: b"payload",
+                delay: None,
             };
             let mut bytes = record.to_bytes();
             assert_eq!(Record::decode(&bytes), Some(record));

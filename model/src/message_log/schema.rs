@@ -34,6 +34,11 @@ impl Schema for ShardRequests {
         hasher.write_u64(last.replies.len() as u64);
         for reply in &last.replies {
             match reply {
+                ShardReply::Resolved { count, next } => {
+                    hasher.write_u64(3);
+                    hasher.write_u64(u64::from(*count));
+                    hasher.write_u64(next.get());
+                }
                 ShardReply::Done => hasher.write_u64(0),
                 ShardReply::Appended { end } => {
                     hasher.write_u64(1);

@@ -2,7 +2,7 @@
 //! messages. A snapshot contains no messages: those stay in the shard's Raft log.
 //!
 //! ```text
-//! Header Requests* Publishers* Unreleased* Runs* Addressed* End(digest)
+//! Header Requests* Publishers* Unreleased* Runs* Addressed* Objects* End(digest)
 //! ```
 
 use std::iter;
@@ -12,6 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use crate::message_log::addressed::AddressedOffsets;
+use crate::message_log::objects::ObjectRow;
 use crate::message_log::schema::LastRequest;
 use crate::message_log::{Run, ShardState, UnreleasedId};
 use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, row_batches};
@@ -26,6 +27,7 @@ enum Chunk {
     Unreleased(Vec<UnreleasedId>),
     Runs(Vec<(Offset, Run)>),
     Addressed(Vec<(NodeId, AddressedOffsets)>),
+    Objects(Vec<ObjectRow>),
     End { digest: Digest },
 }
 
@@ -88,6 +90,7 @@ impl ShardSnapshot {
             .chain(unreleased)
             .chain(row_batches(&state.runs).map(Chunk::Runs))
             .chain(row_batches(&state.addressed).map(Chunk::Addressed))
+            .chain(state.objects.row_batches().map(Chunk::Objects))
             .chain([Chunk::End { digest }]);
         Self(PendingChunks(Box::new(chunks)))
     }
@@ -116,6 +119,7 @@ pub(super) fn restore(
             Chunk::Unreleased(ids) => state.unreleased.extend(ids.into_iter().map(|id| (id, ()))),
             Chunk::Runs(rows) => state.runs.extend(rows),
             Chunk::Addressed(rows) => state.addressed.extend(rows),
+            Chunk::Objects(rows) => state.objects.apply_rows(rows),
             Chunk::End { digest } => recorded = digest,
         }
     }
@@ -161,6 +165,7 @@ impl Chunk {
             | Self::Publishers(_)
             | Self::Unreleased(_)
             | Self::Runs(_)
+            | Self::Objects(_)
             | Self::Addressed(_) => ChunkKind::Rows,
         }
     }

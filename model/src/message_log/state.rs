@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use crate::message_log::addressed::Addressed;
 use crate::message_log::compaction::Runs;
+use crate::message_log::objects::{Appended, ObjectTables};
 use crate::message_log::schema::{LastRequest, Publishers, ShardRequests, Unreleased};
 use crate::message_log::snapshot;
 use crate::message_log::{
@@ -45,6 +46,8 @@ pub struct ShardState {
     /// The highest epoch seen for each session that publishes at QoS 2. A lower epoch marks a late
     /// command from a former owner.
     pub(super) publishers: Table<Publishers>,
+    /// Empty in a session shard.
+    pub(super) objects: ObjectTables,
 }
 
 /// The result of applying one entry.
@@ -70,8 +73,9 @@ impl ShardState {
 
     /// The state at `index` of a shard whose messages, all before `end`, follow in `Compact`
     /// commands.
-    pub fn awaiting_messages(index: ShardIndex, end: Offset) -> Self {
+    pub fn awaiting_messages(index: ShardIndex, end: Offset, objects: ObjectTables) -> Self {
         let mut state = Self {
+            objects,
             next_offset: end,
             ..Self::default()
         };
@@ -222,6 +226,12 @@ impl ShardState {
                 self.compact(compaction, source);
                 ShardReply::Done
             }
+            ShardCommand::Object(id, command) => {
+                match self.objects.execute(*id, command, self.time) {
+                    Some((count, next)) => ShardReply::Resolved { count, next },
+                    None => ShardReply::Done,
+                }
+            }
             ShardCommand::MarkCounted { through } => {
                 self.counted_through = self.counted_through.max(*through);
                 ShardReply::Done
@@ -264,6 +274,7 @@ impl ShardState {
             let position = error.position as u64;
             return ShardReply::MalformedMessage { position };
         }
+        let mut appended = Appended::default();
         for message in read_messages(messages).flatten() {
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
             let offset = self.next_offset;
@@ -275,7 +286,10 @@ impl ShardState {
             for addressee in message.addressees.iter() {
                 self.addressed.record_append(addressee.node, offset);
             }
+            self.objects
+                .append(&mut appended, &message, offset, self.time);
         }
+        self.objects.finish_append(appended);
         ShardReply::Appended {
             end: self.next_offset,
         }
@@ -319,6 +333,10 @@ impl ShardState {
             discarded.push(self.next_offset);
             self.next_offset = self.next_offset.next();
         }
+    }
+
+    pub const fn objects(&self) -> &ObjectTables {
+        &self.objects
     }
 
     pub fn last_applied(&self) -> ShardIndex {
@@ -397,6 +415,7 @@ impl ShardState {
             .with(self.publishers.digest())
             .with(self.runs.digest())
             .with(self.addressed.digest())
+            .with(self.objects.digest())
     }
 
     pub fn snapshot(&self) -> ShardSnapshot {
@@ -410,6 +429,7 @@ impl ShardState {
         self.publishers.validate();
         self.runs.validate();
         self.addressed.validate();
+        self.objects.validate();
         assert!([self.trim_offset, self.compacted_to, self.next_offset].is_sorted());
     }
 }

@@ -31,7 +31,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
 use crate::digest::RowHasher;
-use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, ObjectId, Offset, Revision, SessionId, StreamOffset, Timestamp};
 use crate::retained::QoS;
 use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
@@ -49,6 +49,7 @@ pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
 // they are not derived from the memory layout. Each is at least the encoded size.
 const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
+const STREAM_CURSOR_BYTES: usize = 32;
 
 /// A session's progress in one shard of the message log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -77,6 +78,19 @@ pub struct SessionCheckpoint {
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// The owner's reactor whose cursor the session follows until its next checkpoint or claim.
     pub follows: Option<u8>,
+    /// One for each subscription to a stream, in the order of their `subscription`.
+    pub streams: Vec<StreamCursor>,
+}
+
+/// Where a session's subscription to a stream resumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamCursor {
+    /// The stable hash of the subscription's filter.
+    pub subscription: u64,
+    pub stream: ObjectId,
+    /// The first message that the client has not acknowledged, and where the shard has it.
+    pub offset: StreamOffset,
+    pub shard_offset: Offset,
 }
 
 /// The parameters of a claim: a node's request to own a client ID and its persistent session.
@@ -177,6 +191,7 @@ pub(crate) struct PersistentSession {
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// While set, the session has also consumed everything before that reactor's cursor.
     pub follows: Option<ReactorId>,
+    pub streams: Vec<StreamCursor>,
     /// See `SessionGrant::is_rolled_back`.
     pub is_rolled_back: bool,
 }
@@ -199,12 +214,13 @@ impl SessionCheckpoint {
         (ours.map(Cursor::qos2_offsets)).eq(theirs.map(Cursor::qos2_offsets))
             && self.replay == other.replay
             && self.follows == other.follows
+            && self.streams == other.streams
     }
 
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
-        cursors.sum::<usize>() + replay
+        cursors.sum::<usize>() + replay + self.streams.len() * STREAM_CURSOR_BYTES
     }
 }
 
@@ -267,8 +283,8 @@ impl SessionRequest {
 }
 
 impl Subscription {
-    /// Whether this subscription is served from the message log: it is not shared, and its QoS is
-    /// or was above 0.
+    /// Whether this subscription is served from the session shards: it has a plain filter, and its
+    /// QoS is or was above 0.
     pub fn is_logged(&self) -> bool {
         is_logged(&self.filter, self.params)
     }
@@ -277,7 +293,7 @@ impl Subscription {
 /// Like `Subscription::is_logged`, for a filter and parameters that are stored separately.
 pub(crate) fn is_logged(filter: &TopicFilter, params: SubscriptionParams) -> bool {
     let qos_needs_log = params.qos != QoS::AtMostOnce || params.was_logged;
-    qos_needs_log && filter.share_group().is_none()
+    qos_needs_log && filter.share_group().is_none() && !filter.is_for_object()
 }
 
 /// Whether this is a shared subscription with QoS above 0, whose messages are logged for the group
@@ -325,7 +341,8 @@ impl PersistentSession {
             Self::USER_OVERHEAD_BYTES + client.as_str().len() + 4 * user.len()
         });
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
-        Self::min_size(client) + user + self.cursors.bytes() + replay
+        let streams = self.streams.len() * STREAM_CURSOR_BYTES;
+        Self::min_size(client) + user + self.cursors.bytes() + replay + streams
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
@@ -333,6 +350,7 @@ impl PersistentSession {
             cursors: self.cursors.iter().collect(),
             replay: self.replay.clone(),
             follows: None,
+            streams: self.streams.clone(),
         }
     }
 
@@ -367,6 +385,7 @@ impl PersistentSession {
         });
         self.sent_until = time;
         self.replay.clone_from(&checkpoint.replay);
+        self.streams.clone_from(&checkpoint.streams);
     }
 
     /// Whether the client has been offline since `mark_owner_lost` was called.

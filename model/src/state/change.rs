@@ -16,6 +16,7 @@ use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
 use crate::cluster::rebalance::Rebalance;
 use crate::ids::{ApiKeyId, NodeId, Origin, Revision};
+use crate::object::CatalogChange;
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::topic::filter::TopicFilter;
@@ -106,11 +107,16 @@ pub enum Change {
         topic: TopicName,
         revision: Revision,
     },
+    Catalog(Box<CatalogChange>),
 }
 
 const _: () = assert!(size_of::<ArchivedChange>() <= 32);
 
 impl Change {
+    pub const fn affects_catalog(&self) -> bool {
+        matches!(self, Self::Catalog(_))
+    }
+
     /// Whether the change can alter what a connected client may do.
     pub fn affects_access(&self) -> bool {
         match self {

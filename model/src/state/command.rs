@@ -24,6 +24,7 @@ use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
 };
+use crate::object::CatalogCommand;
 use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
@@ -362,6 +363,8 @@ pub enum Command {
     },
     /// Records that a node is fenced, so that no other node need wait for it.
     SuspendLease(Box<Suspension>),
+    /// Changes a stream or queue.
+    Catalog(Box<CatalogCommand>),
 }
 
 impl Command {

@@ -44,6 +44,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RemoveAuthority { .. }
         | Command::Access(_)
         | Command::Admin(_)
+        | Command::Catalog(_)
         | Command::Audit { .. }
         | Command::Kick { .. }
         | Command::Ban { .. }

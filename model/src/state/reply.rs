@@ -11,6 +11,7 @@ use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
 use crate::ids::{Epoch, Incarnation, NodeId, Origin, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
+use crate::object::CatalogRejection;
 use crate::quota::Exceeded;
 use crate::session::SessionGrant;
 use crate::session::will::PreviousWill;
@@ -159,6 +160,8 @@ pub enum Rejection {
     NodeTooOld { node: NodeId, version: u16 },
     #[error("the configuration was changed concurrently; try again")]
     ConfigChanged,
+    #[error(transparent)]
+    Catalog(CatalogRejection),
 }
 
 impl From<Exceeded> for Rejection {

@@ -441,5 +441,6 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::Admin(_) => 22,
         Rejection::NodeTooOld { .. } => 23,
         Rejection::ConfigChanged => 24,
+        Rejection::Catalog(_) => 25,
     }
 }

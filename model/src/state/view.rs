@@ -25,6 +25,7 @@ use crate::cluster::rebalance::Rebalance;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
+use crate::object::Catalog;
 use crate::quota::{Exceeded, Quotas};
 use crate::retained::list::RetainedList;
 use crate::retained::replaced::ReplacedMessages;
@@ -82,6 +83,7 @@ pub(crate) struct ViewTables {
     pub(crate) settings: Table<Settings>,
     pub(crate) access: AccessTables,
     pub(crate) api_keys: Table<ApiKeys>,
+    pub(crate) catalog: Catalog,
 }
 
 impl ClusterView {
@@ -133,9 +135,9 @@ impl ClusterView {
         self.tables.hints.get(&node)
     }
 
-    /// Whether any route directs messages to the message log.
+    /// Whether any route, stream or queue directs messages to the message log.
     pub fn is_log_used(&self) -> bool {
-        self.tables.routes.has_holder(NodeId::LOG)
+        self.tables.routes.has_holder(NodeId::LOG) || !self.tables.catalog.is_empty()
     }
 
     /// Whether `holder` is the local node or its reader of the message log.
@@ -233,6 +235,7 @@ impl ClusterView {
             Change::SettingRemoved { key } => {
                 tables.settings.remove(&key);
             }
+            Change::Catalog(change) => tables.catalog.apply(*change),
             Change::Access(change) => tables.access.apply(*change),
             Change::ApiKeySet { id, key } => {
                 tables.api_keys.insert(id, *key);
@@ -498,6 +501,11 @@ impl ClusterView {
         self.retained_totals.expired_before(cutoff)
     }
 
+    /// The streams and queues.
+    pub const fn catalog(&self) -> &Catalog {
+        &self.tables.catalog
+    }
+
     /// The users and ACL rules in force.
     pub const fn policy(&self) -> &Policy {
         &self.tables.access.policy
@@ -589,7 +597,7 @@ impl ViewTables {
     pub(crate) fn has_subject_of(&self, alarm: &LogAlarm) -> bool {
         match alarm {
             LogAlarm::FullDisk(node) => self.members.contains(node),
-            LogAlarm::LargeBacklog(_) | LogAlarm::NoReserve => true,
+            LogAlarm::LargeBacklog(_) | LogAlarm::NoReserve | LogAlarm::NoDiskForObjects => true,
             LogAlarm::RefusedFilter(filter) => self.routes.contains(NodeId::LOG, filter),
         }
     }
@@ -626,6 +634,7 @@ impl ViewTables {
             self.settings.digest(),
             self.access.digest(),
             self.api_keys.digest(),
+            self.catalog.digest(),
         ]
         .into_iter()
         .fold(cluster_digest(self.cluster.as_ref()), Digest::with)
@@ -642,6 +651,7 @@ impl ViewTables {
         self.settings.validate();
         self.access.validate();
         self.api_keys.validate();
+        self.catalog.validate();
     }
 }
 

@@ -5,7 +5,11 @@
 //! is older than a message's `view_revision`, and matches it, therefore has its filter listed. The
 //! cores index messages by these filters, and never match a stored topic to find a backlog.
 
+use std::fmt::Write;
+
+use crate::ids::ObjectId;
 use crate::topic::filter::TopicFilter;
+use crate::topic::reserved::OBJECT_KEY_PREFIX;
 
 /// Follows each filter. MQTT permits it in no string.
 const TERMINATOR: char = '\0';
@@ -27,6 +31,17 @@ impl<'a> LoggedFor<'a> {
         self.0
     }
 
+    /// In the object shard, the filters are the keys of objects. Elsewhere, none is.
+    #[inline]
+    pub fn object_keys(self) -> impl Iterator<Item = &'a str> {
+        let keys = if self.0.starts_with(OBJECT_KEY_PREFIX) {
+            self.0
+        } else {
+            ""
+        };
+        keys.split_terminator(TERMINATOR)
+    }
+
     /// Skips text that is not a filter, which only a faulty node writes.
     pub fn filters(self) -> impl Iterator<Item = TopicFilter> + 'a {
         let texts = self.0.split_terminator(TERMINATOR);
@@ -38,6 +53,12 @@ impl LoggedForBuf {
     pub fn push(&mut self, filter: &TopicFilter) {
         self.0.push_str(filter.as_str());
         self.0.push(TERMINATOR);
+    }
+
+    /// Like `push` with the object's key, without allocating that.
+    pub fn push_object(&mut self, id: ObjectId) {
+        // Writing to a string cannot fail.
+        let _ = write!(self.0, "{OBJECT_KEY_PREFIX}{id}{TERMINATOR}");
     }
 
     pub fn clear(&mut self) {

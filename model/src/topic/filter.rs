@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use crate::text::{self, Text, TextError};
 use crate::topic::name::TopicName;
+use crate::topic::reserved::object_topic;
 use crate::validated_text::validated_text;
 
 /// A validated topic filter: either a plain one, or a shared subscription (`$share/group/pattern`).
@@ -72,6 +73,11 @@ impl TopicFilter {
     #[must_use]
     pub fn unshared(&self) -> Self {
         Self(self.owned_pattern())
+    }
+
+    /// Whether this subscribes to a stream or queue.
+    pub fn is_for_object(&self) -> bool {
+        object_topic(&self.0).is_some()
     }
 
     /// Whether the pattern contains `+` or `#`.

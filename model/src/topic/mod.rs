@@ -1,6 +1,6 @@
 //! MQTT topics: validated topic names (`name`), topic filters (`filter`) and their shapes
 //! (`shape`), and an index that finds all filters matching a topic (`index`). `reserved` lists the
-//! prefixes that clients may not use.
+//! prefixes that are not ordinary topics.
 
 pub mod filter;
 pub mod index;

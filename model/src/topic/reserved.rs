@@ -1,8 +1,24 @@
-//! The prefixes to which other brokers give a meaning that Quorate does not implement.
-//!
-//! As ordinary topics they would match nothing, and a client would never find out why.
+//! The prefixes that are not ordinary topics. Used in any other way than intended, they would match
+//! nothing, and a client would never find out why.
 
-const RESERVED_PREFIXES: [&str; 4] = ["$queue/", "$stream/", "$delayed/", "$exclusive/"];
+/// For subscriptions to a stream.
+pub const STREAM_PREFIX: &str = "$stream/";
+/// For subscriptions to a queue.
+pub const QUEUE_PREFIX: &str = "$queue/";
+/// For publishes that take effect later.
+pub const DELAYED_PREFIX: &str = "$delayed/";
+/// For the keys under which the message log indexes the messages of streams and queues.
+pub(crate) const OBJECT_KEY_PREFIX: &str = "$object/";
+/// Other brokers give it a meaning that Quorate does not implement.
+const EXCLUSIVE_PREFIX: &str = "$exclusive/";
+
+const RESERVED_PREFIXES: [&str; 5] = [
+    STREAM_PREFIX,
+    QUEUE_PREFIX,
+    DELAYED_PREFIX,
+    OBJECT_KEY_PREFIX,
+    EXCLUSIVE_PREFIX,
+];
 
 /// The reserved prefix of a topic name or filter, if it has one.
 #[inline]
@@ -12,4 +28,15 @@ pub fn reserved_prefix(topic: &str) -> Option<&'static str> {
     }
     let mut prefixes = RESERVED_PREFIXES.into_iter();
     prefixes.find(|prefix| topic.starts_with(prefix))
+}
+
+/// For a subscription to a stream or queue, its leading `$stream/NAME` or `$queue/NAME`. ACL rules
+/// apply to that topic.
+#[inline]
+pub fn object_topic(filter: &str) -> Option<&str> {
+    let stream = filter.strip_prefix(STREAM_PREFIX);
+    let rest = stream.or_else(|| filter.strip_prefix(QUEUE_PREFIX))?;
+    let name_len = rest.find(['/', '@']).unwrap_or(rest.len());
+    let prefix_len = filter.len() - rest.len();
+    Some(&filter[..prefix_len + name_len])
 }

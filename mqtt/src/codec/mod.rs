@@ -27,6 +27,8 @@ pub use publish::{PublishHead, parse_properties, write_properties};
 pub(crate) use suback::min_suback_bytes;
 use thiserror::Error;
 
+pub use crate::wire::property::set_user_properties;
+
 use crate::packet::{Diagnostics, Packet};
 use crate::version::Version;
 pub use crate::wire::error::{DecodeError, Malformed};

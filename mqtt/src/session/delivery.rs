@@ -11,6 +11,7 @@ use super::lease::DeliveryLease;
 use super::log_progress::LogPosition;
 use crate::message::{Message, MessageRef};
 use crate::packet_id::PacketId;
+use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
 
 /// The number of a shared subscription group on this node. Numbers are never reused.
@@ -38,7 +39,7 @@ pub struct Delivery<'a> {
     pub group: Option<&'a Arc<GroupIdentity>>,
     /// Set if a persistent session read the message from the message log.
     pub log_position: Option<LogPosition>,
-    /// Set if a shared subscription group read the message from the message log.
+    /// Set if a group, queue or stream read the message from the message log.
     pub lease: Option<&'a Arc<DeliveryLease>>,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,
@@ -166,7 +167,18 @@ impl OutboundMessage {
     /// Whether the message must not be evicted from a full queue: it has QoS 1 or 2, or comes from
     /// the message log.
     pub(super) const fn is_reliable(&self) -> bool {
-        !matches!(self.qos, QoS::AtMostOnce) || self.log_position.is_some()
+        !matches!(self.qos, QoS::AtMostOnce) || self.log_position.is_some() || self.is_from_object()
+    }
+
+    /// Whether the message is from a stream or queue.
+    pub(super) const fn is_from_object(&self) -> bool {
+        self.lease.is_some() && self.group.is_none()
+    }
+
+    pub(super) fn reject_lease(&self, reason: ReasonCode) {
+        if let Some(lease) = &self.lease {
+            lease.reject(reason);
+        }
     }
 
     pub(super) fn qos2_log_position(&self) -> Option<LogPosition> {

@@ -65,7 +65,7 @@ impl Session {
             Packet::Publish(publish) => self.on_publish(context, publish, outbox),
             Packet::PubAck(ack) => {
                 if let Some(outbound) = &mut self.outbound {
-                    outbound.on_puback(ack.packet_id);
+                    outbound.on_puback(ack.packet_id, ack.reason);
                 }
                 self.flush(context, outbox)
             }

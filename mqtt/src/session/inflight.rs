@@ -273,7 +273,7 @@ impl Inflight {
     pub(super) fn return_to_groups(&mut self, is_selected: impl Fn(&OutboundMessage) -> bool) {
         for entry in self.entries.iter_mut().take(self.sent_count) {
             let is_leased = entry.awaiting == Awaiting::PubAck && entry.outbound.lease.is_some();
-            if is_leased && is_selected(&entry.outbound) {
+            if is_leased && !entry.outbound.is_from_object() && is_selected(&entry.outbound) {
                 self.bytes -= entry.outbound.memory_size();
                 entry.outbound.return_to_group();
             }

@@ -1,5 +1,5 @@
-//! Delivery leases. A lease stands for a message that a shared subscription group has read from the
-//! message log, while a member is delivering it. It has no time limit.
+//! Delivery leases. A lease stands for a message that a group, queue or stream has read from the
+//! message log, while a session is delivering it. It has no time limit.
 //!
 //! A member can lose a message in many ways: it disconnects, its session ends or its queue is full.
 //! Instead of handling each case, a lease reports its outcome when it is dropped: the message is
@@ -7,14 +7,18 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_model::ids::Offset;
 use quorate_model::topic::filter::TopicFilter;
 
+use crate::reason::ReasonCode;
+
 /// Collects the outcomes of the leases for one shard of the log.
 pub struct AckLedger {
     outcomes: Mutex<Vec<LeaseOutcome>>,
+    /// Whether `outcomes` has any. Written only under its lock.
+    has_outcomes: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -26,6 +30,10 @@ pub struct LeaseOutcome {
     /// The message was delivered to a member, or is undeliverable: expired or too large, for
     /// example. Otherwise it is due for redelivery.
     pub is_acked: bool,
+    /// See [`AckLedger::lease_to`].
+    pub holder: u64,
+    /// The error in the client's PUBACK, or why the message could not be sent.
+    pub rejection: Option<ReasonCode>,
 }
 
 /// Tracks the delivery of one message, and reports to its [`AckLedger`] when dropped.
@@ -35,6 +43,9 @@ pub struct DeliveryLease {
     offset: Offset,
     is_redelivery: bool,
     is_acked: AtomicBool,
+    holder: u64,
+    rejection: OnceLock<ReasonCode>,
+    is_cancelled: bool,
     /// A member rejected the message only because its queue was full, so a retry may succeed. The
     /// broker then does not give up on the message, even if it is too large for another member.
     hit_full_queue: AtomicBool,
@@ -47,6 +58,7 @@ impl AckLedger {
     pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             outcomes: Mutex::default(),
+            has_outcomes: AtomicBool::new(false),
             wake: Box::new(wake),
         })
     }
@@ -59,7 +71,21 @@ impl AckLedger {
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
+        self.lease_to(0, group, offset, is_redelivery)
+    }
+
+    /// Like [`Self::new_lease`], with a number by which the caller recognises the recipient.
+    pub fn lease_to(
+        self: &Arc<Self>,
+        holder: u64,
+        group: &TopicFilter,
+        offset: Offset,
+        is_redelivery: bool,
+    ) -> Arc<DeliveryLease> {
         Arc::new(DeliveryLease {
+            holder,
+            rejection: OnceLock::new(),
+            is_cancelled: false,
             group: group.clone(),
             offset,
             is_redelivery,
@@ -71,7 +97,14 @@ impl AckLedger {
 
     /// Returns the outcomes recorded since the last call.
     pub fn take_outcomes(&self) -> Vec<LeaseOutcome> {
-        std::mem::take(&mut *self.lock())
+        let mut outcomes = self.lock();
+        self.has_outcomes.store(false, Ordering::Relaxed);
+        std::mem::take(&mut *outcomes)
+    }
+
+    #[inline]
+    pub fn has_outcomes(&self) -> bool {
+        self.has_outcomes.load(Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<LeaseOutcome>> {
@@ -99,6 +132,16 @@ impl DeliveryLease {
         self.hit_full_queue.load(Ordering::Relaxed)
     }
 
+    /// Only the first reason is kept.
+    pub fn reject(&self, reason: ReasonCode) {
+        let _ = self.rejection.set(reason);
+    }
+
+    /// Ends the lease without an outcome.
+    pub fn cancel(mut self) {
+        self.is_cancelled = true;
+    }
+
     /// Marks the message as finished, so that dropping the lease does not cause redelivery.
     pub fn ack(&self) {
         self.is_acked.store(true, Ordering::Relaxed);
@@ -107,12 +150,18 @@ impl DeliveryLease {
 
 impl Drop for DeliveryLease {
     fn drop(&mut self) {
+        if self.is_cancelled {
+            return;
+        }
         let mut outcomes = self.ledger.lock();
         let is_first = outcomes.is_empty();
+        self.ledger.has_outcomes.store(true, Ordering::Relaxed);
         outcomes.push(LeaseOutcome {
             group: self.group.clone(),
             offset: self.offset,
             is_acked: *self.is_acked.get_mut(),
+            holder: self.holder,
+            rejection: self.rejection.take(),
         });
         drop(outcomes);
         if is_first {

@@ -400,6 +400,19 @@ impl Session {
         outbound.map_or(0, |outbound| outbound.inflight_count())
     }
 
+    /// Whether the client is connected, and its connection is not being closed.
+    pub fn is_open(&self) -> bool {
+        self.phase == Phase::Attached
+    }
+
+    /// How many more QoS 1 messages would not have to wait for an ack or behind queued ones.
+    pub fn spare_send_quota(&self) -> usize {
+        if self.queued_messages() > 0 {
+            return 0;
+        }
+        usize::from(self.negotiated.send_quota.get()).saturating_sub(self.inflight_messages())
+    }
+
     /// The memory that the client can make its session hold: queued and unacknowledged messages,
     /// topic aliases and unreleased packet IDs.
     pub fn held_bytes(&self) -> usize {

@@ -156,9 +156,11 @@ impl Outbound {
             QoS::AtMostOnce => {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
                 // messages or pending retransmissions.
-                let is_next_in_order = match log_position {
-                    Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_retransmitted(),
-                    None => !self.queue.has_unreliable(),
+                let is_from_object = delivery.lease.is_some() && delivery.group.is_none();
+                let is_next_in_order = if log_position.is_some() || is_from_object {
+                    !self.queue.has_reliable() && self.inflight.is_fully_retransmitted()
+                } else {
+                    !self.queue.has_unreliable()
                 };
                 is_next_in_order && sender.outbox.has_room()
             }
@@ -570,15 +572,24 @@ impl Outbound {
             (Ok(()), Some(packet_id)) => self.push_inflight(packet_id, outbound),
             // Drop the lease without acking it: another group member may accept a packet of this
             // size.
-            (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {}
+            (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {
+                outbound.reject_lease(ReasonCode::PacketTooLarge);
+                let count = &mut self.late_drops.too_large;
+                *count = count.saturating_add(outbound.is_from_object().into());
+            }
             (Ok(()), None) => self.mark_done(&outbound),
             (Err(reason), _) => self.drop_late(&outbound, reason),
         }
     }
 
-    pub(super) fn on_puback(&mut self, id: PacketId) {
-        if self.inflight.awaiting(id) == Some(Awaiting::PubAck) {
-            self.remove_inflight(id);
+    pub(super) fn on_puback(&mut self, id: PacketId, reason: ReasonCode) {
+        if self.inflight.awaiting(id) == Some(Awaiting::PubAck)
+            && let Some(entry) = self.inflight.remove(id)
+        {
+            if reason.is_error() {
+                entry.outbound.reject_lease(reason);
+            }
+            self.mark_done(&entry.outbound);
         }
     }
 
@@ -641,7 +652,9 @@ impl Outbound {
             // session does not redeliver them to another member.
             self.inflight.ack_all_leases();
         }
-        removed.extend(self.queue.take_unless(|outbound| outbound.group.is_none()));
+        let stays =
+            |outbound: &OutboundMessage| outbound.group.is_none() && outbound.lease.is_none();
+        removed.extend(self.queue.take_unless(stays));
         removed
             .into_iter()
             .filter_map(OutboundMessage::into_redispatch)

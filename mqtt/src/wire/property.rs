@@ -302,6 +302,21 @@ pub struct SubscriptionIds<'a> {
     block: &'a [u8],
 }
 
+/// Replaces `out` with the `encoded` properties of a message, followed by these user properties. Any
+/// earlier ones with the same names are left out, so that a publisher cannot forge them.
+pub fn set_user_properties(encoded: &[u8], added: &[(&str, u64)], out: &mut Vec<u8>) {
+    out.clear();
+    for property in iter_properties(encoded) {
+        let is_replaced = matches!(property, Property::User(key, _) if added.iter().any(|(name, _)| *name == key));
+        if !is_replaced {
+            property.write(out);
+        }
+    }
+    for (name, value) in added {
+        Property::User(name, itoa::Buffer::new().format(*value)).write(out);
+    }
+}
+
 /// Iterates over a property block that has already been validated.
 fn iter_properties(block: &[u8]) -> impl Iterator<Item = Property<'_>> {
     let mut reader = Reader::new(block);

@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, CatchUpCallback, Committed, ControlPlane,
-    ProposalCallback, ReadCallback, WriteCallback,
+    ObjectCallback, ProposalCallback, ReadCallback, WriteCallback,
 };
 use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::message_log::objects::ObjectRequest;
 use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand, Urgency};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
@@ -30,6 +32,9 @@ const PROPOSAL_QUEUE_CAPACITY: usize = 256;
 /// cores accept in one request. A single proposal that is larger is sent on its own.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
+
+/// Precedes the report of a failed read of a stream, which the broker repeats at once.
+const OBJECT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct ClusterControlPlane {
     cluster: ClusterHandle,
@@ -168,6 +173,18 @@ impl ControlPlane for ClusterControlPlane {
         self.spawn(async move {
             let result = cluster.catch_up(read).await;
             backoff.pace(shard, result.is_ok()).await;
+            callback(result);
+        });
+    }
+
+    fn read_objects(&self, request: ObjectRequest, callback: ObjectCallback) {
+        let cluster = self.cluster.clone();
+        // Detached: the timeout of the request bounds the task.
+        self.spawn(async move {
+            let result = cluster.read_objects(request).await;
+            if result.is_err() {
+                tokio::time::sleep(OBJECT_RETRY_DELAY).await;
+            }
             callback(result);
         });
     }

@@ -11,6 +11,7 @@ use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
     TailMessages, Urgency,
@@ -127,6 +128,17 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.fetch_group(fetch).await.map_err(unavailable),
             Self::Replicant(node) => node.fetch_group(fetch).await.map_err(unavailable),
+        }
+    }
+
+    /// Tries each replica of the object shard once.
+    pub async fn read_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, Unavailable> {
+        match self {
+            Self::Core(node) => node.read_objects(request).await.map_err(unavailable),
+            Self::Replicant(node) => node.read_objects(request).await.map_err(unavailable),
         }
     }
 

@@ -86,6 +86,9 @@ impl ApplyObserver for BrokerObserver {
         if applied.changes.iter().any(Change::affects_access) {
             self.peers.access_changed(state.view());
         }
+        if applied.changes.iter().any(Change::affects_catalog) {
+            self.peers.catalog_changed(state.view());
+        }
         let local_node = state.view().local_node();
         let notices = applied
             .notices
@@ -107,6 +110,7 @@ impl ApplyObserver for BrokerObserver {
         }
         self.peers.members_changed(state.view());
         self.peers.access_changed(state.view());
+        self.peers.catalog_changed(state.view());
     }
 }
 
@@ -117,6 +121,10 @@ impl ViewObserver for BrokerObserver {
 
     fn access_changed(&self, view: &ClusterView) {
         self.peers.access_changed(view);
+    }
+
+    fn catalog_changed(&self, view: &ClusterView) {
+        self.peers.catalog_changed(view);
     }
 
     fn notices(&self, notices: Vec<Notice>) {

@@ -57,7 +57,7 @@ impl LogReader {
         loop {
             let mut count = None;
             self.replicant
-                .view(|view| count = view.log_layout().map(LogLayout::shard_count));
+                .view(|view| count = view.log_layout().map(LogLayout::session_shard_count));
             if let Some(count) = count {
                 return count;
             }

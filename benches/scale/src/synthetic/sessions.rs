@@ -405,6 +405,7 @@ impl Sessions {
                 cursors: self.end_cursors(),
                 replay: None,
                 follows,
+                streams: Vec::new(),
             },
         };
         self.propose(command, Continuation::Nothing);

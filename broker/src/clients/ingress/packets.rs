@@ -56,9 +56,7 @@ enum Hold {
 pub(crate) fn is_congested(shared: &Shared, resource: Resource, reactor: ReactorNumber) -> bool {
     match resource {
         Resource::Proposals => shared.proposals.is_congested(reactor),
-        Resource::Log(shard) => shared.log.shards()[usize::from(shard)]
-            .writer
-            .is_congested(reactor),
+        Resource::Log(shard) => shared.log.shard(shard).writer.is_congested(reactor),
     }
 }
 
@@ -163,7 +161,14 @@ impl PacketHandler<'_> {
             return Some(hold);
         }
         // Whether this message goes to the log is not known yet, so only earlier ones count.
-        let shard = usage.shard().filter(|_| frame.is_reliable_publish())?;
+        let shard = usage.shard()?;
+        // The object shard also stores QoS 0 messages, which must flow while there is no quorum.
+        let may_be_captured = frame.is_publish()
+            && !self.turn.is_fenced()
+            && self.shared.log.object_shard() == Some(shard);
+        if !frame.is_reliable_publish() && !may_be_captured {
+            return None;
+        }
         check(Resource::Log(shard), 0)
     }
 

@@ -115,6 +115,9 @@ impl LifecycleHandler<'_> {
         let entry = &mut self.sessions[session];
         delivery::set_connection(self.shared, self.turn.addr(session), entry, None);
         entry.reauthentication = None;
+        if entry.filters.has_objects() {
+            self.turn.emit(Effect::ReviewObjects(handle));
+        }
         presence::on_disconnected(entry, self.shared, self.turn);
         self.drive(session, Input::Closed);
         if self.sessions.contains(handle) {

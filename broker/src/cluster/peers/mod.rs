@@ -160,6 +160,16 @@ impl Peers {
         }
     }
 
+    /// Like [`Self::access_changed`], for the streams and queues in `view`.
+    pub fn catalog_changed(&self, view: &ClusterView) {
+        if let Some(broker) = self.inner.broker() {
+            if view.is_log_used() {
+                broker.log.mark_used();
+            }
+            broker.mailboxes.broadcast(|| ReactorEvent::CatalogChanged);
+        }
+    }
+
     /// Reports that no node is serving clients, which is taken to hold `until` then. Meanwhile,
     /// this node accepts publishes although it is fenced and its rules may be outdated.
     pub fn report_outage(&self, until: Instant) {

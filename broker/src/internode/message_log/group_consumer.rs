@@ -14,17 +14,20 @@
 //!   `──> lease ──> member ──'
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_model::ids::Offset;
-use quorate_model::message_log::GroupReport;
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::objects::Failure;
+use quorate_model::message_log::{ConsumerReport, GroupFetch, GroupReport, Placement};
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::session::{AckLedger, DeliveryLease, LeaseOutcome};
+use quorate_mqtt::session::{AckLedger, DeliveryLease};
 use quorate_mqtt::time::MonotonicTime;
+
+use crate::util::ids::ReactorNumber;
 
 /// While the node's leased messages cost more than this, each group gets one message at a time.
 const MAX_NODE_BYTES: u64 = 256 * 1024 * 1024;
@@ -45,6 +48,15 @@ pub(crate) enum MemberStatus {
     Busy,
     /// At least one connected member has an empty queue.
     Ready,
+}
+
+/// What has become of a held message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settlement {
+    Acked,
+    Returned,
+    /// Counts as an attempt. Only for an object.
+    Failed(Failure),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -87,11 +99,13 @@ struct GroupState {
     /// The messages that members have neither acked nor returned, with their cost.
     held: BTreeMap<Offset, u64>,
     held_bytes: u64,
-    /// Acked messages that the cluster may not have committed yet.
-    acked: BTreeSet<Offset>,
+    /// Acked messages that the cluster may not have committed yet, each with the number of the
+    /// first report after its ack.
+    acked: BTreeMap<Offset, u64>,
     /// The outcomes since the last report, and the cost of the acked messages among them.
     new_acks: Vec<Offset>,
     returned: Vec<Offset>,
+    failed: Vec<(Offset, Failure)>,
     freed_bytes: u64,
     /// Halved when members return messages, and raised again as they ack.
     window: u64,
@@ -106,6 +120,8 @@ struct GroupState {
     backoff_ms: u64,
     paused_until: Option<MonotonicTime>,
     reported_limit: u64,
+    /// The most messages to hold, if the window alone does not limit them.
+    capacity: Option<u32>,
     connected_members: u32,
     /// The session in which the group is registered, or 0.
     registered_in: u64,
@@ -138,6 +154,14 @@ impl GroupState {
         if !mem::replace(&mut self.is_watched, true) {
             watched.push_back(group.clone());
         }
+    }
+
+    /// Acks are batched until they would free a useful part of a limit.
+    fn are_acks_worth_a_report(&self) -> bool {
+        let frees_capacity = self
+            .capacity
+            .is_some_and(|capacity| 4 * self.new_acks.len() >= capacity as usize);
+        frees_capacity || 4 * self.freed_bytes >= self.window.min(self.reported_limit)
     }
 
     /// Stops holding a message, and returns its cost.
@@ -178,10 +202,12 @@ impl GroupState {
             members: self.connected_members,
             acked: mem::take(&mut self.new_acks),
             returned: mem::take(&mut self.returned),
+            failed: mem::take(&mut self.failed),
+            max_messages: self.capacity.unwrap_or(u32::MAX),
             held: None,
         };
         if mem::replace(&mut self.registered_in, session) != session {
-            report.acked.extend(&self.acked);
+            report.acked.extend(self.acked.keys());
             report.acked.sort_unstable();
             report.acked.dedup();
             let held = self.held.iter().map(|(offset, cost)| (*offset, *cost));
@@ -264,9 +290,17 @@ impl GroupConsumer {
         cost: u64,
         is_redelivery: bool,
     ) -> Option<Arc<DeliveryLease>> {
+        let is_held = self.hold(group, offset, cost);
+        is_held.then(|| self.ledger.new_lease(group, offset, is_redelivery))
+    }
+
+    /// Like [`Self::lease`], for a caller that passes the outcome to [`Self::settle`] itself.
+    pub(crate) fn hold(&mut self, group: &TopicFilter, offset: Offset, cost: u64) -> bool {
         let is_node_full = self.is_node_full();
-        let state = self.groups.get_mut(group)?;
-        let is_acked = state.acked.contains(&offset);
+        let Some(state) = self.groups.get_mut(group) else {
+            return false;
+        };
+        let is_acked = state.acked.contains_key(&offset);
         // During a pause, the message would overtake the ones that have just been returned.
         let has_room = !state.is_retired
             && state.paused_until.is_none()
@@ -279,7 +313,7 @@ impl GroupConsumer {
             }
             state.mark_changed(group, &mut self.changed);
             self.is_report_due = true;
-            return None;
+            return false;
         }
         // A recalled message may be held already. It gets a second lease, for another member.
         if state.held.insert(offset, cost).is_none() {
@@ -287,46 +321,80 @@ impl GroupConsumer {
             self.node_bytes.fetch_add(cost, Ordering::Relaxed);
         }
         state.watch(group, &mut self.watched);
-        Some(self.ledger.new_lease(group, offset, is_redelivery))
+        true
     }
 
     /// Collects the messages that members have acked or returned.
     pub(crate) fn collect_outcomes(&mut self, now: MonotonicTime) {
-        let mut released = 0;
         for outcome in self.ledger.take_outcomes() {
-            let LeaseOutcome {
-                group,
-                offset,
-                is_acked,
-            } = outcome;
-            let Some(state) = self.groups.get_mut(&group) else {
-                continue;
+            let settlement = if outcome.is_acked {
+                Settlement::Acked
+            } else {
+                Settlement::Returned
             };
-            let cost = state.release(offset);
-            released += cost;
-            if is_acked {
-                state.acked.insert(offset);
+            self.settle(&outcome.group, outcome.offset, settlement, now);
+        }
+    }
+
+    pub(crate) fn settle(
+        &mut self,
+        group: &TopicFilter,
+        offset: Offset,
+        settlement: Settlement,
+        now: MonotonicTime,
+    ) {
+        let Some(state) = self.groups.get_mut(group) else {
+            return;
+        };
+        let cost = state.release(offset);
+        self.node_bytes.fetch_sub(cost, Ordering::Relaxed);
+        state.mark_changed(group, &mut self.changed);
+        match settlement {
+            Settlement::Acked => {
+                state.acked.insert(offset, self.reports_sent + 1);
                 state.new_acks.push(offset);
                 state.has_acked = true;
                 state.backoff_ms = 0;
                 state.window = (state.window + cost / 2).min(self.config.max_window);
                 state.freed_bytes += cost;
-                // Acks are batched until they would free a useful part of the limit.
-                self.is_report_due |=
-                    4 * state.freed_bytes >= state.window.min(state.reported_limit);
-            } else {
+                self.is_report_due |= state.are_acks_worth_a_report();
+            }
+            Settlement::Returned => {
                 state.returned.push(offset);
                 if state.paused_until.is_none() {
                     state.window = state.window.div_ceil(2);
                     state.backoff_ms = (2 * state.backoff_ms).clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS);
                     state.paused_until = Some(now.plus_millis(state.backoff_ms));
-                    state.watch(&group, &mut self.watched);
+                    state.watch(group, &mut self.watched);
                 }
                 self.is_report_due = true;
             }
-            state.mark_changed(&group, &mut self.changed);
+            Settlement::Failed(failure) => {
+                state.failed.push((offset, failure));
+                self.is_report_due = true;
+            }
         }
-        self.node_bytes.fetch_sub(released, Ordering::Relaxed);
+    }
+
+    /// Limits the number of messages that the group holds. `members` is as in `GroupReport`.
+    pub(crate) fn set_capacity(&mut self, group: &TopicFilter, capacity: u32, members: u32) {
+        if let Some(state) = self.groups.get_mut(group)
+            && (state.capacity != Some(capacity) || state.connected_members != members)
+        {
+            state.capacity = Some(capacity);
+            state.connected_members = members;
+            state.mark_changed(group, &mut self.changed);
+        }
+    }
+
+    /// Whether `review` has anything to do.
+    pub(crate) fn needs_review(&self) -> bool {
+        !self.watched.is_empty() || !self.changed.is_empty()
+    }
+
+    /// Whether the dispatcher has yet to accept a change.
+    pub(crate) fn has_unreported(&self) -> bool {
+        self.is_reporting || !self.changed.is_empty()
     }
 
     /// Updates the limits of some watched groups, removes retired ones, and makes the changes so
@@ -371,8 +439,39 @@ impl GroupConsumer {
         self.is_report_due = !self.changed.is_empty();
     }
 
+    /// Returns the report and the poll to send now, if they are due.
+    pub(crate) fn next_requests(
+        &mut self,
+        (shard, reactor): (u8, ReactorNumber),
+        min_revision: Revision,
+        placement: Placement,
+        members: impl Fn(&TopicFilter) -> MemberStatus,
+    ) -> Vec<GroupFetch> {
+        let poll = GroupFetch {
+            shard,
+            reactor: reactor.0,
+            session: self.session,
+            report: None,
+        };
+        let mut requests = Vec::new();
+        if let Some((groups, opens_session)) = self.next_report(members) {
+            let report = Some(ConsumerReport {
+                number: self.reports_sent,
+                opens_session,
+                min_revision,
+                placement,
+                groups,
+            });
+            requests.push(GroupFetch { report, ..poll });
+        }
+        if self.start_poll() {
+            requests.push(poll);
+        }
+        requests
+    }
+
     /// Returns the report to send now, if any, and whether it opens the session.
-    pub(crate) fn next_report(
+    fn next_report(
         &mut self,
         members: impl Fn(&TopicFilter) -> MemberStatus,
     ) -> Option<(Vec<GroupReport>, bool)> {
@@ -393,7 +492,8 @@ impl GroupConsumer {
                 state.reported_in = self.reports_sent + 1;
                 let report = state.report(group, self.session, limit);
                 let held = report.held.as_ref().map_or(0, Vec::len);
-                let words = report.acked.len() + report.returned.len() + 2 * held;
+                let words =
+                    report.acked.len() + report.returned.len() + 2 * (held + report.failed.len());
                 bytes += report.group.as_str().len() + words * size_of::<Offset>();
                 reports.push(report);
             }
@@ -415,7 +515,7 @@ impl GroupConsumer {
     }
 
     /// Returns whether to send a poll now.
-    pub(crate) const fn start_poll(&mut self) -> bool {
+    const fn start_poll(&mut self) -> bool {
         self.is_open && !mem::replace(&mut self.is_polling, true)
     }
 
@@ -438,6 +538,13 @@ impl GroupConsumer {
         self.is_polling = false;
         self.is_reporting = false;
         self.register_from = Some(Bound::Unbounded);
+    }
+
+    /// Handles `Assignment::committed_report`.
+    pub(crate) fn on_report_committed(&mut self, number: u64) {
+        for state in self.groups.values_mut() {
+            state.acked.retain(|_, report| *report > number);
+        }
     }
 
     /// Handles an entry of `Assignment::cursors`.

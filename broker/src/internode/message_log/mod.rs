@@ -12,6 +12,6 @@ mod tail;
 mod writer;
 
 pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue, MergedReads};
-pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus};
+pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
 pub(crate) use tail::{FetchOutcome, Tail, TailBatch};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};

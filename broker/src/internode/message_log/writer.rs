@@ -50,6 +50,8 @@ pub(crate) enum LogWaiter {
     Release {
         session: SessionHandle,
         ack_token: AckToken,
+        /// Set if the PUBCOMP also waits for a release in another shard, which has the same number.
+        pair: Option<u32>,
     },
 }
 
@@ -277,6 +279,10 @@ impl LogWriter {
     pub(crate) fn is_empty(&self) -> bool {
         let queue = self.queue.lock();
         queue.batches.is_empty() && !queue.is_in_flight
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.queue.lock().is_full()
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) enum Continuation {
     Retain {
         /// Present if the message also goes to the message log. Identifies that append, which is
         /// held back until this command has completed.
-        append_slot: Option<AppendSlot>,
+        append_slots: Vec<AppendSlot>,
         /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
         /// Present if the message has no session to acknowledge it to, such as a will.

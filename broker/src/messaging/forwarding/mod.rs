@@ -36,8 +36,8 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
 use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::session::GroupNumber;
-pub(crate) use routes::Destinations;
 use routes::Routes;
+pub(crate) use routes::{Destinations, object_fill};
 
 use crate::internode::peers::{
     BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Precondition, Queued, ReceivedMessage,

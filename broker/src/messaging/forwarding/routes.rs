@@ -9,8 +9,9 @@ use std::mem;
 
 use quorate_conf::SharedStrategy;
 use quorate_model::Target;
-use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{AddresseesBuf, LoggedFor, LoggedForBuf};
+use quorate_model::ids::{NodeId, ObjectId, Revision};
+use quorate_model::message_log::{AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf};
+use quorate_model::object::Fill;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -43,6 +44,9 @@ pub(crate) struct Routes {
     has_peers: bool,
     /// The filters of the log's matching routes.
     logged_for: LoggedForBuf,
+    /// The matching streams and queues.
+    object_ids: Vec<ObjectId>,
+    objects: Vec<(ObjectId, Fill)>,
     /// The groups that read the message from the log. `None` if the lookup had no view.
     logged_groups: Option<Vec<TopicFilter>>,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
@@ -138,6 +142,8 @@ impl Routes {
             has_peers: false,
             logged_for: LoggedForBuf::default(),
             logged_groups: None,
+            object_ids: Vec::new(),
+            objects: Vec::new(),
             selection_count: 0,
         }
     }
@@ -152,6 +158,10 @@ impl Routes {
 
     pub(crate) const fn take_logged_groups(&mut self) -> Option<Vec<TopicFilter>> {
         self.logged_groups.take()
+    }
+
+    pub(crate) fn objects(&self) -> &[(ObjectId, Fill)] {
+        &self.objects
     }
 
     /// Lends the destination peers. Return the buffer with `recycle_nodes`.
@@ -172,6 +182,7 @@ impl Routes {
         self.has_peers = false;
         self.nodes.clear();
         self.excluded_groups.clear();
+        self.objects.clear();
         self.logged_groups = Some(Vec::new());
         self.logged_for.clear();
     }
@@ -215,6 +226,8 @@ impl Routes {
             cache,
             nodes: chosen,
             excluded_groups,
+            object_ids,
+            objects,
             logged_for,
             selection_count,
             ..
@@ -236,6 +249,8 @@ impl Routes {
         };
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
+            view.catalog().find_matching(topic, object_ids);
+            objects.extend(object_ids.iter().map(|id| (*id, object_fill(view, *id))));
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
                 let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {
@@ -380,6 +395,16 @@ impl Routes {
             }
         });
         destinations
+    }
+}
+
+/// Which messages the object accepts, given its limit and the cores' disks.
+pub(crate) fn object_fill(view: &ClusterView, id: ObjectId) -> Fill {
+    let fill = view.catalog().status(id).fill;
+    if view.is_log_full() || view.has_alarm(&LogAlarm::NoDiskForObjects) {
+        fill.max(Fill::Full)
+    } else {
+        fill
     }
 }
 

@@ -1,6 +1,7 @@
 //! Appends published messages to the message log.
 //!
-//! All messages of one client go to one shard, in order. Each shard has a *writer*, shared by this
+//! All messages of one client go to one session shard, in order, and those for streams and queues
+//! to the object shard. Each shard has a *writer*, shared by this
 //! node's reactors, which sends entries to the log in batches.
 //!
 //! A retained message is also stored in the cluster state, by a Raft proposal called its *retain
@@ -91,6 +92,9 @@ pub(crate) struct Appender {
     queues: Vec<AppendQueue>,
     /// The addressees of the wills that are being written.
     will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
+    /// The pairs of releases of which one has had its result.
+    half_released: BTreeSet<u32>,
+    last_release_pair: u32,
 }
 
 /// One shard's entries that wait, in order, behind a message whose retain command is in flight.
@@ -265,12 +269,31 @@ impl AppendHandler<'_> {
         if message.meta.qos == QoS::AtMostOnce && !self.shared.config.mqtt.keep_qos_0 {
             return None;
         }
+        let shard = self.shard(message.meta.publisher)?;
+        Some(self.source_in(shard, session, ack_token))
+    }
+
+    /// Like [`Self::source`], for the object shard.
+    pub(crate) fn object_source(
+        &self,
+        session: Option<SessionKey>,
+        ack_token: Option<AckToken>,
+    ) -> Option<AppendSource> {
+        let shard = self.shared.log.object_shard()?;
+        Some(self.source_in(shard, session, ack_token))
+    }
+
+    fn source_in(
+        &self,
+        shard: u8,
+        session: Option<SessionKey>,
+        ack_token: Option<AckToken>,
+    ) -> AppendSource {
         let qos2_token = ack_token.filter(|ack_token| ack_token.qos() == QoS::ExactlyOnce);
         let id = session
             .zip(qos2_token)
             .and_then(|(session, ack_token)| self.publish_id(session, ack_token.packet_id()));
-        let shard = self.shard(message.meta.publisher)?;
-        Some(AppendSource { shard, id, session })
+        AppendSource { shard, id, session }
     }
 
     /// The shard that holds a client's messages, or `None` if there is no log yet.
@@ -310,7 +333,7 @@ impl AppendHandler<'_> {
             self.connections
                 .charge(key, resource, bytes + size_of::<Message>(), now);
         }
-        self.record_pace(source);
+
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
             self.write_message(topic, filters, &append)
@@ -326,9 +349,10 @@ impl AppendHandler<'_> {
 
     /// A shard that is not busy acknowledges so soon that any fast client seems to wait for it, so
     /// its messages say nothing about their publishers.
-    fn record_pace(&mut self, source: AppendSource) {
-        let writer = &self.shared.log.shards()[usize::from(source.shard)].writer;
-        if writer.is_shard_busy()
+    pub(crate) fn record_pace(&mut self, sources: [Option<AppendSource>; 2]) {
+        let is_busy =
+            |source: &AppendSource| self.shared.log.shard(source.shard).writer.is_shard_busy();
+        if let Some(source) = sources.into_iter().flatten().find(is_busy)
             && let Some(session) = source.session
             && let Some(entry) = self.sessions.get_mut(session)
         {
@@ -383,7 +407,7 @@ impl AppendHandler<'_> {
         let waiter = append
             .ack_id
             .map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
-        let shard = &self.shared.log.shards()[usize::from(source.shard)];
+        let shard = self.shared.log.shard(source.shard);
         shard
             .writer
             .append(&stored, view_revision, waiter, self.urgency(source.session))
@@ -411,11 +435,25 @@ impl AppendHandler<'_> {
         has_skipped.then_some(accepted)
     }
 
-    /// Records that the log may hold the packet ID, which must then be released later.
-    pub(crate) fn mark_unreleased(&mut self, session: SessionKey, packet_id: PacketId) {
+    /// Records that the shard may hold the packet ID, which must then be released there.
+    pub(crate) fn mark_unreleased(&mut self, session: SessionKey, packet_id: PacketId, shard: u8) {
         if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.mark_unreleased(packet_id);
+            persistent.mark_unreleased(packet_id, shard);
         }
+    }
+
+    /// Like [`Self::mark_unreleased`], for a message that another node may have appended.
+    pub(crate) fn mark_unreleased_everywhere(&mut self, session: SessionKey, packet_id: PacketId) {
+        for shard in self.shards_of(session) {
+            self.mark_unreleased(session, packet_id, shard);
+        }
+    }
+
+    /// The shards that can hold the client's messages.
+    fn shards_of(&self, session: SessionKey) -> impl Iterator<Item = u8> + use<> {
+        let client = ClientHash::from_client(self.sessions[session].session.client_id());
+        let object_shard = self.shared.log.object_shard();
+        self.shard(Some(client)).into_iter().chain(object_shard)
     }
 
     /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
@@ -441,6 +479,14 @@ impl AppendHandler<'_> {
         queue.mark_ready(slot.sequence);
         while let Some(entry) = self.appender.queue(slot.shard).pop_ready() {
             match entry {
+                // An object has the messages that were published after its creation.
+                LogEntry::Message {
+                    topic,
+                    filters,
+                    append,
+                } if self.shared.log.object_shard() == Some(slot.shard) => {
+                    self.write_message(&topic, filters.get(), &append);
+                }
                 LogEntry::Message {
                     topic,
                     filters,
@@ -475,7 +521,7 @@ impl AppendHandler<'_> {
     /// would otherwise be stored ahead of the retransmissions. The caller must fail them all.
     pub(crate) fn add_later_appends(&mut self, shard: u8, waiters: &mut Vec<LogWaiter>) {
         if waiters.iter().any(LogWaiter::is_message) {
-            let writer = &self.shared.log.shards()[usize::from(shard)].writer;
+            let writer = &self.shared.log.shard(shard).writer;
             waiters.extend(writer.resume(self.turn.reactor()));
             self.appender.queue(shard).discard_messages(waiters);
         }
@@ -486,46 +532,55 @@ impl AppendHandler<'_> {
     pub(crate) fn release(&mut self, session: SessionKey, ack_token: AckToken, reason: ReasonCode) {
         // The log may hold an ID that the session does not know, if another node handled the
         // PUBLISH.
-        let is_unknown = reason != ReasonCode::Success;
-        let Some((shard, id)) = self.take_unreleased(session, ack_token.packet_id(), is_unknown)
-        else {
+        if reason != ReasonCode::Success {
+            self.mark_unreleased_everywhere(session, ack_token.packet_id());
+        }
+        let releases = self.take_unreleased(session, ack_token.packet_id());
+        if releases.is_empty() {
             let input = Input::ReleaseCommitted(ack_token);
             return self
                 .sessions
                 .notify(session, input, self.connections, self.turn);
-        };
+        }
+        let mut pair = None;
+        if releases.len() > 1 {
+            self.appender.last_release_pair = self.appender.last_release_pair.wrapping_add(1);
+            pair = Some(self.appender.last_release_pair);
+        }
         let waiter = LogWaiter::Release {
             session: self.sessions.handle(session),
             ack_token,
+            pair,
         };
-        if self.append_release(shard, id, Some(waiter)) {
-            self.sessions
-                .pause_publisher(session, self.connections, self.turn);
+        for (shard, id) in releases {
+            if self.append_release(shard, id, Some(waiter)) {
+                self.sessions
+                    .pause_publisher(session, self.connections, self.turn);
+            }
         }
     }
 
     /// Releases the log's deduplication entry once an error PUBREC has been sent, because the
     /// client may now reuse the ID. Until then, the entry must stay to catch a retransmission.
     pub(crate) fn release_rejected(&mut self, session: SessionKey, packet_id: PacketId) {
-        if let Some((shard, id)) = self.take_unreleased(session, packet_id, false) {
+        for (shard, id) in self.take_unreleased(session, packet_id) {
             self.append_release(shard, id, None);
         }
     }
 
-    /// Returns the shard and the ID to release, or `None` if the log cannot hold the packet ID.
+    /// Returns each shard that may hold the packet ID, with the ID to release.
     fn take_unreleased(
         &mut self,
         session: SessionKey,
         packet_id: PacketId,
-        is_unknown: bool,
-    ) -> Option<(u8, PublishId)> {
-        let entry = &mut self.sessions[session];
-        let is_logged = entry.persistent.as_mut()?.take_unreleased(packet_id);
-        let client = ClientHash::from_client(entry.session.client_id());
-        let release = self
-            .shard(Some(client))
-            .zip(self.publish_id(session, packet_id));
-        release.filter(|_| is_logged || is_unknown)
+    ) -> Vec<(u8, PublishId)> {
+        let shards = self.shards_of(session);
+        let id = self.publish_id(session, packet_id);
+        let (Some(id), Some(persistent)) = (id, &mut self.sessions[session].persistent) else {
+            return Vec::new();
+        };
+        let marked = shards.filter(|shard| persistent.take_unreleased(packet_id, *shard));
+        marked.map(|shard| (shard, id)).collect()
     }
 
     /// Appends a release behind any queued entries. Returns whether the client should be paused.
@@ -546,7 +601,7 @@ impl AppendHandler<'_> {
         });
         let id = self.with_current_epoch(id, session);
         let waiter = waiter.map(|waiter| (self.turn.reactor(), waiter));
-        let shard = &self.shared.log.shards()[usize::from(shard)];
+        let shard = self.shared.log.shard(shard);
         shard.writer.release(id, waiter, self.urgency(session))
     }
 
@@ -556,8 +611,17 @@ impl AppendHandler<'_> {
         &mut self,
         session: SessionHandle,
         ack_token: AckToken,
+        pair: Option<u32>,
         is_written: bool,
     ) {
+        if let Some(pair) = pair
+            && !self.appender.half_released.remove(&pair)
+        {
+            self.appender.half_released.insert(pair);
+            if is_written {
+                return;
+            }
+        }
         let Some(entry) = self.sessions.resolve_mut(session) else {
             return;
         };

@@ -49,7 +49,7 @@ pub(crate) struct Checkpoints {
 
 impl Checkpoints {
     /// Includes the session in the next periodic checkpoint.
-    pub(super) fn schedule(
+    pub(crate) fn schedule(
         &mut self,
         session: SessionKey,
         sessions: &mut Sessions,

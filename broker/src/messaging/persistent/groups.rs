@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quorate_conf::SharedStrategy;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
-    Assignment, ConsumerReport, FetchedMessage, GroupDelivery, GroupFetch, Placement, delivery_cost,
+    Assignment, FetchedMessage, GroupDelivery, Placement, delivery_cost,
 };
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::session::AckLedger;
@@ -213,26 +213,14 @@ impl GroupHandler<'_> {
         let shared = self.shared;
         let reactor = self.turn.reactor();
         let consumer = &mut self.groups.consumers[usize::from(shard)];
-        let session = consumer.session();
-        let send = |report| {
-            shared.log.send_group_fetch(GroupFetch {
-                shard,
-                reactor: reactor.0,
-                session,
-                report,
-            });
-        };
-        let report = consumer.next_report(|group| member_status(shared, group));
-        if let Some((groups, opens_session)) = report {
-            send(Some(ConsumerReport {
-                opens_session,
-                min_revision: self.groups.min_revision,
-                placement: placement(shared),
-                groups,
-            }));
-        }
-        if consumer.start_poll() {
-            send(None);
+        let requests = consumer.next_requests(
+            (shard, reactor),
+            self.groups.min_revision,
+            placement(shared),
+            |group| member_status(shared, group),
+        );
+        for request in requests {
+            shared.log.send_group_fetch(request);
         }
     }
 

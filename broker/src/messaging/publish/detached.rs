@@ -21,6 +21,7 @@ use super::plan::{Plan, RetainAction};
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::message_log::LogWaiter;
 use crate::internode::peers::Precondition;
+use crate::internode::proposals::ClientWill;
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::forwarding::ForwardHandler;
@@ -46,21 +47,14 @@ impl PublishHandler<'_> {
     pub(crate) fn publish_will(&mut self, due: &DueWill) {
         let shared = self.shared;
         let will = &due.will;
-        let client = &due.will.client;
+
         let mut has_view = false;
         shared.control.view(&mut |_| has_view = true);
         if !has_view {
             return self.turn.emit(Effect::WillFailed(due.id()));
         }
         let message = MessageRef::from_shared(&will.message);
-        let topic = message.topic;
-        let policy = shared.policy.get();
-        let request = (topic, message.meta.qos, message.meta.retain);
-        if let Some(author) = &will.author
-            && (!policy.allows_will(author, client.as_str(), request)
-                || authorization::is_banned(shared, client, author.user.as_ref(), author.address))
-        {
-            authorization::report(shared, Denied::Publish, client, topic, self.turn);
+        if !self.is_still_authorized(will) {
             return self.turn.remove_will(due.id());
         }
         let waiter = Waiter::Will(Box::new(due.id()));
@@ -72,6 +66,25 @@ impl PublishHandler<'_> {
         };
         self.publish(&message, &origin, Some(will));
         self.confirm(ack_id);
+    }
+
+    /// Checks the author against the rules and bans in force, and reports a denial.
+    pub(super) fn is_still_authorized(&self, will: &ClientWill) -> bool {
+        let Some(author) = &will.author else {
+            return true;
+        };
+        let shared = self.shared;
+        let client = &will.client;
+        let topic = will.message.topic();
+        let meta = will.message.meta();
+        let policy = shared.policy.get();
+        let is_authorized =
+            policy.allows_will(author, client.as_str(), (topic, meta.qos, meta.retain))
+                && !authorization::is_banned(shared, client, author.user.as_ref(), author.address);
+        if !is_authorized {
+            authorization::report(shared, Denied::Publish, client, topic, self.turn);
+        }
+        is_authorized
     }
 
     /// Makes the addressed wills among the `waiters` of a write wait for their addressees. `end`
@@ -154,6 +167,17 @@ impl PublishHandler<'_> {
             let _ = reply.send(Err(ReasonCode::ServerUnavailable));
             return;
         }
+        let mut message = MessageRef::from_shared(&message);
+        let (topic, delay_ms) = match self.split_delay(message.topic) {
+            Ok(split) => split,
+            Err(reason) => {
+                let _ = reply.send(Err(reason));
+                return;
+            }
+        };
+        if delay_ms.is_some() {
+            message = MessageRef::new(message.meta, topic, message.properties, message.payload);
+        }
         let waiter = Waiter::Request {
             reply,
             is_matched: false,
@@ -162,9 +186,10 @@ impl PublishHandler<'_> {
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_request: true,
+            delay_ms,
             ..PublishOrigin::default()
         };
-        self.publish(&MessageRef::from_shared(&message), &origin, None);
+        self.publish(&message, &origin, None);
         self.confirm(ack_id);
     }
 

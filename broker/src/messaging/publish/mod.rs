@@ -14,10 +14,12 @@
 //! connection without an ack, so that the client retransmits. See ADR 0057.
 
 mod detached;
+mod objects;
 mod pending_acks;
 mod plan;
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use detached::UndeliveredWills;
@@ -25,6 +27,7 @@ use pending_acks::PendingAcks;
 use plan::{LiveDelivery, Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
+use quorate_model::ids::Revision;
 use quorate_model::message_log::{Author, Record};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -36,7 +39,7 @@ use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Accepted, AckToken, InboundPublish, Input};
+use quorate_mqtt::session::{Accepted, AckToken, DeliveryLease, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ReadGuard;
 
@@ -73,6 +76,7 @@ pub(crate) struct Publishes {
 enum Waiter {
     Publish(Publisher),
     Will(Box<WillId>),
+    Delayed(Arc<DeliveryLease>),
     Event,
     Request {
         reply: PublishReply,
@@ -125,8 +129,16 @@ struct PublishOrigin {
     is_persistent: bool,
     /// Collects the confirmations of a detached message, which has no `publisher`.
     detached_ack: Option<PendingAckId>,
-    /// The message comes from the admin API, and can therefore be refused.
+    /// The message comes from the admin API or has been delayed, and can therefore be refused.
     is_request: bool,
+    /// The message is only stored, and published after this time.
+    delay_ms: Option<u64>,
+}
+
+impl PublishOrigin {
+    const fn can_be_refused(&self) -> bool {
+        self.publisher.is_some() || self.is_request
+    }
 }
 
 pub(crate) struct PublishHandler<'a> {
@@ -154,7 +166,7 @@ impl PublishHandler<'_> {
             && inbound.publish.qos == QoS::ExactlyOnce
         {
             self.append_handler()
-                .mark_unreleased(session, ack_token.packet_id());
+                .mark_unreleased_everywhere(session, ack_token.packet_id());
         }
         if !authorization::refresh(
             session,
@@ -167,9 +179,13 @@ impl PublishHandler<'_> {
             return self.reject(session, inbound, ReasonCode::NotAuthorized);
         }
         // `inbound.topic()` has any topic alias resolved.
+        let (topic, delay_ms) = match self.split_delay(inbound.topic()) {
+            Ok(split) => split,
+            Err(reason) => return self.reject(session, inbound, reason),
+        };
         let entry = &mut self.sessions[session];
         let publish = &inbound.publish;
-        let topic = inbound.topic();
+
         authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
             rules.publish(client, topic, publish.qos, publish.retain)
         });
@@ -199,7 +215,7 @@ impl PublishHandler<'_> {
         let mut properties = mem::take(&mut self.publishes.properties);
         properties.clear();
         write_properties(&publish.properties, &mut properties);
-        let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
+        let message = MessageRef::new(meta, topic, &properties, publish.payload);
         let origin = PublishOrigin {
             session: Some(session),
             publisher: self.publisher(session, inbound),
@@ -208,6 +224,7 @@ impl PublishHandler<'_> {
             is_persistent: self.sessions[session].persistent.is_some(),
             detached_ack: None,
             is_request: false,
+            delay_ms,
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
@@ -253,8 +270,10 @@ impl PublishHandler<'_> {
         let shared = self.shared;
         let now = self.turn.now();
         let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
-        self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
-        let retain = message.meta.retain.then(|| {
+        let is_delayed = origin.delay_ms.is_some();
+        self.turn.counters().published +=
+            u64::from(!origin.is_delivered && !is_event && !is_delayed);
+        let retain = (message.meta.retain && !is_delayed).then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);
             let publisher = entry.map(|entry| entry.session.client_id());
             let publisher = publisher.or_else(|| will?.publisher());
@@ -320,7 +339,13 @@ impl PublishHandler<'_> {
                     plan.describe(router.has_match(message.topic))
                 });
             }
-            Ok(_) => {}
+            Ok(_) => {
+                if let Some(delay_ms) = origin.delay_ms {
+                    tracer.record(TraceKind::Queued, subject, || {
+                        format!("delayed by {delay_ms} ms")
+                    });
+                }
+            }
         }
     }
 
@@ -331,13 +356,16 @@ impl PublishHandler<'_> {
         retain_action: RetainAction,
         router: &Router,
     ) -> Result<Plan, Refusal> {
+        if origin.delay_ms.is_some() {
+            return self.plan_delayed(message, origin);
+        }
         let shared = self.shared;
         let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
         let is_addressed = origin.is_persistent
             && message.meta.qos == QoS::ExactlyOnce
             && shared.log.open().is_some();
         if origin.is_delivered && !is_addressed {
-            return Ok(Plan::for_retransmission(retain_action));
+            return Ok(Plan::without_delivery(retain_action));
         }
         // Without peers or a message log, only local subscribers can need the message.
         let has_peers_or_log = is_addressed || shared.peers.has_peers() || shared.log.is_used();
@@ -346,7 +374,7 @@ impl PublishHandler<'_> {
         } else {
             self.forwarder.clear_destinations()
         };
-        let has_ack = ack_token.is_some() || origin.is_request;
+        let has_ack = origin.can_be_refused();
         let mut live = LiveDelivery::Direct;
         if is_addressed {
             let local = (router, self.delivery.router_cache());
@@ -364,13 +392,19 @@ impl PublishHandler<'_> {
             self.append_handler()
                 .source(message, origin.session, ack_token)
         };
-        Plan::new(
+        let mut plan = Plan::new(
             message,
             has_ack,
             retain_action,
             (destinations, live),
             source,
-        )
+        )?;
+        let objects = self.forwarder.routes().objects();
+        if !objects.is_empty() {
+            let objects = objects.to_vec();
+            plan.objects = self.plan_objects(message, origin, &objects)?;
+        }
+        Ok(plan)
     }
 
     /// Carries out `plan` under the same router lock that it was made under.
@@ -384,11 +418,12 @@ impl PublishHandler<'_> {
         router: ReadGuard<'_, Router>,
     ) {
         self.expect_echo(message, origin, plan, &router);
-        let is_matched = match plan.live {
+        let has_subscribers = match plan.live {
             LiveDelivery::Direct => self.route(message, plan, &router),
             LiveDelivery::Addressed(_) => plan.log_revision.is_some(),
             LiveDelivery::Done => true,
         };
+        let is_matched = has_subscribers || plan.objects.is_some();
         let publisher = origin
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
@@ -406,6 +441,16 @@ impl PublishHandler<'_> {
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
             ack_id,
         });
+        let mut object_append = plan.objects.as_ref().map(|objects| Append {
+            record: self.encode_record(message, origin, will),
+            source: objects.source,
+            addressees: None,
+            logged_groups: None,
+            // The keys alone say which objects have the message.
+            view_revision: Some(Revision::default()),
+            is_will_or_event: false,
+            ack_id,
+        });
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later may miss the live
             // message, but its subscription then commits after this command, so it finds the
@@ -414,7 +459,7 @@ impl PublishHandler<'_> {
                 message,
                 plan,
                 command,
-                append.take(),
+                [append.take(), object_append.take()],
                 publisher,
                 origin.detached_ack,
             );
@@ -432,16 +477,8 @@ impl PublishHandler<'_> {
             })
             .forward(message, ack_id, origin.session);
         }
-        let has_publish_id = plan.append.is_some_and(|source| source.id.is_some());
-        if let Some(publisher) = publisher.filter(|_| has_publish_id) {
-            let packet_id = publisher.ack_token.packet_id();
-            self.append_handler()
-                .mark_unreleased(publisher.session.key, packet_id);
-        }
-        if let Some(append) = append {
-            let filters = self.forwarder.routes().logged_for();
-            handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
-                .append(message.topic, filters, append);
+        if plan.append.is_some() || plan.objects.is_some() {
+            self.append(message.topic, plan, publisher, [append, object_append]);
         }
         match plan.retain_action {
             // Sends the ack now, unless it waits for peers or the log.
@@ -452,13 +489,40 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Encodes the message for the log, with the client that it comes from.
-    fn encode_record(
-        &self,
-        message: &MessageRef<'_>,
-        origin: &PublishOrigin,
-        will: Option<&ClientWill>,
-    ) -> Vec<u8> {
+    /// Writes the appends to the session shard and to the object shard, unless they wait for a retain
+    /// command.
+    fn append(
+        &mut self,
+        topic: &str,
+        plan: &Plan,
+        publisher: Option<Publisher>,
+        [append, object_append]: [Option<Append>; 2],
+    ) {
+        let mut handler =
+            handler!(self => AppendHandler { shared, turn, connections, sessions, appender });
+        let sources = [
+            plan.append,
+            plan.objects.as_ref().map(|objects| objects.source),
+        ];
+        for source in sources.into_iter().flatten() {
+            if let Some(publisher) = publisher.filter(|_| source.id.is_some()) {
+                let packet_id = publisher.ack_token.packet_id();
+                handler.mark_unreleased(publisher.session.key, packet_id, source.shard);
+            }
+        }
+        if plan.retain_action != RetainAction::Propose {
+            handler.record_pace(sources);
+        }
+        if let Some((append, objects)) = object_append.zip(plan.objects.as_ref()) {
+            handler.append(topic, objects.keys.get(), append);
+        }
+        if let Some(append) = append {
+            handler.append(topic, self.forwarder.routes().logged_for(), append);
+        }
+    }
+
+    /// The client that a message comes from.
+    fn author<'a>(&'a self, origin: &PublishOrigin, will: Option<&'a ClientWill>) -> Author<'a> {
         let (client, user) = match (origin.session, will) {
             (Some(session), _) => {
                 let entry = &self.sessions[session];
@@ -473,17 +537,29 @@ impl PublishHandler<'_> {
             }
             (None, None) => (None, None),
         };
+        Author {
+            client_id: client.map(ClientId::as_str),
+            principal: user.map(UserName::as_str),
+        }
+    }
+
+    fn encode_record(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+    ) -> Vec<u8> {
+        let expires = self
+            .shared
+            .stored_expiry(message.meta.expires, self.turn.now());
         let record = Record {
             qos: message.meta.qos,
             retain: message.meta.retain,
             publisher: message.meta.publisher,
-            expires: self
-                .shared
-                .stored_expiry(message.meta.expires, self.turn.now()),
-            author: Author {
-                client_id: client.map(ClientId::as_str),
-                principal: user.map(UserName::as_str),
-            },
+            // A delayed message's expiry interval starts when it is due.
+            expires: expires.map(|expires| expires.plus_millis(origin.delay_ms.unwrap_or(0))),
+            author: self.author(origin, will),
+            delay: self.stored_delay(message, origin),
             properties: message.properties,
             payload: message.payload,
         };
@@ -546,7 +622,7 @@ impl PublishHandler<'_> {
         message: &MessageRef<'_>,
         plan: &Plan,
         command: Command,
-        append: Option<Append>,
+        [append, object_append]: [Option<Append>; 2],
         publisher: Option<Publisher>,
         detached_ack: Option<PendingAckId>,
     ) {
@@ -563,10 +639,16 @@ impl PublishHandler<'_> {
             LiveDelivery::Addressed(_) | LiveDelivery::Done => None,
         };
         let filters = self.forwarder.routes().logged_for();
-        let append_slot =
-            append.map(|append| self.appender.queue_retained(message.topic, filters, append));
+        let keys = plan.objects.as_ref().map(|objects| objects.keys.get());
+        let mut append_slots = Vec::new();
+        for (append, filters) in [append.zip(Some(filters)), object_append.zip(keys)]
+            .into_iter()
+            .flatten()
+        {
+            append_slots.push(self.appender.queue_retained(message.topic, filters, append));
+        }
         let continuation = Continuation::Retain {
-            append_slot,
+            append_slots,
             publisher,
             detached_ack,
             forwarded_to,
@@ -580,9 +662,10 @@ impl PublishHandler<'_> {
         }
         let reason = match refusal {
             Refusal::Temporary => ReasonCode::ServerBusy,
-            Refusal::OverRetainedQuota | Refusal::BacklogFull | Refusal::TooLargeForLog => {
-                ReasonCode::QuotaExceeded
-            }
+            Refusal::OverRetainedQuota
+            | Refusal::BacklogFull
+            | Refusal::ObjectFull
+            | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
         };
         match (&origin.publisher, origin.detached_ack) {
             (Some(publisher), _) if origin.is_delivered => {
@@ -688,6 +771,7 @@ impl PublishHandler<'_> {
         match self.publishes.pending_acks.confirm(ack_id, extra) {
             Some(Waiter::Publish(publisher)) => self.accept(&publisher),
             Some(Waiter::Will(id)) => self.turn.remove_will(*id),
+            Some(Waiter::Delayed(lease)) => lease.ack(),
             Some(Waiter::Event) => self.publishes.unconfirmed_events -= 1,
             Some(Waiter::Request { reply, is_matched }) => _ = reply.send(Ok(is_matched)),
             None => {}
@@ -705,9 +789,13 @@ impl PublishHandler<'_> {
         match waiter {
             LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id),
             LogWaiter::Message(ack_id) => self.fail(ack_id),
-            LogWaiter::Release { session, ack_token } => {
+            LogWaiter::Release {
+                session,
+                ack_token,
+                pair,
+            } => {
                 self.append_handler()
-                    .on_release_written(session, ack_token, is_written);
+                    .on_release_written(session, ack_token, pair, is_written);
             }
         }
     }
@@ -732,6 +820,7 @@ impl PublishHandler<'_> {
                 self.answer(&publisher, input);
             }
             Some(Waiter::Will(id)) => self.turn.emit(Effect::WillFailed(*id)),
+            Some(Waiter::Delayed(lease)) => lease.reject(reason),
             Some(Waiter::Event) => {
                 self.publishes.unconfirmed_events -= 1;
                 self.shared

@@ -1,7 +1,7 @@
 //! Decides what to do with a published message, given where it must go.
 
 use quorate_model::ids::Revision;
-use quorate_model::message_log::AddresseesBuf;
+use quorate_model::message_log::{AddresseesBuf, LoggedForBuf};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 
@@ -25,7 +25,7 @@ pub(super) enum LiveDelivery {
     Direct,
     /// The log passes it to these nodes, unless it is a retransmission.
     Addressed(AddresseesBuf),
-    /// They have received an earlier transmission.
+    /// They have received an earlier transmission, or the message is delayed.
     Done,
 }
 
@@ -41,6 +41,14 @@ pub(super) struct Plan {
     /// Set if a persistent subscription or an addressee needs the message in the log. It is the
     /// revision of the view in which that was found.
     pub(super) log_revision: Option<Revision>,
+    pub(super) objects: Option<ObjectAppend>,
+}
+
+/// An append to the object shard.
+#[derive(Debug)]
+pub(super) struct ObjectAppend {
+    pub(super) source: AppendSource,
+    pub(super) keys: LoggedForBuf,
 }
 
 /// Why a message cannot be stored or forwarded everywhere that it must go.
@@ -53,6 +61,8 @@ pub(super) enum Refusal {
     OverRetainedQuota,
     /// `sessions.refuse_when_full` applies to one of the message's consumers.
     BacklogFull,
+    /// A stream or queue refuses messages, or the quota on delayed ones is used up.
+    ObjectFull,
     TooLargeForLog,
 }
 
@@ -62,6 +72,7 @@ impl Refusal {
             Self::Temporary => "a queue is full, or the node has not loaded the cluster state",
             Self::OverRetainedQuota => "over the quota for retained messages",
             Self::BacklogFull => "the message log has no room for one of its subscribers",
+            Self::ObjectFull => "a stream or queue is full, or too many messages are delayed",
             Self::TooLargeForLog => "too large for the message log",
         }
     }
@@ -116,18 +127,20 @@ impl Plan {
             retain_action,
             append: append.filter(|_| !is_unloggable),
             log_revision,
+            objects: None,
         })
     }
 
     /// Plans a retransmission that subscribers have already received, but that may still need to
-    /// be retained.
-    pub(super) const fn for_retransmission(retain_action: RetainAction) -> Self {
+    /// be retained, or a delayed message.
+    pub(super) const fn without_delivery(retain_action: RetainAction) -> Self {
         Self {
             live: LiveDelivery::Done,
             peer_count: 0,
             retain_action,
             append: None,
             log_revision: None,
+            objects: None,
         }
     }
 
@@ -147,6 +160,7 @@ impl Plan {
         let destinations = [
             (has_local_match, "subscribers on this node"),
             (self.peer_count > 0, &peers),
+            (self.objects.is_some(), "streams or queues"),
             (
                 self.append.and(self.log_revision).is_some(),
                 "the message log",
@@ -165,7 +179,7 @@ impl Plan {
 
     /// The confirmations that the ack needs from peers and the log.
     pub(super) fn remote_acks(&self) -> usize {
-        self.peer_count + usize::from(self.append.is_some())
+        self.peer_count + usize::from(self.append.is_some()) + usize::from(self.objects.is_some())
     }
 }
 

@@ -17,6 +17,8 @@ use crate::state::session::{FilterSet, SessionEntry, group_cost};
 /// Limits the sum of `group_cost` over one client's filters. A single message can match all of its
 /// groups, and then costs a delivery for each and is forwarded with all of their names.
 const MAX_GROUP_COST: usize = 320 * 1024;
+/// Each checkpoint of a session lists its positions in all streams.
+const MAX_OBJECT_SUBSCRIPTIONS: usize = 2_048;
 
 /// The reason code for a filter that exceeds a limit per client, and the name of that limit.
 type ClientLimit = (ReasonCode, &'static str);
@@ -41,7 +43,7 @@ pub(super) fn admit(
         return Err(ReasonCode::WildcardSubscriptionsNotSupported);
     }
     let client = entry.session.client_id();
-    if refuses_prefix(shared, client, filter.pattern(), now) {
+    if !filter.is_for_object() && refuses_prefix(shared, client, filter.pattern(), now) {
         return Err(ReasonCode::TopicFilterInvalid);
     }
     let filters = &entry.filters;
@@ -60,7 +62,8 @@ pub(super) fn admit(
             return Err(ReasonCode::QuotaExceeded);
         }
     }
-    if entry.access.may_subscribe(client, filter, qos) {
+    // `admit_to_object` checks the rights to a stream or queue, and explains a denial.
+    if filter.is_for_object() || entry.access.may_subscribe(client, filter, qos) {
         Ok(())
     } else {
         Err(ReasonCode::NotAuthorized)
@@ -97,6 +100,11 @@ fn check_client_limits(
         && filters.group_cost() + group_cost(filter) > MAX_GROUP_COST
     {
         "the limit of 10,240 shared subscriptions and 320KB of group names per client"
+    } else if filter.is_for_object()
+        && filters.len() >= MAX_OBJECT_SUBSCRIPTIONS
+        && filters.for_objects().count() >= MAX_OBJECT_SUBSCRIPTIONS
+    {
+        "the limit of 2,048 subscriptions to streams and queues per client"
     } else if filters.len() >= max_shapes
         && filter.is_wildcard()
         && filters.shapes().len() >= max_shapes

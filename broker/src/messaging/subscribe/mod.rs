@@ -18,6 +18,7 @@
 //! See `docs/design/subscription-visibility.md` for the protocol and its invariants.
 
 mod admission;
+mod objects;
 mod pending;
 mod routes;
 mod slices;
@@ -53,6 +54,7 @@ use crate::internode::control_plane::BRIEF_VISIBILITY_WAIT;
 use crate::internode::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::LocalDelivery;
+use crate::messaging::objects::OFFSET_PROPERTY;
 use crate::messaging::retained::{ReplayHandler, Replays};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -60,7 +62,7 @@ use crate::state::mailbox::ReactorEvent;
 use crate::state::routing::Subscriber;
 use crate::state::session::Sessions;
 use crate::state::session::trace_packet;
-use crate::state::turn::{Timer, Turn};
+use crate::state::turn::{Effect, ObjectChange, Timer, Turn};
 use crate::telemetry::trace::TraceKind;
 use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::util::{Slab, handler};
@@ -71,6 +73,7 @@ pub(crate) struct Subscriptions {
     subscribes: PendingSubscribes,
     unsubscribes: Slab<PendingUnsubscribe>,
     open_requests: OpenRequests,
+    seeks: objects::Seeks,
     remainders: HashMap<ConnectionKey, Remainder, RandomState>,
     /// The SUBSCRIBEs that share the barrier proposed at the end of this turn.
     barrier_waiters: Vec<u32>,
@@ -137,12 +140,16 @@ impl SubscribeHandler<'_> {
         }
         self.connections.begin_subscription_change(connection);
         let timeout_ms = self.shared.config.timing.failover_timeout.as_millis() as u64;
+        let mut properties = subscribe.user_properties.iter();
+        let stream_start = properties.find(|(name, _)| *name == OFFSET_PROPERTY);
         let slot = self.subscriptions.subscribes.insert(PendingSubscribe {
             session: self.sessions.handle(session),
             is_persistent: self.sessions[session].persistent.is_some(),
             connection,
             packet_id: subscribe.packet_id,
             subscription_id: subscribe.subscription_id,
+            stream_start: stream_start.map(|(_, start)| start.parse()),
+            reason_string: None,
             filter_count: subscribe.requests.iter().count(),
             filters: Vec::new(),
             // Stands for the filters that have not been handled yet.
@@ -240,6 +247,10 @@ impl SubscribeHandler<'_> {
             // disconnected in mid-exchange (MQTT-4.8.2-5).
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
+        let is_for_object = filter.is_for_object();
+        if is_for_object {
+            options.qos = objects::granted_qos(&filter, options.qos);
+        }
         let is_overloaded = self.is_overloaded(session, slot);
         let shared = self.shared;
         let entry = &mut self.sessions[session];
@@ -251,14 +262,31 @@ impl SubscribeHandler<'_> {
             |rules, client| rules.subscribe(client, &filter, options.qos),
         );
         let admitted = admission::admit(entry, (&filter, options.qos), is_overloaded, shared, now);
+        let admitted = match admitted {
+            Ok(()) if is_for_object => self.admit_to_object(session, (&filter, options.qos), slot),
+            other => other.map(|()| None),
+        };
+        let entry = &mut self.sessions[session];
         let client = entry.session.client_id();
-        if let Err(reason) = admitted {
-            if reason == ReasonCode::NotAuthorized {
-                authorization::report(shared, Denied::Subscribe, client, request.filter, self.turn);
+        let seek = match admitted {
+            Ok(seek) => seek,
+            Err(reason) => {
+                if reason == ReasonCode::NotAuthorized {
+                    authorization::report(
+                        shared,
+                        Denied::Subscribe,
+                        client,
+                        request.filter,
+                        self.turn,
+                    );
+                }
+                return PendingFilter::new(filter, options, reason.byte());
             }
-            return PendingFilter::new(filter, options, reason.byte());
-        }
+        };
         entry.access.on_subscribed(client, &filter, options.qos);
+        if let Some(seek) = seek {
+            self.start_seek(seek);
+        }
         // A logged subscription stays logged when its QoS is lowered to 0. Otherwise the messages
         // waiting for it in the log would be lost.
         let was_logged = is_persistent
@@ -267,7 +295,7 @@ impl SubscribeHandler<'_> {
                 .router
                 .read()
                 .is_logged(self.turn.addr(session), &filter);
-        let needs_durability = is_persistent && options.qos != QoS::AtMostOnce;
+        let needs_durability = is_persistent && options.qos != QoS::AtMostOnce && !is_for_object;
         let is_logged = was_logged || needs_durability && filter.share_group().is_none();
         let subscriber = Subscriber {
             addr: self.turn.addr(session),
@@ -345,7 +373,9 @@ impl SubscribeHandler<'_> {
         let route_revision = existing_route.unwrap_or_default();
         PendingFilter {
             existed: outcome.existed,
-            pending_commands: usize::from(needs_route_command) + usize::from(is_persistent),
+            pending_commands: usize::from(needs_route_command)
+                + usize::from(is_persistent)
+                + usize::from(seek.is_some()),
             survives_rejection: outcome.existed
                 && !is_route_unconfirmed
                 && route_revision <= self.shared.watermark(),
@@ -445,7 +475,7 @@ impl SubscribeHandler<'_> {
             let pending = self.subscriptions.subscribes.get_mut(slot);
             pending.awaits_barrier = false;
             for filter in &mut pending.filters {
-                if !is_committed && filter.wants_retained() {
+                if !is_committed && filter.needs_barrier() {
                     filter.refuse();
                 }
             }
@@ -543,9 +573,10 @@ impl SubscribeHandler<'_> {
         let pending = self.subscriptions.subscribes.get_mut(slot);
         let session = pending.session;
         let replays = pending.replays(0);
-        if self.sessions.contains(session)
-            && self.replay_handler().reserve(session.key, slot, &replays)
-        {
+        let has_replays = self.sessions.contains(session)
+            && self.replay_handler().reserve(session.key, slot, &replays);
+        let has_positions = self.store_stream_positions(slot);
+        if has_replays || has_positions {
             self.subscriptions.subscribes.get_mut(slot).awaits_barrier = true;
             self.subscriptions.barrier_waiters.push(slot);
         }
@@ -605,6 +636,14 @@ impl SubscribeHandler<'_> {
         let mut undone = Vec::new();
         for filter in &pending.filters {
             codes.push(filter.reason_code);
+            if filter.is_granted() && filter.filter.is_for_object() {
+                let change = ObjectChange {
+                    session,
+                    filter: filter.filter.clone(),
+                    start: filter.start,
+                };
+                self.turn.emit(Effect::ReviewObject(Box::new(change)));
+            }
             let request = (session, filter.filter.clone());
             let open_requests = &mut self.subscriptions.open_requests;
             if filter.is_open && open_requests.close(&request, filter.is_granted()) {
@@ -618,10 +657,14 @@ impl SubscribeHandler<'_> {
             ReasonCode::UnspecifiedError
         };
         codes.resize(pending.filter_count, unhandled.byte());
+        let reason_string = pending.reason_string.take();
         let suback = SubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&codes),
-            diagnostics: Diagnostics::default(),
+            diagnostics: Diagnostics {
+                reason_string: reason_string.as_deref(),
+                ..Diagnostics::default()
+            },
         };
         // Retained messages that other nodes have forwarded may not be in this node's view yet.
         // They are numbered on arrival, and a replay first waits for all up to this number.
@@ -704,6 +747,9 @@ impl SubscribeHandler<'_> {
                 filter: filter.clone(),
                 unsubscribe_slot,
             });
+        }
+        if filter.is_for_object() {
+            self.leave_object(session, filter);
         }
         true
     }

@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
 
 use foldhash::fast::RandomState;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{ObjectId, Revision};
+use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::object::{StreamStart, SyntaxError};
 use quorate_model::retained::QoS;
 use quorate_model::session::replay::ReplayKey;
 use quorate_model::topic::filter::TopicFilter;
@@ -40,6 +42,11 @@ impl OpenRequests {
     pub(super) fn open(&mut self, request: Request, is_kept: bool) {
         let first = OpenRequest { count: 0, is_kept };
         self.0.entry(request).or_insert(first).count += 1;
+    }
+
+    /// Whether the subscription exists only because of unanswered requests.
+    pub(super) fn is_new(&self, request: &Request) -> bool {
+        self.0.get(request).is_some_and(|open| !open.is_kept)
     }
 
     /// Returns whether the subscription must be undone.
@@ -159,6 +166,10 @@ pub(super) struct PendingSubscribe {
     pub(super) connection: ConnectionKey,
     pub(super) packet_id: PacketId,
     pub(super) subscription_id: Option<NonZeroU32>,
+    /// The user property that says where to start in a stream.
+    pub(super) stream_start: Option<Result<StreamStart, SyntaxError>>,
+    /// Why the first subscription to a stream or queue was refused.
+    pub(super) reason_string: Option<String>,
     /// The number of filters in the packet. `filters` has the ones handled so far.
     pub(super) filter_count: usize,
     pub(super) filters: Vec<PendingFilter>,
@@ -176,7 +187,7 @@ pub(super) struct PendingSubscribe {
 pub(super) enum Stage {
     /// The commands for the filters are in flight.
     Committing,
-    /// A checkpoint with the persistent session's new replays is in flight.
+    /// A checkpoint with the persistent session's new replays and stream positions is in flight.
     StoringReplays,
     /// Until this time, all filters and the client's later publishes wait for the other nodes.
     Propagating(MonotonicTime),
@@ -202,7 +213,9 @@ impl PendingSubscribe {
 
     /// The revision from which the subscriptions get every message, even at QoS 0.
     pub(super) fn effective_revision(&self) -> Revision {
-        let filters = self.granted();
+        let filters = self
+            .granted()
+            .filter(|filter| !filter.filter.is_for_object());
         let revisions = filters.map(|filter| filter.route_revision.max(filter.stored_since));
         revisions.max().unwrap_or_default()
     }
@@ -218,7 +231,7 @@ impl PendingSubscribe {
     pub(super) fn refuse_unconfirmed(&mut self, watermark: Revision) {
         for filter in &mut self.filters {
             if filter.pending_commands > 0
-                || (self.awaits_barrier && filter.wants_retained())
+                || (self.awaits_barrier && filter.needs_barrier())
                 || filter.required_revision(self.is_persistent) > watermark
             {
                 filter.refuse();
@@ -260,7 +273,7 @@ pub(super) struct PendingFilter {
     /// The session was already subscribed to this filter.
     pub(super) existed: bool,
     /// The number of commands in flight for this filter. There may be one to add its route and one
-    /// to store it in the persistent session.
+    /// to store it in the persistent session. A seek counts as one more.
     pub(super) pending_commands: usize,
     /// The filter was admitted, so it is counted in `OpenRequests`.
     pub(super) is_open: bool,
@@ -277,6 +290,8 @@ pub(super) struct PendingFilter {
     pub(super) route_revision: Revision,
     /// The revision from which the persistent session has had the subscription.
     pub(super) stored_since: Revision,
+    /// The result of its seek in that stream.
+    pub(super) start: Option<(ObjectId, StreamPosition)>,
     pub(super) reason_code: u8,
 }
 
@@ -295,6 +310,7 @@ impl PendingFilter {
             stored_at: Revision::default(),
             route_revision: Revision::default(),
             stored_since: Revision::default(),
+            start: None,
             reason_code,
         }
     }
@@ -316,11 +332,20 @@ impl PendingFilter {
     /// persistent session gets those from the message log, so it does not depend on this node's
     /// route.
     fn required_revision(&self, is_persistent: bool) -> Revision {
+        if self.filter.is_for_object() {
+            // Publishers store the messages for the object, whoever subscribes.
+            return Revision::default();
+        }
         match (self.options.qos, is_persistent) {
             (QoS::AtMostOnce, _) => Revision::default(),
             (_, true) => self.stored_since,
             (_, false) => self.route_revision,
         }
+    }
+
+    /// Whether the filter relies on a barrier that its SUBSCRIBE has proposed.
+    pub(super) fn needs_barrier(&self) -> bool {
+        self.wants_retained() || self.start.is_some()
     }
 
     /// Whether to send retained messages after the SUBACK. Shared subscriptions get none.
@@ -340,7 +365,7 @@ pub(super) fn requests_retained(
         RetainHandling::IfNew => !existed,
         RetainHandling::Never => false,
     };
-    is_requested && filter.share_group().is_none()
+    is_requested && filter.share_group().is_none() && !filter.is_for_object()
 }
 
 /// An UNSUBSCRIBE that awaits its UNSUBACK.

@@ -31,7 +31,7 @@ pub(crate) enum Resource {
 pub(crate) struct Usage {
     proposals: u64,
     log: u64,
-    /// The shard that holds the client's messages, once one has been appended.
+    /// The shard to which the client's latest message was appended.
     shard: Option<u8>,
     /// The connection has waited, so its next packet does not.
     pub(super) has_turn: bool,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use quorate_auth::Verdict;
 use quorate_listener::Socket;
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::{ObjectId, Offset, Revision};
+use quorate_model::message_log::objects::{ObjectResponse, StreamBatch};
 use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
+use quorate_model::object::StreamStart;
 
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;
@@ -19,6 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, UnackedBatch};
+use crate::internode::proposals::FilterSlot;
 use crate::internode::proposals::{ProposalResult, ResyncGuard};
 use crate::state::connection::{Connection, Connections};
 use crate::state::session::{Sessions, Target};
@@ -105,6 +108,12 @@ pub(crate) enum ReactorEvent {
     Statistics(Vec<Arc<Message>>),
     /// Users, rules, bans or certificate revocation lists have changed.
     AccessChanged,
+    /// A stream or queue, or its status, has changed.
+    CatalogChanged,
+    /// The response to a read of streams, or what an earlier turn has left of it.
+    StreamBatch(StreamReadId, Box<StreamBatch>),
+    /// The response is `None` if the request has failed.
+    SeekDone(Box<(Seek, Option<ObjectResponse>)>),
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
     /// example after the node has rejoined. The guard is dropped when that is done.
     Resync(ResyncGuard),
@@ -132,9 +141,29 @@ impl ReactorEvent {
     pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
         matches!(
             self,
-            Self::TailBatch(_) | Self::TailRemainder(..) | Self::CatchUp { .. }
+            Self::TailBatch(_)
+                | Self::TailRemainder(..)
+                | Self::CatchUp { .. }
+                | Self::StreamBatch(..)
         )
     }
+}
+
+/// What a read of streams is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StreamReadId {
+    /// The reader with this number.
+    Reader(u64),
+    /// All tails of the reactor. These reads are numbered too.
+    Tails(u64),
+}
+
+/// The search for the position at which a subscription starts to read a stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seek {
+    pub(crate) slot: FilterSlot,
+    pub(crate) stream: ObjectId,
+    pub(crate) start: StreamStart,
 }
 
 #[derive(Debug)]

@@ -171,10 +171,11 @@ impl SessionAccess {
 
     /// Whether a message that matches one of the session's subscriptions may be delivered. A
     /// group's message is always checked: another reactor may have chosen this session before it
-    /// unsubscribed, in which case no review has covered the group's filter.
+    /// unsubscribed, in which case no review has covered the group's filter. So is that of a
+    /// stream or queue, whose topic the subscription's filter says nothing about.
     #[inline]
     pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
-        let must_check = self.checks_deliveries || target.group.is_some();
+        let must_check = self.checks_deliveries || target.group.is_some() || target.lease.is_some();
         if !must_check || self.restrictions.is_none() {
             return true;
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::routing::route_bytes;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::reserved::{QUEUE_PREFIX, STREAM_PREFIX};
 use quorate_model::topic::shape::{Shape, ShapeSet};
 
 use crate::state::quotas::Account;
@@ -191,15 +192,30 @@ impl FilterSet {
             .chain(tree_iter.into_iter().flatten())
     }
 
-    /// Returns the shared subscription filters, which are adjacent in the sort order.
+    /// Returns the shared subscription filters.
     pub(crate) fn shared(&self) -> impl Iterator<Item = &TopicFilter> {
+        self.with_prefix(SHARE_PREFIX)
+    }
+
+    /// Returns the subscriptions to queues and streams.
+    pub(crate) fn for_objects(&self) -> impl Iterator<Item = &TopicFilter> {
+        self.with_prefix(QUEUE_PREFIX)
+            .chain(self.with_prefix(STREAM_PREFIX))
+    }
+
+    pub(crate) fn has_objects(&self) -> bool {
+        self.for_objects().next().is_some()
+    }
+
+    /// These filters are adjacent in the sort order.
+    fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = &TopicFilter> {
         let (vec_iter, tree_iter) = match &self.filters {
             Filters::Sorted(filters) => {
-                let first = filters.partition_point(|filter| filter.as_str() < SHARE_PREFIX);
+                let first = filters.partition_point(|filter| filter.as_str() < prefix);
                 (Some(filters[first..].iter()), None)
             }
             Filters::Tree(filters) => {
-                let range = (Bound::Included(SHARE_PREFIX), Bound::Unbounded);
+                let range = (Bound::Included(prefix), Bound::Unbounded);
                 (None, Some(filters.range::<str, _>(range)))
             }
         };
@@ -207,7 +223,7 @@ impl FilterSet {
             .into_iter()
             .flatten()
             .chain(tree_iter.into_iter().flatten());
-        from_first.take_while(|filter| filter.share_group().is_some())
+        from_first.take_while(move |filter| filter.as_str().starts_with(prefix))
     }
 }
 

@@ -12,11 +12,13 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use quorate_model::ids::{Offset, SessionId, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, SessionId, Timestamp};
 use quorate_model::message_log::MessageId;
+use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::session::replay::ReplayCheckpoint;
-use quorate_model::session::{Cursor, SessionCheckpoint};
+use quorate_model::session::{Cursor, SessionCheckpoint, StreamCursor};
 use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::LogPosition;
 
@@ -24,6 +26,7 @@ use super::checkpoint_state::CheckpointState;
 use super::read_state::{ReadState, Reading};
 use super::replay_window::ReplayWindow;
 use crate::internode::proposals::Continuation;
+use crate::util::content_hash;
 use crate::util::ids::ReactorNumber;
 
 /// The assumed maximum difference between two cores' estimates of cluster time.
@@ -52,7 +55,10 @@ pub(crate) struct PersistentSession {
     last_served_at: Timestamp,
     /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
-    unreleased: BTreeSet<PacketId>,
+    /// Each is listed with the shard that remembers it.
+    unreleased: BTreeSet<(PacketId, u8)>,
+    /// As in `SessionCheckpoint`.
+    streams: Vec<StreamCursor>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     replay: Option<Box<ReplayWindow>>,
     /// The client has disconnected, but the cluster has not been notified yet.
@@ -108,6 +114,7 @@ impl PersistentSession {
             maybe_sent,
             last_served_at,
             unreleased: BTreeSet::new(),
+            streams: checkpoint.streams.clone(),
             replay: None,
             is_going_offline: false,
             checkpoints: CheckpointState::new(checkpoint),
@@ -281,13 +288,65 @@ impl PersistentSession {
 
     // The client's QoS 2 publishes.
 
-    pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId) {
-        self.unreleased.insert(packet_id);
+    pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId, shard: u8) {
+        self.unreleased.insert((packet_id, shard));
     }
 
     /// Returns whether the packet ID was marked.
-    pub(crate) fn take_unreleased(&mut self, packet_id: PacketId) -> bool {
-        self.unreleased.remove(&packet_id)
+    pub(crate) fn take_unreleased(&mut self, packet_id: PacketId, shard: u8) -> bool {
+        self.unreleased.remove(&(packet_id, shard))
+    }
+
+    // Streams.
+
+    /// The stream that the subscription has been reading, and where it resumes.
+    pub(crate) fn stream_position(
+        &self,
+        filter: &TopicFilter,
+    ) -> Option<(ObjectId, StreamPosition)> {
+        let StreamCursor {
+            stream,
+            offset,
+            shard_offset,
+            ..
+        } = self.streams[self.find_stream(filter).ok()?];
+        Some((
+            stream,
+            StreamPosition {
+                offset,
+                shard_offset,
+            },
+        ))
+    }
+
+    pub(crate) fn set_stream_position(
+        &mut self,
+        filter: &TopicFilter,
+        stream: ObjectId,
+        position: StreamPosition,
+    ) {
+        let cursor = StreamCursor {
+            subscription: content_hash(filter.as_str().as_bytes()),
+            stream,
+            offset: position.offset,
+            shard_offset: position.shard_offset,
+        };
+        match self.find_stream(filter) {
+            Ok(index) => self.streams[index] = cursor,
+            Err(index) => self.streams.insert(index, cursor),
+        }
+    }
+
+    /// Returns whether the subscription had a position.
+    pub(crate) fn remove_stream_position(&mut self, filter: &TopicFilter) -> bool {
+        let found = self.find_stream(filter);
+        found.map(|index| self.streams.remove(index)).is_ok()
+    }
+
+    fn find_stream(&self, filter: &TopicFilter) -> Result<usize, usize> {
+        let hash = content_hash(filter.as_str().as_bytes());
+        self.streams
+            .binary_search_by_key(&hash, |cursor| cursor.subscription)
     }
 
     // Replays.
@@ -336,6 +395,7 @@ impl PersistentSession {
             cursors: progress.cursors,
             replay: progress.replay,
             follows: follows.then_some(reactor.0),
+            streams: self.streams.clone(),
         };
         let mut is_needed = progress.is_awaited || self.checkpoints.has_changed(&checkpoint);
         if let Some(window) = &mut self.replay {

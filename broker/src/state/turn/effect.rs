@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_model::ids::ObjectId;
+use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::session::will::WillId;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::Message;
-use quorate_mqtt::session::Redispatch;
+use quorate_mqtt::session::{DeliveryLease, Redispatch};
 
 use crate::internode::proposals::{Continuation, DueWill};
 use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle};
@@ -45,6 +48,12 @@ pub(crate) enum Effect {
     Redispatch(Vec<Redispatch>),
     /// Publish a will that this node has taken, unless it is already being published or removed.
     PublishWill(DueWill),
+    /// Publish a delayed message that is due.
+    PublishDelayed(Box<DueMessage>),
+    /// Stop serving the streams and queues of a connection that has closed.
+    ReviewObjects(SessionHandle),
+    /// Start or stop serving one subscription to a stream or queue.
+    ReviewObject(Box<ObjectChange>),
     /// Publish a client event.
     PublishEvent(Arc<Message>),
     /// The will's removal has been proposed, so it must not be published from now on.
@@ -61,4 +70,20 @@ pub(crate) enum Effect {
     },
     /// Fail the operation that waits for a command that will never be proposed.
     Abandon(Continuation),
+}
+
+#[derive(Debug)]
+pub(crate) struct DueMessage {
+    pub(crate) topic: Box<str>,
+    pub(crate) record: Box<[u8]>,
+    pub(crate) lease: Arc<DeliveryLease>,
+}
+
+/// A subscription to a stream or queue that has been granted or removed.
+#[derive(Debug)]
+pub(crate) struct ObjectChange {
+    pub(crate) session: SessionHandle,
+    pub(crate) filter: TopicFilter,
+    /// The position that a SUBSCRIBE has chosen in that stream.
+    pub(crate) start: Option<(ObjectId, StreamPosition)>,
 }

@@ -7,7 +7,7 @@ mod timer;
 use std::mem;
 use std::sync::Arc;
 
-pub(crate) use effect::Effect;
+pub(crate) use effect::{DueMessage, Effect, ObjectChange};
 use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::time::MonotonicTime;

@@ -48,6 +48,10 @@ pub(crate) enum Timer {
     Unload,
     /// Reviews the shared subscriptions that are, or may become, served from the message log.
     GroupFetch,
+    /// Reviews the queues that have messages.
+    Queues,
+    /// Checks whether the readers of streams have room again.
+    Streams,
     /// Reviews the connections that wait for admission.
     Admission,
     /// Refuses the clients that wait for a CONNACK, if the node is still fenced.

@@ -284,6 +284,7 @@ impl State {
                         offset,
                         group: index,
                         is_redelivery: false,
+                        failed_attempts: 0,
                     });
                 }
             }
@@ -296,6 +297,7 @@ impl State {
             deliveries,
             groups: self.groups.keys().cloned().collect(),
             cursors: Vec::new(),
+            committed_report: None,
         }
     }
 

@@ -243,19 +243,20 @@ impl<'a> Round<'a> {
             return None;
         }
         let mut by_core = BTreeMap::<NodeId, Vec<u8>>::new();
-        for (number, shard) in layout.shards() {
+        for (number, shard) in layout.shards().take(layout.session_shard_count().into()) {
             for node in shard.nodes(ReplicaState::has_data) {
                 by_core.entry(node).or_default().push(number);
             }
         }
         let alarms = view.alarms();
-        let alarms = alarms.filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_)));
+        let alarms = alarms
+            .filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_) | LogAlarm::NoDiskForObjects));
         Some(Self {
             log,
             limits: Limits::of(core),
             sessions: state.sessions_snapshot(),
             revision: state.revision(),
-            shard_count: layout.shard_count(),
+            shard_count: layout.session_shard_count(),
             shard_sets: by_core.into_values().collect(),
             alarms: alarms.cloned().collect(),
             now: core.replica().entry_time().max(state.time()),

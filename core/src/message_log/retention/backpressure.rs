@@ -71,10 +71,10 @@ fn room(core: &Core, shards: &Shards, shard: &Shard) -> Room {
     let uncounted_bytes = min_garbage_bytes(config) + config.compaction.shard_purge_bytes;
     let counted_bytes = |shard: &Shard| shard.retained_bytes().saturating_sub(uncounted_bytes);
     let bytes = counted_bytes(shard);
-    if bytes == 0 {
+    if bytes == 0 || shard.stores_objects {
         return Room::All;
     }
-    let shards = shards.all();
+    let shards = shards.of_sessions();
     let total_bytes: u64 = shards.iter().map(counted_bytes).sum();
     let shard_count = shards.len().max(1) as u64;
     let exceeds = |limit: u64| total_bytes > limit && bytes > limit / shard_count;

@@ -30,7 +30,7 @@ use crate::message_log::retention::compaction;
 use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::grace::{Grace, Sample};
-use crate::message_log::retention::liveness::Liveness;
+use crate::message_log::retention::liveness::{self, Liveness};
 use crate::message_log::server::LogServer;
 use crate::message_log::survey::Survey;
 use crate::message_log::{Shard, backlog};
@@ -56,7 +56,7 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             loop {
                 match collector.step(&log, &shard).await {
                     // Appends may depend on the credit that the compaction earns.
-                    Ok(Outcome::Interrupted) if is_short_of_space(&log) => {
+                    Ok(Outcome::Interrupted) if is_short_of_space(&log, &shard) => {
                         collector.failures.record_success();
                     }
                     Ok(_) => {
@@ -80,11 +80,26 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
 }
 
 fn stored_bytes(log: &LogServer) -> u64 {
-    log.shards.all().iter().map(Shard::retained_bytes).sum()
+    log.shards
+        .of_sessions()
+        .iter()
+        .map(Shard::retained_bytes)
+        .sum()
 }
 
-fn is_short_of_space(log: &LogServer) -> bool {
+fn is_short_of_space(log: &LogServer, shard: &Shard) -> bool {
+    if shard.stores_objects {
+        return log.shards.is_disk_short();
+    }
     Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes(log))
+}
+
+/// Only its own limits remove the messages of an object.
+fn expiry_in(log: &LogServer, shard: &Shard, now: Timestamp) -> Expiry {
+    if shard.stores_objects {
+        return Expiry::default();
+    }
+    budget::expiry(log.peers.core().config(), now)
 }
 
 #[derive(Default)]
@@ -153,9 +168,9 @@ impl Collector {
         let state = shard.state();
         let index = shard.index()?;
         let now = shard.replica.entry_time();
-        let expiry = budget::expiry(core.config(), now);
+        let expiry = expiry_in(log, shard, now);
         let budget = Budget::of_sessions(core.config());
-        let shard_count = log.shards.all().len().max(1) as u64;
+        let shard_count = log.shards.of_sessions().len().max(1) as u64;
         let sample = Sample {
             taken_at: Instant::now(),
             end: state.next_offset(),
@@ -164,7 +179,7 @@ impl Collector {
         // The index may already have messages that `state` does not show to be addressed.
         let kept_from = self.grace.update(sample, state.addressed());
         let kept_from = kept_from.min(state.next_offset());
-        let inputs = Inputs::new(log, &state, &index, expiry, kept_from);
+        let inputs = Inputs::new(log, shard, &state, &index, expiry, kept_from);
         let oldest = self.oldest_needed.as_ref();
         let has_oldest_expired = oldest.is_some_and(|oldest| expiry.has_expired(&oldest.posting));
         let is_unchanged = self.completed == Some(inputs) && !has_oldest_expired;
@@ -184,7 +199,7 @@ impl Collector {
                 members: view.members().map(|member| member.id).collect(),
                 now,
                 // The limits may have become current only now.
-                expiry: budget::expiry(core.config(), now),
+                expiry: expiry_in(log, shard, now),
             })
         });
         let Some(step) = read.await?.value.map(Arc::new) else {
@@ -209,7 +224,7 @@ impl Collector {
         step: &Arc<Step>,
     ) -> Result<(), RetentionError> {
         let after = self.counted_through.max(step.state.counted_through());
-        if step.sessions.ended_after(after).next().is_some() {
+        if !step.shard.stores_objects && step.sessions.ended_after(after).next().is_some() {
             let dropped = step.offload(move |step| step.lost_backlogs(after)).await?;
             if dropped.messages > 0 {
                 let through = step.revision;
@@ -332,13 +347,14 @@ impl Collector {
 impl Inputs {
     fn new(
         log: &LogServer,
+        shard: &Shard,
         state: &ShardState,
         index: &IndexSnapshot,
         expiry: Expiry,
         kept_from: Offset,
     ) -> Self {
         let core = log.peers.core();
-        let is_short_of_space = is_short_of_space(log);
+        let is_short_of_space = is_short_of_space(log, shard);
         let expiry_progress =
             index
                 .extents()
@@ -411,7 +427,7 @@ impl Step {
         &self,
         previous: Option<NeededMessage>,
     ) -> Result<(Option<NeededMessage>, u64), IndexError> {
-        let mut liveness = Liveness::new(&self.sessions, self.shard.number);
+        let mut liveness = Liveness::new(&self.sessions, self.state.objects(), self.shard.number);
         if let Some(NeededMessage { posting, filters }) = &previous
             && !self.expiry.has_expired(posting)
             && liveness.is_needed(filters, posting.offset, posting.view_revision)
@@ -454,16 +470,24 @@ impl Step {
             expiry: self.expiry,
             until: self.now.minus_millis(SETTLING_MS),
         };
-        let survey = Survey::run(&self.index, &self.sessions, self.shard.number, period)?;
+        let (live_bytes, has_newer_messages) = if self.shard.stores_objects {
+            (
+                liveness::object_bytes_by_point(&self.index, self.state.objects()),
+                false,
+            )
+        } else {
+            let survey = Survey::run(&self.index, &self.sessions, self.shard.number, period)?;
+            (survey.live_bytes_by_point, survey.has_newer_messages)
+        };
         let mut points = self.shard.point_sizes();
         points.retain(|(point, _)| *point <= self.state.last_applied());
         let kept = self.index.extents_after(self.kept_from).next();
         if let Some(kept) = kept.and_then(Extent::point) {
             points.retain(|(point, _)| *point < kept);
         }
-        let live_bytes = &survey.live_bytes_by_point;
-        let point = compaction::choose_point(&points, live_bytes, min_garbage, is_short_of_space);
-        let outcome = if survey.has_newer_messages {
+
+        let point = compaction::choose_point(&points, &live_bytes, min_garbage, is_short_of_space);
+        let outcome = if has_newer_messages {
             Outcome::RunAgain
         } else {
             Outcome::Done
@@ -472,7 +496,7 @@ impl Step {
     }
 
     fn next_run(&self, range: Range<Offset>) -> Result<(Compaction, u64), IndexError> {
-        let mut liveness = Liveness::new(&self.sessions, self.shard.number);
+        let mut liveness = Liveness::new(&self.sessions, self.state.objects(), self.shard.number);
         let plan = compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
         let mut kept = MessageBatchWriter::default();
         let copy = |message: FetchedMessage<'_>| compaction::copy(message, &mut kept);

@@ -15,7 +15,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The next round tries again, if this core is still the leader.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RetentionError {
+pub(crate) enum RetentionError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -32,17 +32,17 @@ pub(super) enum RetentionError {
 
 /// The rounds that have failed since the last successful one.
 #[derive(Debug, Default)]
-pub(super) struct FailureStreak {
+pub(crate) struct FailureStreak {
     next_warning: Option<Instant>,
 }
 
 impl FailureStreak {
-    pub(super) const fn record_success(&mut self) {
+    pub(crate) const fn record_success(&mut self) {
         self.next_warning = None;
     }
 
     /// Returns whether to warn, which is once for each `WARNING_INTERVAL` of failures.
-    pub(super) fn record_failure(&mut self, now: Instant) -> bool {
+    pub(crate) fn record_failure(&mut self, now: Instant) -> bool {
         let next_warning = self.next_warning.get_or_insert(now + WARNING_INTERVAL);
         let is_due = now >= *next_warning;
         if is_due {

@@ -1,12 +1,14 @@
-//! Decides whether any session or group still needs a message, by looking up the subscribers of the
+//! Decides whether any session, group or object still needs a message, by looking up the
 //! filters that it was logged for.
 //!
 //! A cursor retains only the messages that match its session's subscriptions. An idle session
 //! therefore need not advance its cursor, and is never examined here.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
 
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::{ObjectId, Offset, Revision, ShardIndex};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
@@ -20,6 +22,7 @@ type SubscriberIter<'a> = Box<dyn Iterator<Item = (ReaderId, ReadPosition)> + Se
 /// Finds the messages of one shard that the sessions of one snapshot have yet to consume.
 pub(super) struct Liveness<'a> {
     sessions: &'a SessionsSnapshot,
+    objects: &'a ObjectTables,
     shard: u8,
     filters: HashMap<TopicFilter, FilterSubscribers<'a>>,
 }
@@ -35,29 +38,48 @@ struct FilterSubscribers<'a> {
 }
 
 impl<'a> Liveness<'a> {
-    pub(super) fn new(sessions: &'a SessionsSnapshot, shard: u8) -> Self {
+    pub(super) fn new(
+        sessions: &'a SessionsSnapshot,
+        objects: &'a ObjectTables,
+        shard: u8,
+    ) -> Self {
         Self {
             sessions,
+            objects,
             shard,
             filters: HashMap::new(),
         }
     }
 
     /// Whether a subscriber of one of `filters` has yet to consume a message with this offset and
-    /// revision. If so, that also holds for any later offset and revision.
+    /// revision.
     pub(super) fn is_needed(
         &mut self,
         filters: &FilterSet,
         offset: Offset,
         revision: Revision,
     ) -> bool {
+        self.is_any_needed(filters, offset..=offset, revision)
+    }
+
+    /// A session or group that needs a message would also need any with a later offset and revision.
+    fn is_any_needed(
+        &mut self,
+        filters: &FilterSet,
+        offsets: RangeInclusive<Offset>,
+        revision: Revision,
+    ) -> bool {
+        let (first, last) = offsets.into_inner();
         filters.iter().any(|filter| {
+            if let Some(id) = ObjectId::from_key(filter.as_str()) {
+                return self.objects.holds_any(id, first, last);
+            }
             let subscribers = self.filters.entry(filter.clone());
             let subscribers = subscribers.or_insert_with(|| FilterSubscribers {
                 positions: BTreeMap::new(),
                 unexamined: Some(Box::new(self.sessions.readers(filter, self.shard))),
             });
-            subscribers.need(offset, revision)
+            subscribers.need(last, revision)
         })
     }
 
@@ -73,7 +95,8 @@ impl<'a> Liveness<'a> {
             let last = list.totals.last;
             let is_removed = last < extent.offsets.start;
             let max_revision = extent.block.bounds.max_revision;
-            if is_removed || !self.is_needed(&list.filters, last, max_revision) {
+            let offsets = list.totals.first..=last;
+            if is_removed || !self.is_any_needed(&list.filters, offsets, max_revision) {
                 continue;
             }
             let postings = index.postings(extent)?;
@@ -86,6 +109,47 @@ impl<'a> Liveness<'a> {
         needed.sort_by_key(|(posting, _)| posting.offset);
         Ok(needed)
     }
+}
+
+/// An upper estimate of the stored size of the messages that objects hold, by the snapshot point
+/// that they hold back. Does no I/O.
+pub(super) fn object_bytes_by_point(
+    index: &IndexSnapshot,
+    objects: &ObjectTables,
+) -> BTreeMap<ShardIndex, u64> {
+    let mut by_point = BTreeMap::new();
+    for extent in index.extents() {
+        if let Some(point) = extent.point() {
+            let lists = extent.block.lists.iter();
+            let bytes: u64 = lists.map(|list| object_bytes(list, objects)).sum();
+            *by_point.entry(point).or_default() += bytes;
+        }
+    }
+    by_point
+}
+
+fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
+    let size = list.totals.size();
+    let last = list.totals.last;
+    let overhead = size.stored_bytes.saturating_sub(size.bytes) / size.messages;
+    let mut bytes = 0;
+    for id in list
+        .filters
+        .iter()
+        .filter_map(|key| ObjectId::from_key(key.as_str()))
+    {
+        if objects
+            .progress(id)
+            .is_some_and(|progress| progress.cursor.offset <= last)
+        {
+            return size.stored_bytes;
+        }
+        let rows = objects.pending_from(id, list.totals.first);
+        for (_, row) in rows.take_while(|(offset, _)| *offset <= last) {
+            bytes += u64::from(row.bytes) + overhead;
+        }
+    }
+    bytes.min(size.stored_bytes)
 }
 
 impl FilterSubscribers<'_> {

@@ -19,7 +19,7 @@ pub(crate) mod collector;
 pub(crate) mod compaction;
 pub(crate) mod disk_space;
 pub(crate) mod drops;
-mod error;
+pub(super) mod error;
 mod fair_share;
 mod grace;
 mod liveness;

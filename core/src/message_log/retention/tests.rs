@@ -13,6 +13,7 @@ use quorate_model::access::UserName;
 use quorate_model::ids::{
     Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Addressees, AddresseesBuf, Author, BacklogSize, Compaction, FetchedMessage, Holder,
     LoggedForBuf, MessageBatchWriter, MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey,
@@ -243,6 +244,7 @@ impl World {
                 author: Author::default(),
                 properties: &[],
                 payload: &vec![0; self.messages.len() % 7],
+                delay: None,
             };
             let message = Message {
                 view_revision,
@@ -265,7 +267,8 @@ impl World {
     /// The offsets of the needed messages that have not expired, as the collector finds them.
     fn needed(&self) -> Vec<Offset> {
         let sessions = self.cluster.sessions_snapshot();
-        let mut liveness = Liveness::new(&sessions, 0);
+        let objects = ObjectTables::default();
+        let mut liveness = Liveness::new(&sessions, &objects, 0);
         let index = self.index();
         let mut offsets = Vec::new();
         for extent in index.extents() {
@@ -293,7 +296,8 @@ impl World {
             return;
         };
         let sessions = self.cluster.sessions_snapshot();
-        let mut liveness = Liveness::new(&sessions, 0);
+        let objects = ObjectTables::default();
+        let mut liveness = Liveness::new(&sessions, &objects, 0);
         let index = self.index();
         for mut range in compaction::ranges(&index, point) {
             while !range.is_empty() {

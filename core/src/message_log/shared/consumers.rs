@@ -34,6 +34,10 @@ pub(super) struct Consumer {
     pub(super) waiting: VecDeque<GroupId>,
     /// What the next poll returns as `Assignment::cursors`.
     pub(super) cursors: BTreeMap<TopicFilter, Option<Offset>>,
+    /// In the object shard: the latest report that had acks, until a checkpoint has covered it, and
+    /// then what the next poll returns as `Assignment::committed_report`.
+    pub(super) uncommitted_report: Option<u64>,
+    pub(super) committed_report: Option<u64>,
     /// The groups that the consumer has registered in any of its sessions.
     pub(super) groups: BTreeSet<GroupId>,
     /// Wakes the session's poll.
@@ -50,6 +54,8 @@ impl Consumer {
             outbox: VecDeque::new(),
             waiting: VecDeque::new(),
             cursors: BTreeMap::new(),
+            uncommitted_report: None,
+            committed_report: None,
             groups: BTreeSet::new(),
             wake: Arc::default(),
         }
@@ -80,6 +86,12 @@ impl Consumer {
 
     pub(super) fn send(&mut self, group: GroupId, offset: Offset) {
         self.outbox.push_back((group, offset));
+        self.wake.notify_one();
+    }
+
+    pub(super) fn on_report_committed(&mut self, number: u64) {
+        self.uncommitted_report.take_if(|latest| *latest <= number);
+        self.committed_report = Some(number);
         self.wake.notify_one();
     }
 

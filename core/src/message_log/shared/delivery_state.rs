@@ -7,13 +7,17 @@
 //! ```
 //!
 //! A new leader rebuilds this state from the consumers' registrations. Only the group's cursor, the
-//! offset of its oldest unacknowledged message, is checkpointed.
+//! offset of its oldest unacknowledged message, is checkpointed. The group of an object also has a
+//! `schedule`, which decides when a message is queued and has checkpoints of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_model::ids::{NodeId, Offset, Revision};
-use quorate_model::message_log::{FetchedMessage, GroupReport, Placement, Record, delivery_cost};
+use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
+use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::message_log::{
+    FetchedMessage, GroupReport, Placement, Record, delivery_cost, delivery_cost_of_size,
+};
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::state::GroupCursor;
@@ -21,9 +25,13 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use super::consumers::{ConsumerId, Consumers, GroupId};
+use super::schedule::{ObjectOutcomes, Schedule};
 
 /// The scan pauses for a group that has this many messages queued.
 pub(super) const MAX_QUEUED: usize = 8_192;
+/// An object may queue this many even if all groups together have too many, so that the backlogs of
+/// others do not stall it.
+const MIN_QUEUED_FOR_OBJECT: usize = 256;
 /// The oldest unacknowledged message is *recalled* (taken from its consumer and reassigned) once
 /// this many others have been acknowledged and `OVERDUE_AGE` has passed.
 const OVERDUE_ACKS: u64 = 50_000;
@@ -50,7 +58,7 @@ pub(super) struct GroupDeliveryState {
     placement: Placement,
     registrations: Vec<Registration>,
     rotation: Rotation,
-    queue: BTreeMap<Offset, Pending>,
+    queue: BTreeMap<Offset, Ready>,
     in_flight: BTreeMap<Offset, InFlight>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
     acked: BTreeSet<Offset>,
@@ -58,8 +66,10 @@ pub(super) struct GroupDeliveryState {
     acked_end: Offset,
     ack_count: u64,
     oldest: OldestUnacked,
-    /// The group's cursor in the cluster state.
+    /// The group's stored cursor.
     pub(super) committed: Offset,
+    /// Set for the group of an object.
+    pub(super) schedule: Option<Box<Schedule>>,
 }
 
 /// A consumer that serves members of the group.
@@ -67,16 +77,19 @@ struct Registration {
     consumer: ConsumerId,
     session: u64,
     limit: u64,
+    max_messages: u32,
+    members: u32,
     /// The consumer's turns per round: one per connected member, and none while `limit` is zero.
     weight: u32,
-    /// The cost of the consumer's messages in `in_flight`.
+    /// The cost and the number of the consumer's messages in `in_flight`.
     held: u64,
+    held_messages: u32,
     /// The group is in the consumer's `waiting` queue.
     is_waiting: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Pending {
+struct Ready {
     cost: u64,
     is_redelivery: bool,
     preference: Preference,
@@ -89,13 +102,15 @@ enum Preference {
     Node(NodeId),
     /// Only the node that the key selects.
     Key(RoutingKey),
+    /// For the retry of a queue's message: a consumer with members that succeed, if one has room.
+    Succeeding,
 }
 
 struct InFlight {
     holder: ConsumerId,
     /// A poll has returned the message to the holder.
     is_sent: bool,
-    pending: Pending,
+    ready: Ready,
 }
 
 /// The oldest unacknowledged message, and how long it has been holding the group back.
@@ -135,7 +150,8 @@ impl Registration {
         let Some(consumer) = consumers.get_mut(&self.consumer) else {
             return false;
         };
-        if self.is_waiting || self.held >= self.limit || !consumer.is_in_session(self.session) {
+        let is_at_limit = self.held >= self.limit || self.held_messages >= self.max_messages;
+        if self.is_waiting || is_at_limit || !consumer.is_in_session(self.session) {
             return false;
         }
         if consumer.is_full() {
@@ -173,11 +189,16 @@ impl GroupDeliveryState {
             ack_count: 0,
             oldest: OldestUnacked::new(next, next, 0),
             committed: cursor.next,
+            schedule: None,
         }
     }
 
+    /// The number of messages in memory that no consumer holds.
     pub(super) fn queued(&self) -> usize {
-        self.queue.len()
+        match &self.schedule {
+            Some(schedule) => schedule.len().saturating_sub(self.in_flight.len()),
+            None => self.queue.len(),
+        }
     }
 
     pub(super) fn consumers(&self) -> impl Iterator<Item = ConsumerId> {
@@ -201,6 +222,7 @@ impl GroupDeliveryState {
         report: &GroupReport,
         placement: Placement,
         log_end: Offset,
+        now: Timestamp,
     ) {
         self.placement = placement;
         for offset in report.acked.iter().filter(|offset| **offset < log_end) {
@@ -209,8 +231,22 @@ impl GroupDeliveryState {
             if *offset >= self.next {
                 self.acked.insert(*offset);
             }
-            self.acked_end = self.acked_end.max(offset.next());
-            self.ack_count += 1;
+            if let Some(schedule) = &mut self.schedule {
+                let next = schedule.on_acked(*offset);
+                self.queue_if_ready(next);
+            } else {
+                self.acked_end = self.acked_end.max(offset.next());
+                self.ack_count += 1;
+            }
+        }
+        for (offset, failure) in &report.failed {
+            let entry = self.in_flight.get(offset);
+            if entry.is_some_and(|entry| entry.holder == consumer && entry.is_sent)
+                && let Some(schedule) = &mut self.schedule
+            {
+                schedule.on_failed(*offset, *failure, now);
+                self.release(*offset);
+            }
         }
         for offset in &report.returned {
             let entry = self.in_flight.get(offset);
@@ -223,6 +259,8 @@ impl GroupDeliveryState {
         }
         if let Some(entry) = self.registration(consumer) {
             entry.limit = report.limit;
+            entry.max_messages = report.max_messages;
+            entry.members = report.members;
             entry.weight = match report.limit {
                 0 => 0,
                 _ => report.members.max(1),
@@ -249,6 +287,9 @@ impl GroupDeliveryState {
                 limit: 0,
                 weight: 0,
                 held: 0,
+                max_messages: 0,
+                members: 0,
+                held_messages: 0,
                 is_waiting: false,
             }),
         }
@@ -256,27 +297,31 @@ impl GroupDeliveryState {
             let is_unscanned = offset >= self.next
                 && !self.acked.contains(&offset)
                 && !self.in_flight.contains_key(&offset);
+            let schedule = self.schedule.as_ref();
+            let is_scheduled = schedule.is_some_and(|schedule| schedule.get(offset).is_some())
+                && !self.in_flight.contains_key(&offset);
             // The previous leader assigned this message, or it was requeued although the consumer
             // still holds it.
-            if self.queue.remove(&offset).is_some() || is_unscanned {
-                let pending = Pending {
+            if self.queue.remove(&offset).is_some() || is_unscanned || is_scheduled {
+                let ready = Ready {
                     cost,
                     is_redelivery: true,
                     preference: Preference::Any,
                 };
-                self.hold(consumer, offset, pending, true);
+                self.hold(consumer, offset, ready, true);
             }
         }
     }
 
-    fn hold(&mut self, holder: ConsumerId, offset: Offset, pending: Pending, is_sent: bool) {
+    fn hold(&mut self, holder: ConsumerId, offset: Offset, ready: Ready, is_sent: bool) {
         if let Some(entry) = self.registration(holder) {
-            entry.held = entry.held.saturating_add(pending.cost);
+            entry.held = entry.held.saturating_add(ready.cost);
+            entry.held_messages += 1;
         }
         let entry = InFlight {
             holder,
             is_sent,
-            pending,
+            ready,
         };
         self.in_flight.insert(offset, entry);
     }
@@ -284,24 +329,27 @@ impl GroupDeliveryState {
     fn release(&mut self, offset: Offset) -> Option<InFlight> {
         let released = self.in_flight.remove(&offset)?;
         if let Some(entry) = self.registration(released.holder) {
-            entry.held = entry.held.saturating_sub(released.pending.cost);
+            entry.held = entry.held.saturating_sub(released.ready.cost);
+            entry.held_messages = entry.held_messages.saturating_sub(1);
         }
         Some(released)
     }
 
     fn requeue(&mut self, offset: Offset) {
         if let Some(InFlight {
-            is_sent,
-            mut pending,
-            ..
+            is_sent, mut ready, ..
         }) = self.release(offset)
         {
             if is_sent {
                 // Any node may take it: the preferred one has already failed to deliver it.
-                pending.is_redelivery = true;
-                pending.preference = Preference::Any;
+                ready.is_redelivery = true;
+                ready.preference = Preference::Any;
             }
-            self.queue.insert(offset, pending);
+            // Otherwise the scan or the schedule queues it later, in its turn.
+            let schedule = self.schedule.as_ref();
+            if schedule.is_none_or(|schedule| schedule.ready(offset).is_some()) {
+                self.queue.insert(offset, ready);
+            }
         }
     }
 
@@ -336,6 +384,9 @@ impl GroupDeliveryState {
         has_space: bool,
         consumers: &mut Consumers,
     ) -> bool {
+        if self.schedule.is_some() {
+            return self.offer_to_schedule(message, has_space, consumers);
+        }
         let offset = message.offset;
         let is_known = self.acked.remove(&offset)
             || offset < self.committed
@@ -355,7 +406,7 @@ impl GroupDeliveryState {
                     Preference::Key(affinity.key(self.filter.as_str(), message.topic, publisher))
                 }
             };
-            let pending = Pending {
+            let ready = Ready {
                 cost: delivery_cost(message),
                 is_redelivery: offset < self.inherited_end,
                 preference,
@@ -364,23 +415,121 @@ impl GroupDeliveryState {
             // passes the queue overtakes none with the same key.
             let may_pass = self.queue.is_empty() || matches!(preference, Preference::Key(_));
             let is_assigned =
-                may_pass && !self.has_too_many_acks() && self.assign(offset, pending, consumers);
+                may_pass && !self.has_too_many_acks() && self.assign(offset, ready, consumers);
             if !is_assigned {
                 if !self.can_queue(MAX_QUEUED, has_space) {
                     self.next = offset;
                     self.is_paused = true;
                     return false;
                 }
-                self.queue.insert(offset, pending);
+                self.queue.insert(offset, ready);
             }
         }
         self.next = offset.next();
         true
     }
 
+    fn offer_to_schedule(
+        &mut self,
+        message: &FetchedMessage<'_>,
+        has_space: bool,
+        consumers: &mut Consumers,
+    ) -> bool {
+        let offset = message.offset;
+        if offset < self.next {
+            return true;
+        }
+        if !self.can_queue(MAX_QUEUED, has_space) {
+            self.next = offset;
+            self.is_paused = true;
+            return false;
+        }
+        self.next = offset.next();
+        if !self.acked.remove(&offset)
+            && let Some(schedule) = &mut self.schedule
+        {
+            schedule.load_scanned(message);
+            self.queue_if_ready([offset]);
+            self.dispatch(consumers);
+        }
+        true
+    }
+
+    fn queue_if_ready(&mut self, candidates: impl IntoIterator<Item = Offset>) {
+        let Some(schedule) = &self.schedule else {
+            return;
+        };
+        for offset in candidates {
+            if let Some(row) = schedule.ready(offset)
+                && !self.in_flight.contains_key(&offset)
+            {
+                self.queue.entry(offset).or_insert(Ready {
+                    cost: delivery_cost_of_size(row.bytes),
+                    is_redelivery: offset < self.inherited_end || row.last_failure.is_some(),
+                    preference: if row.failed_attempts > 0 {
+                        Preference::Succeeding
+                    } else {
+                        Preference::Any
+                    },
+                });
+            }
+        }
+    }
+
+    /// Brings the group of an object up to date with the shard, which has just committed `outcomes`.
+    pub(super) fn refresh_schedule(
+        &mut self,
+        outcomes: Option<&ObjectOutcomes>,
+        tables: &ObjectTables,
+        now: Timestamp,
+    ) {
+        let room = MAX_QUEUED.saturating_sub(self.queue.range(..self.committed).count());
+        let Some(schedule) = &mut self.schedule else {
+            return;
+        };
+        let mut candidates =
+            outcomes.map_or_else(Vec::new, |outcomes| schedule.on_committed(outcomes));
+        candidates.extend(schedule.refresh(tables, now, room));
+        if let Some(progress) = tables.progress(schedule.id) {
+            self.committed = progress.cursor.offset;
+        }
+        let passed = self
+            .queue
+            .range(..self.committed)
+            .map(|(offset, _)| *offset);
+        let removed: Vec<Offset> = passed
+            .filter(|offset| schedule.get(*offset).is_none())
+            .collect();
+        for offset in removed {
+            self.queue.remove(&offset);
+        }
+        self.advance(self.committed);
+        self.queue_if_ready(candidates);
+    }
+
+    pub(super) fn failed_attempts(&self, offset: Offset) -> u32 {
+        let row = self
+            .schedule
+            .as_ref()
+            .and_then(|schedule| schedule.get(offset));
+        row.map_or(0, |row| row.failed_attempts)
+    }
+
     fn can_queue(&self, limit: usize, has_space: bool) -> bool {
-        !self.has_too_many_acks()
-            && (self.queue.is_empty() || has_space && self.queue.len() < limit)
+        let is_schedule_full = self
+            .schedule
+            .as_ref()
+            .is_some_and(|schedule| schedule.is_full());
+        let limit = if has_space { limit } else { self.min_queued() };
+        !is_schedule_full && !self.has_too_many_acks() && self.queued() < limit
+    }
+
+    const fn min_queued(&self) -> usize {
+        if self.schedule.is_some() {
+            MIN_QUEUED_FOR_OBJECT
+        } else {
+            1
+        }
     }
 
     const fn has_too_many_acks(&self) -> bool {
@@ -406,10 +555,10 @@ impl GroupDeliveryState {
         let id = self.id;
         let mut from = Offset::default();
         while !self.is_recovering
-            && let Some((&offset, &pending)) = self.queue.range(from..).next()
+            && let Some((&offset, &ready)) = self.queue.range(from..).next()
         {
             from = offset.next();
-            if self.assign(offset, pending, consumers) {
+            if self.assign(offset, ready, consumers) {
                 self.queue.remove(&offset);
                 continue;
             }
@@ -420,12 +569,12 @@ impl GroupDeliveryState {
         }
     }
 
-    fn assign(&mut self, offset: Offset, pending: Pending, consumers: &mut Consumers) -> bool {
-        let Some(index) = self.choose(pending.preference, consumers) else {
+    fn assign(&mut self, offset: Offset, ready: Ready, consumers: &mut Consumers) -> bool {
+        let Some(index) = self.choose(ready.preference, consumers) else {
             return false;
         };
         let holder = self.registrations[index].consumer;
-        self.hold(holder, offset, pending, false);
+        self.hold(holder, offset, ready, false);
         if let Some(consumer) = consumers.get_mut(&holder) {
             consumer.send(self.id, offset);
         }
@@ -440,7 +589,7 @@ impl GroupDeliveryState {
         let id = self.id;
         let count = self.registrations.len();
         let preferred = match preference {
-            Preference::Any => None,
+            Preference::Any | Preference::Succeeding => None,
             Preference::Node(node) => Some(node),
             Preference::Key(key) => {
                 let entries = self.registrations.iter();
@@ -449,7 +598,11 @@ impl GroupDeliveryState {
             }
         };
         let index = self.registrations.iter_mut().position(|entry| {
-            Some(entry.consumer.origin.node) == preferred && entry.has_room(id, consumers)
+            let is_preferred = match preference {
+                Preference::Succeeding => entry.members > 0,
+                _ => Some(entry.consumer.origin.node) == preferred,
+            };
+            is_preferred && entry.has_room(id, consumers)
         });
         if index.is_some() || matches!(preference, Preference::Key(_)) {
             return index;
@@ -465,7 +618,7 @@ impl GroupDeliveryState {
     /// The cost of the message, if it is still assigned to `consumer` and has not been sent.
     pub(super) fn unsent_cost(&self, consumer: ConsumerId, offset: Offset) -> Option<u64> {
         let entry = self.in_flight.get(&offset)?;
-        (entry.holder == consumer && !entry.is_sent).then_some(entry.pending.cost)
+        (entry.holder == consumer && !entry.is_sent).then_some(entry.ready.cost)
     }
 
     /// Records that a poll returns the message, and returns whether it is a redelivery. Returns
@@ -473,7 +626,7 @@ impl GroupDeliveryState {
     pub(super) fn mark_sent(&mut self, offset: Offset) -> Option<bool> {
         let entry = self.in_flight.get_mut(&offset)?;
         let was_sent = std::mem::replace(&mut entry.is_sent, true);
-        (!was_sent).then_some(entry.pending.is_redelivery)
+        (!was_sent).then_some(entry.ready.is_redelivery)
     }
 
     /// Records that the scan has reached `position` without finding more messages.

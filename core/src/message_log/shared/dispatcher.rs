@@ -12,10 +12,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::ids::{NodeId, Offset, Origin, Revision};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Assignment, ConsumerReport, FetchedMessage, GroupDelivery, MessageBatch, MessageBatchWriter,
 };
+use quorate_model::object::DeliveryPolicy;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
@@ -26,9 +28,12 @@ use tokio::time::Instant;
 
 use super::consumers::{Consumer, ConsumerId, Consumers, GroupId};
 use super::delivery_state::GroupDeliveryState;
+use super::schedule::{ObjectOutcomes, Schedule};
 
 /// How long a new leader waits for a node with members that does not register its groups.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for an object. Its leader does not know which reactors have members, and always waits.
+const OBJECT_RECOVERY_TIME: Duration = Duration::from_millis(1_250);
 /// A session is closed after this long without a request. Must exceed the wait of an idle poll.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Above this many queued messages in all groups together, each group queues only one.
@@ -74,6 +79,13 @@ pub(super) trait Source {
     fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor>;
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId>;
     fn is_active(&self, origin: Origin) -> bool;
+
+    fn now(&self) -> Timestamp;
+
+    /// `None` unless this is the object shard, and the object exists and has consumers.
+    fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy>;
+
+    fn objects(&self) -> ObjectTables;
 }
 
 /// A group's cursor that is to be committed.
@@ -81,6 +93,14 @@ pub(super) struct Checkpoint {
     id: GroupId,
     pub(super) group: TopicFilter,
     pub(super) cursor: Offset,
+}
+
+/// What the consumers of all objects have done, and has yet to be committed.
+#[derive(Default)]
+pub(crate) struct Outcomes {
+    pub(crate) objects: Vec<ObjectOutcomes>,
+    /// The latest report with acks of each consumer that this covers.
+    reports: Vec<(ConsumerId, u64)>,
 }
 
 pub(super) struct Dispatcher {
@@ -91,6 +111,7 @@ pub(super) struct Dispatcher {
     start_offset: Offset,
     /// `None` once it has passed.
     recovery_deadline: Option<Instant>,
+    started_at: Instant,
     groups: BTreeMap<GroupId, GroupDeliveryState>,
     ids: BTreeMap<TopicFilter, GroupId>,
     last_id: GroupId,
@@ -117,6 +138,7 @@ impl Dispatcher {
             start_revision,
             start_offset,
             recovery_deadline: Some(Instant::now() + RECOVERY_TIMEOUT),
+            started_at: Instant::now(),
             groups: BTreeMap::new(),
             ids: BTreeMap::new(),
             last_id: 0,
@@ -178,11 +200,20 @@ impl Dispatcher {
                 state.groups.insert(id);
                 state.cursors.remove(&entry.group);
             }
-            if entry.acked.iter().any(|offset| *offset < committed) {
+            let is_object = ObjectId::from_key(entry.group.as_str()).is_some();
+            if is_object && !entry.acked.is_empty() {
+                state.uncommitted_report = Some(report.number);
+            } else if entry.acked.iter().any(|offset| *offset < committed) {
                 state.send_cursor(&entry.group, Some(committed));
             }
             self.update(id, |group| {
-                group.apply_report((consumer, session), entry, report.placement, log_end);
+                group.apply_report(
+                    (consumer, session),
+                    entry,
+                    report.placement,
+                    log_end,
+                    source.now(),
+                );
                 group.is_recovering = group.is_recovering && !have_all_registered(source, group);
             });
         }
@@ -195,6 +226,9 @@ impl Dispatcher {
             && self.validate(source, id).is_some()
         {
             return Some(id);
+        }
+        if let Some(object) = ObjectId::from_key(filter.as_str()) {
+            return self.load_object(source, object);
         }
         let cursor = source.cursor(filter)?;
         self.last_id += 1;
@@ -215,19 +249,61 @@ impl Dispatcher {
         if next > cursor.next {
             self.to_checkpoint.insert(id);
         }
-        self.groups.insert(id, group);
-        self.ids.insert(filter.clone(), id);
-        self.index
-            .get_or_insert_filter_with(filter, BTreeSet::new)
-            .insert(id);
         self.cohorts.entry(next).or_default().insert(id);
+        self.insert(id, group);
         Some(id)
+    }
+
+    fn load_object(&mut self, source: &impl Source, object: ObjectId) -> Option<GroupId> {
+        let policy = source.policy(object)?;
+        // The end is read first, so that an object's first message cannot fall in between.
+        let end = source.end();
+        let tables = source.objects();
+        let progress = tables.progress(object);
+        let cursor = GroupCursor {
+            since: Revision::default(),
+            next: progress.map_or(end, |progress| progress.cursor.offset),
+        };
+        self.last_id += 1;
+        let id = self.last_id;
+        let mut group =
+            GroupDeliveryState::new(id, &object.key(), &cursor, cursor.next, self.start_offset);
+        group.schedule = Some(Box::new(Schedule::new(object, policy)));
+        let first_held = tables.pending_from(object, Offset::default()).next();
+        let first_held = first_held.map_or(cursor.next, |(offset, _)| offset);
+        let stats = tables.stats(object);
+        let is_inherited =
+            stats.held.messages > stats.dead_letters && first_held < self.start_offset;
+        group.is_recovering = is_inherited && self.started_at.elapsed() < OBJECT_RECOVERY_TIME;
+        // The delayed messages are all pending, so no scan may offer them.
+        if object != ObjectId::DELAYED {
+            self.cohorts.entry(cursor.next).or_default().insert(id);
+        }
+        self.insert(id, group);
+        self.update(id, |group| {
+            group.refresh_schedule(None, &tables, source.now())
+        });
+        Some(id)
+    }
+
+    fn insert(&mut self, id: GroupId, group: GroupDeliveryState) {
+        self.ids.insert(group.filter.clone(), id);
+        self.index
+            .get_or_insert_filter_with(&group.filter, BTreeSet::new)
+            .insert(id);
+        self.groups.insert(id, group);
     }
 
     /// Returns the group's stored cursor. Forgets the group if it has been deleted, even if another
     /// with the same filter has been created since.
     fn validate(&mut self, source: &impl Source, id: GroupId) -> Option<Offset> {
-        let group = self.groups.get(&id)?;
+        let group = self.groups.get_mut(&id)?;
+        if let Some(schedule) = &mut group.schedule
+            && let Some(policy) = source.policy(schedule.id)
+        {
+            schedule.policy = policy;
+            return Some(group.committed);
+        }
         let cursor = source.cursor(&group.filter);
         if let Some(cursor) = cursor.filter(|cursor| cursor.since == group.since) {
             return Some(cursor.next);
@@ -302,6 +378,7 @@ impl Dispatcher {
                     offset,
                     group: index,
                     is_redelivery,
+                    failed_attempts: group.failed_attempts(offset),
                 });
             }
         }
@@ -317,6 +394,7 @@ impl Dispatcher {
             bytes += entry.0.as_str().len() as u64;
             assignment.cursors.push(entry);
         }
+        assignment.committed_report = state.committed_report.take();
         let wake = Arc::clone(&state.wake);
         self.wake_waiting_groups(consumer, session)?;
         Ok((assignment, wake))
@@ -452,9 +530,12 @@ impl Dispatcher {
         message: &FetchedMessage<'_>,
     ) -> usize {
         let mut matching: Vec<GroupId> = Vec::new();
-        self.index.for_each_match(message.topic, |ids| {
-            matching.extend(ids.intersection(cohort));
-        });
+        let mut add = |ids: &BTreeSet<GroupId>| matching.extend(ids.intersection(cohort));
+        // An object has the messages that were logged for it, whatever its topics are now.
+        let keys = message.filters.object_keys();
+        keys.filter_map(|key| self.index.get(key))
+            .for_each(&mut add);
+        self.index.for_each_match(message.topic, add);
         for id in &matching {
             let Some(group) = self.groups.get_mut(id) else {
                 continue;
@@ -497,6 +578,13 @@ impl Dispatcher {
         let Some(stored) = self.validate(source, id) else {
             return;
         };
+        if self
+            .groups
+            .get(&id)
+            .is_some_and(|group| group.schedule.is_some())
+        {
+            return self.update(id, |_| {});
+        }
         self.commit(id, stored);
         let position = self.position(id);
         let may_recover = self.recovery_deadline.is_some();
@@ -555,6 +643,53 @@ impl Dispatcher {
         }
     }
 
+    /// Like `checkpoints`, for the object shard. Must be followed by `on_outcomes_committed`.
+    pub(super) fn outcomes(&mut self, source: &impl Source) -> Outcomes {
+        let tables = source.objects();
+        let mut outcomes = Outcomes::default();
+        for group in self.groups.values_mut() {
+            if let Some(schedule) = &mut group.schedule {
+                outcomes
+                    .objects
+                    .extend(schedule.outcomes(&tables, group.next));
+            }
+        }
+        for (id, consumer) in &self.consumers {
+            outcomes
+                .reports
+                .extend(consumer.uncommitted_report.map(|number| (*id, number)));
+        }
+        outcomes
+    }
+
+    /// Also queues the messages that have become due. This replica must have applied the commit.
+    pub(super) fn on_outcomes_committed(&mut self, source: &impl Source, outcomes: &Outcomes) {
+        for (id, number) in &outcomes.reports {
+            if let Some(consumer) = self.consumers.get_mut(id) {
+                consumer.on_report_committed(*number);
+            }
+        }
+        let tables = source.objects();
+        let now = source.now();
+        let may_recover = self.started_at.elapsed() < OBJECT_RECOVERY_TIME;
+        let by_object: BTreeMap<_, _> = outcomes
+            .objects
+            .iter()
+            .map(|object| (object.id, object))
+            .collect();
+        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        for id in ids {
+            self.update(id, |group| {
+                let committed = group
+                    .schedule
+                    .as_ref()
+                    .and_then(|schedule| by_object.get(&schedule.id));
+                group.is_recovering &= may_recover;
+                group.refresh_schedule(committed.copied(), &tables, now);
+            });
+        }
+    }
+
     /// Tells the group's consumers that they can forget their acks below `cursor`.
     fn commit(&mut self, id: GroupId, cursor: Offset) {
         let group = self.groups.get_mut(&id);
@@ -575,6 +710,9 @@ impl Dispatcher {
 }
 
 fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool {
+    if group.schedule.is_some() {
+        return false;
+    }
     let has_registered = |node| group.consumers().any(|id| id.origin.node == node);
     let nodes = source.nodes_with_members(&group.filter);
     nodes.into_iter().all(has_registered)

@@ -4,10 +4,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_model::ids::{NodeId, Offset, Origin, Revision};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Assignment, GroupFetchRequest, LogReply, LogRequest, LogResponse,
 };
+use quorate_model::object::DeliveryPolicy;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::command::Command;
@@ -19,7 +21,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
 
 use super::consumers::ConsumerId;
-use super::dispatcher::{Dispatcher, Source, Visitor};
+use super::dispatcher::{Dispatcher, Outcomes, Source, Visitor};
 use crate::leader_task::leader_task;
 use crate::message_log::Shard;
 use crate::message_log::tail::{MAX_WAIT, idle_deadline};
@@ -30,7 +32,7 @@ use crate::state::core::Core;
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long the leader may take to confirm its leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
-const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dispatcher of one shard, while this core leads it.
@@ -96,6 +98,21 @@ impl Source for ShardSource<'_> {
 
     fn is_active(&self, origin: Origin) -> bool {
         self.core.read_local(|state| state.view().is_active(origin))
+    }
+
+    fn now(&self) -> Timestamp {
+        self.shard.replica.entry_time()
+    }
+
+    fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
+        let policy = self
+            .core
+            .read_local(|state| state.view().catalog().policy(id));
+        policy.filter(|_| self.shard.stores_objects)
+    }
+
+    fn objects(&self) -> ObjectTables {
+        self.shard.objects()
     }
 }
 
@@ -176,7 +193,8 @@ async fn serve_as_leader(
     loop {
         let poll = |dispatcher: &mut Dispatcher| dispatcher.poll(&source, consumer, session);
         let (assignment, wake) = with_dispatcher(shard, term, poll).await??;
-        if !assignment.deliveries.is_empty() || !assignment.cursors.is_empty() {
+        let has_commits = !assignment.cursors.is_empty() || assignment.committed_report.is_some();
+        if !assignment.deliveries.is_empty() || has_commits {
             return Ok(assignment);
         }
         let woken = tokio::time::timeout_at(deadline, wake.notified());
@@ -229,15 +247,47 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
     Ok(())
 }
 
-/// Scans and checkpoints while this core leads the shard. Never returns.
-pub(crate) async fn run(core: Core, shard: Shard) {
-    let checkpoints = leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {
-        checkpoint(&core, &shard)
-    });
-    futures::future::join(checkpoints, scan(&core, &shard)).await;
+/// Returns the term in which this core leads the shard, once that term has a dispatcher.
+pub(crate) async fn start_term(core: &Core, shard: &Shard) -> Option<u64> {
+    let term = shard.replica.leader_term()?;
+    ensure_term_started(core, shard, term).await.ok()?;
+    Some(term)
 }
 
-async fn scan(core: &Core, shard: &Shard) {
+/// Must be called every `CHECKPOINT_INTERVAL` on the leader of the object shard.
+pub(crate) async fn collect_outcomes(core: &Core, shard: &Shard, term: u64) -> Outcomes {
+    let source = ShardSource { core, shard };
+    let collect = |dispatcher: &mut Dispatcher| {
+        dispatcher.tick(&source);
+        dispatcher.outcomes(&source)
+    };
+    with_dispatcher(shard, term, collect)
+        .await
+        .unwrap_or_default()
+}
+
+pub(crate) async fn on_outcomes_committed(
+    core: &Core,
+    shard: &Shard,
+    term: u64,
+    outcomes: &Outcomes,
+) {
+    let source = ShardSource { core, shard };
+    let record = |dispatcher: &mut Dispatcher| dispatcher.on_outcomes_committed(&source, outcomes);
+    // If the leader has changed, its successor starts from the shard's state.
+    let _ = with_dispatcher(shard, term, record).await;
+}
+
+/// Commits the cursors of logged groups while this core leads the session shard. Never returns.
+pub(crate) async fn commit_cursors(core: Core, shard: Shard) {
+    leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {
+        checkpoint(&core, &shard)
+    })
+    .await;
+}
+
+/// Scans new messages while this core leads the shard. Never returns.
+pub(crate) async fn scan(core: Core, shard: Shard) {
     let mut shard_applied = shard.replica.watch_applied();
     let mut state_applied = core.watch_applied();
     loop {
@@ -247,7 +297,10 @@ async fn scan(core: &Core, shard: &Shard) {
         let term = shard.replica.leader_term();
         current.take_if(|dispatcher| Some(dispatcher.term) != term);
         let has_groups = current.as_ref().is_some_and(Dispatcher::has_groups);
-        let source = ShardSource { core, shard };
+        let source = ShardSource {
+            core: &core,
+            shard: &shard,
+        };
         let result = current.as_mut().map(|dispatcher| dispatcher.step(&source));
         drop(current);
         match result {
@@ -256,7 +309,7 @@ async fn scan(core: &Core, shard: &Shard) {
                 continue;
             }
             Some(Err(error)) => {
-                tracing::warn!(shard = shard.number, %error, "failed to scan the message log for shared subscriptions; will retry");
+                tracing::warn!(shard = shard.number, %error, "failed to scan the message log for groups and queues; will retry");
                 tokio::time::sleep(COMMIT_TIMEOUT).await;
             }
             Some(Ok(false)) | None => {}
@@ -272,12 +325,9 @@ async fn scan(core: &Core, shard: &Shard) {
 }
 
 async fn checkpoint(core: &Core, shard: &Shard) {
-    let Some(term) = shard.replica.leader_term() else {
+    let Some(term) = start_term(core, shard).await else {
         return;
     };
-    if ensure_term_started(core, shard, term).await.is_err() {
-        return;
-    }
     let collect = |dispatcher: &mut Dispatcher| {
         dispatcher.tick(&ShardSource { core, shard });
         dispatcher.checkpoints()

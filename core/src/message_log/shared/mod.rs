@@ -1,14 +1,16 @@
-//! Shared subscriptions served from the message log. The leader of a shard assigns each group's
-//! messages to the nodes that host its members.
+//! The durable consumer, which serves logged groups, queues and delayed messages. Each is a *group*
+//! here. The leader of a shard assigns a group's messages to the nodes that host its members.
 //!
 //! - `fetch`: serves the nodes' requests, and runs the leader's scans and checkpoints.
 //! - `dispatcher`: matches the shard's messages against all groups, for one leader term.
 //! - `delivery_state`: tracks which consumer holds which message of one group.
+//! - `schedule`: adds retries, dead letters, order and delays to the group of an object.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
 mod delivery_state;
 mod dispatcher;
 pub(crate) mod fetch;
+mod schedule;
 #[cfg(test)]
 mod tests;

@@ -4,10 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
+use quorate_model::ids::{Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Addressees, Assignment, ConsumerReport, FetchedMessage, GroupReport, LoggedFor, Placement,
 };
+use quorate_model::object::DeliveryPolicy;
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
@@ -88,6 +90,18 @@ impl Source for Log {
     fn is_active(&self, origin: Origin) -> bool {
         self.nodes_up.contains(&origin.node.get())
     }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
+    fn policy(&self, _: ObjectId) -> Option<DeliveryPolicy> {
+        None
+    }
+
+    fn objects(&self) -> ObjectTables {
+        ObjectTables::default()
+    }
 }
 
 struct Fixture {
@@ -117,6 +131,8 @@ fn progress(group: &str, limit: u64, acked: &[u64], returned: &[u64]) -> GroupRe
         acked: offsets(acked),
         returned: offsets(returned),
         held: None,
+        failed: Vec::new(),
+        max_messages: u32::MAX,
     }
 }
 
@@ -158,6 +174,7 @@ impl Fixture {
             min_revision: SINCE,
             placement: self.placement,
             groups,
+            number: 1,
         };
         self.dispatcher
             .report(&self.log, consumer(node), self.session, &report)

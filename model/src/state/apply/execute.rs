@@ -3,8 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, alarms, authorities, bans_and_settings, clients, clock, groups, hints, leases,
-    membership, placement, rebalance, routes_and_retained, session_drops, sessions, tokens,
+    access, admin, alarms, authorities, bans_and_settings, catalog, clients, clock, groups, hints,
+    leases, membership, placement, rebalance, routes_and_retained, session_drops, sessions, tokens,
     upgrade,
 };
 use crate::state::change::Change;
@@ -175,6 +175,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             drops_messages,
         } => sessions::advance_cursors(tx, *shard, readers, *drops_messages),
         Command::Access(command) => access::execute(tx, command).map_err(Rejection::Access),
+        Command::Catalog(command) => catalog::execute(tx, command),
         Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
         Command::Audit {
             record,

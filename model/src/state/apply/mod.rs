@@ -22,6 +22,7 @@ pub(crate) mod admission;
 mod alarms;
 pub(crate) mod authorities;
 pub(crate) mod bans_and_settings;
+mod catalog;
 pub(crate) mod clients;
 mod clock;
 pub(crate) mod execute;

@@ -181,6 +181,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         sent_until: tx.time,
         replay: None,
         follows: None,
+        streams: Vec::new(),
         is_rolled_back: false,
     }
 }

@@ -14,7 +14,10 @@ use std::net::IpAddr;
 use std::slice;
 
 use crate::access::{UserName, WillAuthor};
-use crate::ids::{Epoch, Incarnation, NodeId, Origin, Revision, SessionId, Timestamp};
+use crate::ids::{
+    Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, SessionId, StreamOffset,
+    Timestamp,
+};
 use crate::packed::encoding::{Reader, Writer};
 use crate::quota::Charge;
 use crate::retained::replaced::RetainedId;
@@ -25,7 +28,7 @@ use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage};
 use crate::session::will::{StoredWill, Will};
-use crate::session::{PersistentSession, PersistentSubscription, SubscriptionParams};
+use crate::session::{PersistentSession, PersistentSubscription, StreamCursor, SubscriptionParams};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -224,6 +227,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         sent_until,
         replay,
         follows,
+        streams,
         is_rolled_back,
     } = session;
     out.flags([
@@ -231,6 +235,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         replay.is_some(),
         follows.is_some(),
         *is_rolled_back,
+        !streams.is_empty(),
     ]);
     out.varint(epoch.revision().get());
     out.varint(user_since.get());
@@ -247,10 +252,36 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         write_origin(out, follows.origin);
         out.byte(follows.reactor);
     }
+    if !streams.is_empty() {
+        write_streams(out, streams);
+    }
+}
+
+fn write_streams(out: &mut Writer, streams: &[StreamCursor]) {
+    out.varint(streams.len() as u64);
+    for cursor in streams {
+        out.varint(cursor.subscription);
+        out.varint(cursor.stream.get());
+        out.varint(cursor.offset.get());
+        out.varint(cursor.shard_offset.get());
+    }
+}
+
+fn read_streams(input: &mut Reader<'_>) -> Option<Vec<StreamCursor>> {
+    let mut streams = Vec::new();
+    for _ in 0..input.varint()? {
+        streams.push(StreamCursor {
+            subscription: input.varint()?,
+            stream: ObjectId::new(input.varint()?),
+            offset: StreamOffset::new(input.varint()?),
+            shard_offset: Offset::new(input.varint()?),
+        });
+    }
+    Some(streams)
 }
 
 fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<PersistentSession> {
-    let [expires, has_replay, follows, is_rolled_back] = input.flags()?;
+    let [expires, has_replay, follows, is_rolled_back, has_streams] = input.flags()?;
     Some(PersistentSession {
         id: summary.session?,
         user: decode_user(summary.session_user)?,
@@ -267,6 +298,9 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
                 reactor: input.byte()?,
             })
         })?,
+        streams: input
+            .optional(has_streams, read_streams)?
+            .unwrap_or_default(),
         is_rolled_back,
     })
 }

@@ -25,7 +25,8 @@ use crate::cluster::rebalance::Rebalance;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
-use crate::ids::{ApiKeyId, Digest, NodeId, Origin, Revision, Timestamp, TokenId};
+use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
+use crate::object::{Object, ObjectStatus};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
@@ -92,6 +93,9 @@ pub(in crate::state) enum Chunk<H> {
     RemovedUsers(Vec<(UserName, ())>),
     PublishAuditLog(Vec<(u64, AuditEntry)>),
     Replaced(Vec<(RetainedId, Retained)>),
+    Objects(Vec<(ObjectId, Object)>),
+    ObjectStatuses(Vec<(ObjectId, ObjectStatus)>),
+    LastObjectId(ObjectId),
 }
 
 /// The parts of the state that are not tables.

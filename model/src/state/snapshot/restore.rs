@@ -175,6 +175,9 @@ impl Restorer {
                     .for_each(|rule| policy.insert_rule(rule.into()));
             }
             Chunk::Hints(rows) => self.view.hints.extend(rows),
+            Chunk::Objects(rows) => self.view.catalog.restore(rows),
+            Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),
+            Chunk::LastObjectId(id) => self.view.catalog.last_id.set(Some(id)),
             Chunk::ApiKeys(rows) => self.view.api_keys.extend(rows),
             Chunk::ReactorCursors(rows) => self.core.reactor_cursors.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),

@@ -211,6 +211,7 @@ pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> 
             follows: None,
             cursors,
             replay: None,
+            streams: Vec::new(),
         },
     }
 }

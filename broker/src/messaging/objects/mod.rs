@@ -1,0 +1,232 @@
+//! Serves the subscriptions of connected clients to streams and queues. See
+//! `docs/design/streams-and-queues.md`.
+//!
+//! Such a subscription is stored and listed like a live one, but matches no topic. Whenever the
+//! subscription, the connection, the client's rights or the catalog changes, it is *reviewed*, which
+//! starts or stops serving it. A client is disconnected if that stops against its will. A stored
+//! subscription that cannot be served is *dormant* until it can.
+//!
+//! - `access`: finds the object of a subscription, and checks the client's rights.
+//! - `outlet`: passes a stored message to the session of one subscription.
+//! - `streams`: reads streams for their subscribers.
+//! - `queues`: consumes queues for their subscribers, and the delayed messages for this node.
+
+mod access;
+mod outlet;
+mod queues;
+mod streams;
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+pub(crate) use access::{Denial, Resolved, resolve};
+pub(crate) use outlet::OFFSET_PROPERTY;
+use outlet::{Outlet, OutletId};
+pub(crate) use queues::{QueueHandler, Queues};
+use quorate_model::ids::{Digest, ObjectId};
+use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::SessionNumber;
+use quorate_mqtt::reason::ReasonCode;
+pub(crate) use streams::{StreamHandler, Streams};
+
+use crate::messaging::delivery::LocalDelivery;
+use crate::messaging::persistent::Checkpoints;
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::session::Sessions;
+use crate::state::turn::Turn;
+use crate::util::handler;
+use crate::util::ids::{ConnectionKey, SessionHandle};
+
+/// The work of reviewing one subscription, in the units of `Turn::add_work`.
+const REVIEW_WORK: usize = 8;
+
+/// The connected clients of one reactor that subscribe to objects.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectSubscribers {
+    clients: BTreeMap<SessionNumber, Client>,
+    last_outlet: OutletId,
+    /// The catalog's definitions when the latest sweep started.
+    definitions: Option<Digest>,
+    /// The next client of the sweep, which reviews them all.
+    sweep_from: Option<SessionNumber>,
+}
+
+#[derive(Debug)]
+struct Client {
+    session: SessionHandle,
+    connection: ConnectionKey,
+    /// The subscriptions that are not dormant.
+    served: BTreeMap<TopicFilter, (ObjectId, OutletId)>,
+}
+
+impl ObjectSubscribers {
+    pub(crate) fn on_catalog_changed(&mut self, shared: &Shared) {
+        let mut definitions = None;
+        shared
+            .control
+            .view(&mut |view| definitions = Some(view.catalog().definitions_digest()));
+        if definitions != self.definitions {
+            self.definitions = definitions;
+            self.sweep_from = Some(SessionNumber(0));
+        }
+    }
+
+    pub(crate) const fn is_sweeping(&self) -> bool {
+        self.sweep_from.is_some()
+    }
+
+    pub(crate) fn next_to_sweep(&mut self) -> Option<SessionHandle> {
+        let from = self.sweep_from.take()?;
+        let (number, client) = self.clients.range(from..).next()?;
+        self.sweep_from = Some(SessionNumber(number.0 + 1));
+        Some(client.session)
+    }
+}
+
+pub(crate) struct ObjectHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) checkpoints: &'a mut Checkpoints,
+    pub(crate) streams: &'a mut Streams,
+    pub(crate) queues: &'a mut Queues,
+    pub(crate) object_subscribers: &'a mut ObjectSubscribers,
+}
+
+impl ObjectHandler<'_> {
+    fn stream_handler(&mut self) -> StreamHandler<'_> {
+        handler!(self => StreamHandler {
+            shared, turn, connections, sessions, delivery, checkpoints, streams
+        })
+    }
+
+    fn queue_handler(&mut self) -> QueueHandler<'_> {
+        handler!(self => QueueHandler { shared, turn, connections, sessions, delivery, queues })
+    }
+
+    /// Reviews all of the session's subscriptions. The session may have ended.
+    pub(crate) fn review_session(&mut self, session: SessionHandle) {
+        if self.connection_of(session).is_none() {
+            return;
+        }
+        let filters = self.sessions[session.key].filters.for_objects();
+        for filter in Vec::from_iter(filters.cloned()) {
+            self.review(session, &filter, None);
+        }
+    }
+
+    /// Also stops serving the session's previous connection.
+    fn connection_of(&mut self, session: SessionHandle) -> Option<ConnectionKey> {
+        let connection = self
+            .sessions
+            .resolve(session)
+            .and_then(|entry| entry.connection);
+        let clients = &mut self.object_subscribers.clients;
+        let known = clients.get(&session.number).map(|client| client.connection);
+        if known != connection
+            && let Some(client) = clients.remove(&session.number)
+        {
+            for (_, outlet) in client.served.into_values() {
+                self.stop(outlet);
+            }
+        }
+        connection
+    }
+
+    /// `start` is set if a SUBSCRIBE has just chosen a position in that stream.
+    pub(crate) fn review(
+        &mut self,
+        session: SessionHandle,
+        filter: &TopicFilter,
+        start: Option<(ObjectId, StreamPosition)>,
+    ) {
+        self.turn.add_work(REVIEW_WORK);
+        let Some(connection) = self.connection_of(session) else {
+            return;
+        };
+        let clients = &mut self.object_subscribers.clients;
+        let client = clients.entry(session.number).or_insert(Client {
+            session,
+            connection,
+            served: BTreeMap::new(),
+        });
+        let addr = self.turn.addr(session.key);
+        let subscription = self.shared.router.read().subscription(addr, filter);
+        let entry = &self.sessions[session.key];
+        let Some(params) = subscription.map(|subscription| subscription.params) else {
+            return self.on_unsubscribed(session, filter);
+        };
+        let served = client.served.get(filter).copied();
+        let expected = served.map(|(id, _)| id).or(start.map(|(id, _)| id));
+        let resolved = match resolve(entry, filter, params.qos, self.shared) {
+            Ok(resolved) if expected.is_none_or(|id| id == resolved.id) => resolved,
+            // The object has been deleted, and another created with its name.
+            Ok(_) => return self.disconnect(session, ReasonCode::TopicFilterInvalid),
+            Err(Denial::NoView) if start.is_none() => {
+                self.object_subscribers.definitions = None;
+                return;
+            }
+            Err(denial) if expected.is_some() => return self.disconnect(session, denial.reason()),
+            Err(_) => return,
+        };
+        let mut id = served.map(|(_, outlet)| outlet);
+        if let Some(previous) = id.take_if(|_| start.is_some()) {
+            self.stop(previous);
+        }
+        let id = id.unwrap_or_else(|| self.object_subscribers.last_outlet.advance());
+        let outlet = Outlet {
+            id,
+            session,
+            connection,
+            filter: filter.clone(),
+            qos: params.qos,
+            no_local: params.no_local,
+            subscription_id: NonZeroU32::new(params.id),
+        };
+        let object = resolved.id;
+        if self.serve(outlet, resolved, start.map(|(_, position)| position))
+            && let Some(client) = self.object_subscribers.clients.get_mut(&session.number)
+        {
+            client.served.insert(filter.clone(), (object, id));
+        }
+    }
+
+    /// Starts serving the outlet, or updates its options. Returns false if it stays dormant.
+    fn serve(&mut self, outlet: Outlet, resolved: Resolved, start: Option<StreamPosition>) -> bool {
+        let Some(policy) = resolved.policy else {
+            return self.stream_handler().set_reader(outlet, resolved, start);
+        };
+        self.queue_handler()
+            .set_member(outlet, resolved.id, policy, resolved.revision);
+        true
+    }
+
+    fn on_unsubscribed(&mut self, session: SessionHandle, filter: &TopicFilter) {
+        let clients = &mut self.object_subscribers.clients;
+        let client = clients.get_mut(&session.number);
+        let served = client.and_then(|client| client.served.remove(filter));
+        let has_served = clients
+            .get(&session.number)
+            .is_some_and(|client| !client.served.is_empty());
+        if !has_served && !self.sessions[session.key].filters.has_objects() {
+            clients.remove(&session.number);
+        }
+        if let Some((_, outlet)) = served {
+            self.stop(outlet);
+        }
+    }
+
+    fn stop(&mut self, outlet: OutletId) {
+        self.streams.remove_reader(outlet);
+        self.queue_handler().unsubscribe(outlet);
+    }
+
+    fn disconnect(&mut self, session: SessionHandle, reason: ReasonCode) {
+        self.sessions
+            .disconnect(session.key, reason, self.connections, self.turn);
+    }
+}

@@ -1,0 +1,88 @@
+//! Passes a stored message to the session of one subscription to a stream or queue.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{Offset, Timestamp};
+use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::session::{AckLedger, DeliveryOutcome, Session};
+
+use crate::messaging::delivery::DeliveryHandler;
+use crate::shared::Shared;
+use crate::state::session::{Sessions, Target};
+use crate::util::ids::{ConnectionKey, SessionHandle};
+
+/// The user properties that the broker adds. The first is also that of a SUBSCRIBE.
+pub(crate) const OFFSET_PROPERTY: &str = "stream-offset";
+pub(super) const TIME_PROPERTY: &str = "ts";
+pub(super) const ID_PROPERTY: &str = "message-id";
+pub(super) const ATTEMPT_PROPERTY: &str = "attempt";
+
+/// Never reused within a reactor. No outlet has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OutletId(pub(super) u64);
+
+/// A subscription to a stream or queue, for the time of one connection.
+#[derive(Debug)]
+pub(super) struct Outlet {
+    pub(super) id: OutletId,
+    pub(super) session: SessionHandle,
+    pub(super) connection: ConnectionKey,
+    pub(super) filter: TopicFilter,
+    pub(super) qos: QoS,
+    pub(super) no_local: bool,
+    pub(super) subscription_id: Option<NonZeroU32>,
+}
+
+impl OutletId {
+    pub(super) const fn advance(&mut self) -> Self {
+        self.0 += 1;
+        *self
+    }
+}
+
+impl Outlet {
+    /// `None` once the connection is closing.
+    pub(super) fn open_session<'a>(&self, sessions: &'a Sessions) -> Option<&'a Session> {
+        let entry = sessions.resolve(self.session)?;
+        let is_open = entry.connection == Some(self.connection) && entry.session.is_open();
+        is_open.then_some(&entry.session)
+    }
+
+    /// The session must be open. `ledger` gets an outcome unless the message is dropped, or is sent
+    /// at once with QoS 0.
+    pub(super) fn send(
+        &self,
+        handler: &mut DeliveryHandler<'_>,
+        message: &MessageRef<'_>,
+        offset: Offset,
+        is_redelivery: bool,
+        ledger: &Arc<AckLedger>,
+    ) -> DeliveryOutcome {
+        let mut target = Target::new(self.session.key, self.qos, false, self.subscription_id);
+        target.lease = Some(ledger.lease_to(self.id.0, &self.filter, offset, is_redelivery));
+        handler.turn.add_work(1);
+        let outcome = handler.deliver_to_session(message, &mut target, None);
+        if let Some(lease) = target.lease.and_then(Arc::into_inner) {
+            lease.cancel();
+        }
+        outcome
+    }
+}
+
+/// Locks the view.
+pub(super) fn clock_offset(shared: &Shared) -> ClockOffset {
+    let mut offset = ClockOffset::default();
+    shared
+        .control
+        .view(&mut |view| offset = view.clock_offset());
+    offset
+}
+
+/// The value of `TIME_PROPERTY`: the Unix time in microseconds, as in EMQX.
+pub(super) const fn time_property(clock_offset: ClockOffset, time: Timestamp) -> u64 {
+    clock_offset.to_wall(time).get().saturating_mul(1_000)
+}

@@ -1,0 +1,118 @@
+//! The unacknowledged deliveries of one consumer of a queue, and when they time out.
+//!
+//! Most clients handle their messages one after another, although they are sent several at once. A
+//! delivery's timeout therefore starts again whenever an earlier one is acknowledged, and a
+//! disconnect counts as a failed attempt only for the oldest.
+
+use std::collections::VecDeque;
+
+use quorate_model::ids::Offset;
+use quorate_mqtt::time::MonotonicTime;
+
+#[derive(Debug, Default)]
+pub(super) struct Deliveries {
+    /// In the order in which they were sent. None times out before an earlier one.
+    timed: VecDeque<(Offset, MonotonicTime)>,
+    /// Those that have timed out. Each keeps its packet ID until the client acknowledges it.
+    overdue: usize,
+    last_timeout: MonotonicTime,
+}
+
+/// What a delivery was when it ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ended {
+    Timed,
+    Overdue,
+}
+
+impl Deliveries {
+    pub(super) fn timed_count(&self) -> usize {
+        self.timed.len()
+    }
+
+    pub(super) const fn overdue_count(&self) -> usize {
+        self.overdue
+    }
+
+    pub(super) const fn last_timeout(&self) -> MonotonicTime {
+        self.last_timeout
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.timed.is_empty() && self.overdue == 0
+    }
+
+    pub(super) fn on_sent(&mut self, offset: Offset, now: MonotonicTime) {
+        self.timed.push_back((offset, now));
+    }
+
+    pub(super) fn on_ended(&mut self, offset: Offset, now: MonotonicTime) -> Ended {
+        let position = self.timed.iter().position(|(sent, _)| *sent == offset);
+        let ended = if let Some(position) = position {
+            self.timed.remove(position);
+            Ended::Timed
+        } else {
+            self.overdue = self.overdue.saturating_sub(1);
+            Ended::Overdue
+        };
+        if let Some((_, started)) = self.timed.get_mut(position.unwrap_or(0)) {
+            *started = now;
+        }
+        ended
+    }
+
+    pub(super) fn next_timed_out(&mut self, timeout_ms: u64, now: MonotonicTime) -> Option<Offset> {
+        let &(offset, started) = self.timed.front()?;
+        if now < started.plus_millis(timeout_ms) {
+            return None;
+        }
+        self.timed.pop_front();
+        self.overdue += 1;
+        self.last_timeout = now;
+        Some(offset)
+    }
+
+    /// Oldest first.
+    pub(super) fn into_timed(self) -> impl Iterator<Item = Offset> {
+        self.timed.into_iter().map(|(offset, _)| offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT_MS: u64 = 100;
+
+    fn sent(count: u64) -> Deliveries {
+        let mut deliveries = Deliveries::default();
+        for offset in 0..count {
+            deliveries.on_sent(Offset::new(offset), MonotonicTime::from_millis(0));
+        }
+        deliveries
+    }
+
+    fn timed_out(deliveries: &mut Deliveries, millis: u64) -> Vec<u64> {
+        let now = MonotonicTime::from_millis(millis);
+        let offsets = std::iter::from_fn(|| deliveries.next_timed_out(TIMEOUT_MS, now));
+        offsets.map(Offset::get).collect()
+    }
+
+    #[test]
+    fn messages_do_not_time_out_while_the_client_works_on_earlier_ones() {
+        let mut deliveries = sent(4);
+        deliveries.on_ended(Offset::new(0), MonotonicTime::from_millis(90));
+        deliveries.on_ended(Offset::new(1), MonotonicTime::from_millis(180));
+        assert!(timed_out(&mut deliveries, 279).is_empty());
+        assert_eq!(timed_out(&mut deliveries, 280), [2, 3]);
+    }
+
+    #[test]
+    fn skipped_message_times_out_although_later_ones_are_acknowledged() {
+        let mut deliveries = sent(3);
+        deliveries.on_ended(Offset::new(1), MonotonicTime::from_millis(90));
+        assert_eq!(timed_out(&mut deliveries, 100), [0]);
+        let late = deliveries.on_ended(Offset::new(0), MonotonicTime::from_millis(110));
+        assert_eq!(late, Ended::Overdue);
+    }
+}

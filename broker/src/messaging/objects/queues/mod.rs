@@ -1,0 +1,662 @@
+//! Consumes queues for their subscribers, the *members*, and the delayed messages for this node.
+//!
+//! The object shard's leader assigns their messages to this reactor's `GroupConsumer`, as it does
+//! those of a logged group. Unlike a group's message, a queue's is given only to a member that can
+//! be sent it at once, so that its timeout measures the client and no job waits behind a slow one.
+
+mod deliveries;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+
+use deliveries::{Deliveries, Ended};
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{ObjectId, Offset, Revision};
+use quorate_model::message_log::objects::Failure;
+use quorate_model::message_log::{
+    Assignment, FetchedMessage, GroupDelivery, Placement, Record, delivery_cost,
+};
+use quorate_model::object::DeliveryPolicy;
+use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::codec::set_user_properties;
+use quorate_mqtt::message::{Message, MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason, LeaseOutcome, Session};
+use quorate_mqtt::time::MonotonicTime;
+
+use super::outlet::{self, ATTEMPT_PROPERTY, ID_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
+use crate::internode::message_log::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::GroupResponse;
+use crate::state::session::Sessions;
+use crate::state::turn::{DueMessage, Effect, Timer, Turn};
+use crate::util::handler;
+use crate::util::ids::SessionHandle;
+
+/// How often the active queues are checked for timeouts, and their limits updated.
+const REVIEW_INTERVAL_MS: u64 = 64;
+const CONSUMER_CONFIG: ConsumerConfig = ConsumerConfig {
+    max_window: 1024 * 1024,
+    stuck_after_ms: 256,
+};
+/// Members that acknowledge at least this many messages between two reviews get as many fetched in
+/// advance. Slower ones get none, which could wait here while a member elsewhere is idle.
+const MIN_PREFETCH: usize = 16;
+/// A message that no member has had room for is returned after this time.
+const MAX_BUFFERED_MS: u64 = 1_000;
+/// A member is disconnected once overdue messages have used up its send quota for this long.
+const MAX_STALL_MS: u64 = 10_000;
+/// The most delayed messages that are being published at a time.
+const DELAYED_WINDOW: u32 = 1_024;
+
+#[derive(Debug)]
+pub(crate) struct Queues {
+    consumer: GroupConsumer,
+    /// A revision at which all consumed queues existed.
+    min_revision: Revision,
+    queues: BTreeMap<ObjectId, Queue>,
+    members: BTreeMap<OutletId, Member>,
+    /// The subscribed members that are not in their queue's `ready`, by session.
+    full: BTreeSet<(SessionNumber, OutletId)>,
+    /// The queues that may have a message and a member for it. The least recently served comes
+    /// first, because several can compete for one session.
+    dispatchable: BTreeSet<(u64, ObjectId)>,
+    sent_count: u64,
+    /// The queues that the next review visits. An idle queue is not among them.
+    active: BTreeSet<ObjectId>,
+    publishes_delayed: bool,
+    ledger: Arc<AckLedger>,
+    is_timer_armed: bool,
+    /// As of the latest response.
+    clock_offset: ClockOffset,
+    /// Reused for each message.
+    properties: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    key: TopicFilter,
+    policy: DeliveryPolicy,
+    /// Includes those that have unsubscribed, until their deliveries have ended.
+    members: BTreeSet<OutletId>,
+    subscribed_count: u32,
+    /// The members that may have room, in round-robin order. Some may have left.
+    ready: VecDeque<OutletId>,
+    buffer: VecDeque<Buffered>,
+    /// `sent_count` at the queue's latest delivery.
+    served_at: u64,
+    acks_since_review: usize,
+}
+
+#[derive(Debug)]
+struct Member {
+    outlet: Outlet,
+    queue: ObjectId,
+    is_subscribed: bool,
+    /// The latest delivery that has ended was a failure. Retries go to other members if possible.
+    is_failing: bool,
+    deliveries: Deliveries,
+}
+
+#[derive(Debug)]
+struct Buffered {
+    message: Arc<Message>,
+    delivery: GroupDelivery,
+    since: MonotonicTime,
+}
+
+impl Member {
+    fn spare_quota(&self, sessions: &Sessions) -> usize {
+        let session = self.outlet.open_session(sessions);
+        session.map_or(0, Session::spare_send_quota)
+    }
+}
+
+impl Queues {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        // The leases never leave this reactor, which collects their outcomes in each turn.
+        let ledger = AckLedger::new(|| {});
+        let node_bytes = shared.log.leased_object_bytes();
+        Self {
+            consumer: GroupConsumer::new(CONSUMER_CONFIG, Arc::clone(&ledger), node_bytes),
+            min_revision: Revision::default(),
+            queues: BTreeMap::new(),
+            members: BTreeMap::new(),
+            full: BTreeSet::new(),
+            dispatchable: BTreeSet::new(),
+            sent_count: 0,
+            active: BTreeSet::new(),
+            publishes_delayed: false,
+            ledger,
+            is_timer_armed: false,
+            clock_offset: ClockOffset::default(),
+            properties: Vec::new(),
+        }
+    }
+
+    /// Whether [`QueueHandler::advance`] has something to do.
+    pub(crate) fn has_work(&self) -> bool {
+        self.ledger.has_outcomes() || !self.dispatchable.is_empty()
+    }
+
+    /// Whether the leader has yet to hear of an ack.
+    pub(crate) fn has_unreported(&self) -> bool {
+        self.consumer.has_unreported()
+    }
+
+    /// Puts the members of a session that may have room back into their queues' rotation.
+    fn wake(&mut self, session: SessionNumber) {
+        let range = (session, OutletId(0))..=(session, OutletId(u64::MAX));
+        while let Some(&(_, id)) = self.full.range(range.clone()).next() {
+            self.full.remove(&(session, id));
+            if let Some(member) = self.members.get(&id)
+                && let Some(queue) = self.queues.get_mut(&member.queue)
+            {
+                queue.ready.push_back(id);
+                self.dispatchable.insert((queue.served_at, member.queue));
+            }
+        }
+    }
+
+    fn settle(&mut self, id: ObjectId, offset: Offset, settlement: Settlement, now: MonotonicTime) {
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return;
+        };
+        self.consumer.settle(&queue.key, offset, settlement, now);
+        queue.acks_since_review += usize::from(settlement == Settlement::Acked);
+        // The publisher's next message waits for this ack.
+        if queue.policy.is_ordered {
+            self.consumer.flush();
+        }
+        self.active.insert(id);
+    }
+
+    /// Ends the deliveries of a member whose connection has closed.
+    fn on_closed(&mut self, id: OutletId, is_at_fault: bool, now: MonotonicTime) {
+        let Some(member) = self.members.get_mut(&id) else {
+            return;
+        };
+        let queue = member.queue;
+        let mut unacked = mem::take(&mut member.deliveries).into_timed();
+        if is_at_fault && let Some(oldest) = unacked.next() {
+            self.settle(
+                queue,
+                oldest,
+                Settlement::Failed(Failure::Disconnected),
+                now,
+            );
+        }
+        for offset in unacked {
+            self.settle(queue, offset, Settlement::Returned, now);
+        }
+    }
+}
+
+fn member_status(queues: &BTreeMap<ObjectId, Queue>, key: &TopicFilter) -> MemberStatus {
+    let queue = ObjectId::from_key(key.as_str()).and_then(|id| queues.get(&id));
+    if queue.is_some_and(|queue| !queue.buffer.is_empty()) {
+        MemberStatus::Busy
+    } else {
+        MemberStatus::Ready
+    }
+}
+
+/// What a lease's outcome means, unless its member's connection has closed.
+fn settlement(outcome: &LeaseOutcome) -> Settlement {
+    match outcome.rejection {
+        Some(ReasonCode::PacketTooLarge) => Settlement::Failed(Failure::TooLarge),
+        Some(reason) => Settlement::Failed(Failure::Rejected(reason.byte())),
+        None if outcome.is_acked => Settlement::Acked,
+        None => Settlement::Returned,
+    }
+}
+
+pub(crate) struct QueueHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) queues: &'a mut Queues,
+}
+
+impl QueueHandler<'_> {
+    /// Adds a member, or updates its options and its queue's policy.
+    pub(super) fn set_member(
+        &mut self,
+        outlet: Outlet,
+        queue_id: ObjectId,
+        policy: DeliveryPolicy,
+        revision: Revision,
+    ) {
+        let state = &mut *self.queues;
+        let queue = state.queues.entry(queue_id).or_insert_with(|| Queue {
+            key: queue_id.key(),
+            policy,
+            members: BTreeSet::new(),
+            subscribed_count: 0,
+            ready: VecDeque::new(),
+            buffer: VecDeque::new(),
+            served_at: 0,
+            acks_since_review: 0,
+        });
+        queue.policy = policy;
+        let id = outlet.id;
+        if let Some(member) = state.members.get_mut(&id) {
+            member.outlet = outlet;
+            return;
+        }
+        let member = Member {
+            outlet,
+            queue: queue_id,
+            is_subscribed: true,
+            is_failing: false,
+            deliveries: Deliveries::default(),
+        };
+        queue.members.insert(id);
+        queue.ready.push_back(id);
+        queue.subscribed_count += 1;
+        state.min_revision = revision;
+        state.consumer.activate(&queue.key, queue.subscribed_count);
+        if queue.subscribed_count == 1 {
+            let room = member.spare_quota(self.sessions) as u32;
+            state.consumer.set_capacity(&queue.key, room, 1);
+        }
+        state.members.insert(id, member);
+        state.dispatchable.insert((queue.served_at, queue_id));
+        state.active.insert(queue_id);
+    }
+
+    /// The member gets no more messages. While it stays connected, it can acknowledge earlier ones.
+    pub(super) fn unsubscribe(&mut self, id: OutletId) {
+        let state = &mut *self.queues;
+        let Some(member) = state.members.get_mut(&id) else {
+            return;
+        };
+        let Some(queue) = state.queues.get_mut(&member.queue) else {
+            return;
+        };
+        member.is_subscribed = false;
+        state.full.remove(&(member.outlet.session.number, id));
+        state.active.insert(member.queue);
+        queue.subscribed_count -= 1;
+        if queue.subscribed_count == 0 {
+            let now = self.turn.now();
+            for Buffered { delivery, .. } in queue.buffer.drain(..) {
+                state
+                    .consumer
+                    .settle(&queue.key, delivery.offset, Settlement::Returned, now);
+            }
+            state.consumer.retire(&queue.key);
+        }
+    }
+
+    /// Makes this reactor publish the delayed messages if it is the first of the first serving
+    /// node. Two nodes that disagree merely share them.
+    pub(crate) fn review_delayed(&mut self) {
+        let mut is_chosen = false;
+        if self.turn.reactor().index() == 0 && !self.turn.is_draining() {
+            self.shared.control.view(&mut |view| {
+                let first = view.members().find(|member| member.is_serving());
+                is_chosen = view.catalog().status(ObjectId::DELAYED).needs_publisher
+                    && first.map(|member| member.id) == view.local_node();
+            });
+        }
+        if mem::replace(&mut self.queues.publishes_delayed, is_chosen) == is_chosen {
+            return;
+        }
+        let key = ObjectId::DELAYED.key();
+        if is_chosen {
+            self.queues.consumer.activate(&key, 1);
+            self.queues.consumer.set_capacity(&key, DELAYED_WINDOW, 1);
+        } else {
+            self.queues.consumer.retire(&key);
+        }
+    }
+
+    /// Handles a response, and returns the assignments whose messages go to [`Self::accept`].
+    pub(crate) fn on_response(&mut self, response: GroupResponse) -> Vec<Assignment> {
+        let consumer = &mut self.queues.consumer;
+        if response.session != consumer.session() {
+            return Vec::new();
+        }
+        let assignments = response.assignments.filter(|_| !self.turn.is_fenced());
+        consumer.on_response(response.is_poll, assignments.is_some());
+        self.queues.clock_offset = outlet::clock_offset(self.shared);
+        assignments.unwrap_or_default()
+    }
+
+    pub(crate) fn on_commits(&mut self, assignment: &Assignment) {
+        let consumer = &mut self.queues.consumer;
+        for (key, cursor) in &assignment.cursors {
+            consumer.on_cursor(key, *cursor);
+        }
+        if let Some(number) = assignment.committed_report {
+            consumer.on_report_committed(number);
+        }
+    }
+
+    /// Takes a message for the object with `key`. `fetched` is `None` if a limit has removed it.
+    pub(crate) fn accept(
+        &mut self,
+        key: &TopicFilter,
+        delivery: GroupDelivery,
+        fetched: Option<&FetchedMessage<'_>>,
+    ) {
+        let state = &mut *self.queues;
+        let now = self.turn.now();
+        let offset = delivery.offset;
+        if !state
+            .consumer
+            .hold(key, offset, fetched.map_or(0, delivery_cost))
+        {
+            return;
+        }
+        let record = fetched.and_then(|fetched| Record::decode(fetched.body));
+        let id = ObjectId::from_key(key.as_str());
+        let (Some(fetched), Some(record), Some(id)) = (fetched, record, id) else {
+            return state.consumer.settle(key, offset, Settlement::Acked, now);
+        };
+        if id == ObjectId::DELAYED {
+            let due = DueMessage {
+                topic: fetched.topic.into(),
+                record: fetched.body.into(),
+                lease: state.ledger.new_lease(key, offset, delivery.is_redelivery),
+            };
+            return self.turn.emit(Effect::PublishDelayed(Box::new(due)));
+        }
+        let Some(queue) = state.queues.get_mut(&id) else {
+            return state
+                .consumer
+                .settle(key, offset, Settlement::Returned, now);
+        };
+        let added = [
+            (ID_PROPERTY, offset.get()),
+            (ATTEMPT_PROPERTY, u64::from(delivery.failed_attempts) + 1),
+            (
+                TIME_PROPERTY,
+                outlet::time_property(state.clock_offset, fetched.time),
+            ),
+        ];
+        set_user_properties(record.properties, &added, &mut state.properties);
+        let meta = MessageMeta {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            expires: self.shared.monotonic_expiry(record.expires, now),
+            publisher: record.publisher,
+        };
+        let message = Message::new(meta, fetched.topic, &state.properties, record.payload);
+        queue.buffer.push_back(Buffered {
+            message: Arc::new(message),
+            delivery,
+            since: now,
+        });
+        state.dispatchable.insert((queue.served_at, id));
+        state.active.insert(id);
+    }
+
+    /// Collects the acks, passes messages to the members that have room, and reports to the leader.
+    /// Call it once in each turn.
+    #[inline]
+    pub(crate) fn advance(&mut self) {
+        if !self.queues.consumer.has_groups()
+            && !self.queues.has_work()
+            && self.queues.active.is_empty()
+        {
+            return;
+        }
+        for outcome in self.queues.ledger.take_outcomes() {
+            self.on_outcome(&outcome);
+        }
+        while let Some((_, id)) = self.queues.dispatchable.pop_first() {
+            while self.dispatch_one(id).is_some() {}
+        }
+        self.send_requests();
+        let state = &mut *self.queues;
+        let needs_review = !state.active.is_empty() || state.consumer.needs_review();
+        if needs_review && !mem::replace(&mut state.is_timer_armed, true) {
+            self.turn.set_timer_in(REVIEW_INTERVAL_MS, Timer::Queues);
+        }
+    }
+
+    fn on_outcome(&mut self, outcome: &LeaseOutcome) {
+        let state = &mut *self.queues;
+        let now = self.turn.now();
+        let settlement = settlement(outcome);
+        let id = OutletId(outcome.holder);
+        if id == OutletId::default() {
+            state
+                .consumer
+                .settle(&outcome.group, outcome.offset, settlement, now);
+            // A delayed message is published again if this node fails before the leader knows.
+            return state.consumer.flush();
+        }
+        let Some(member) = state.members.get_mut(&id) else {
+            return;
+        };
+        if settlement == Settlement::Returned && member.outlet.open_session(self.sessions).is_none()
+        {
+            let is_at_fault = !self.turn.is_draining() && !self.turn.is_fenced();
+            state.active.insert(member.queue);
+            return state.on_closed(id, is_at_fault, now);
+        }
+        let ended = member.deliveries.on_ended(outcome.offset, now);
+        member.is_failing = settlement != Settlement::Acked;
+        let queue = member.queue;
+        let session = member.outlet.session.number;
+        if ended == Ended::Timed || settlement == Settlement::Acked {
+            state.settle(queue, outcome.offset, settlement, now);
+        }
+        state.active.insert(queue);
+        state.wake(session);
+    }
+
+    /// Takes the next member out of the rotation, and sends it a message if it has room. Returns
+    /// `None` if there is no message or no member. A fenced node's messages may have been reassigned.
+    fn dispatch_one(&mut self, queue_id: ObjectId) -> Option<()> {
+        let state = &mut *self.queues;
+        let queue = state
+            .queues
+            .get_mut(&queue_id)
+            .filter(|_| !self.turn.is_fenced())?;
+        let is_retry = queue.buffer.front()?.delivery.failed_attempts > 0;
+        let is_failing = |id| {
+            state
+                .members
+                .get(id)
+                .is_some_and(|member| member.is_failing)
+        };
+        let position = queue
+            .ready
+            .iter()
+            .position(|id| !is_retry || !is_failing(id));
+        let id = queue.ready.remove(position.unwrap_or(0))?;
+        let Some(member) = state
+            .members
+            .get_mut(&id)
+            .filter(|member| member.is_subscribed)
+        else {
+            return Some(());
+        };
+        if member.spare_quota(self.sessions) == 0 {
+            state.full.insert((member.outlet.session.number, id));
+            return Some(());
+        }
+        queue.ready.push_back(id);
+        state.sent_count += 1;
+        queue.served_at = state.sent_count;
+        let Buffered {
+            message, delivery, ..
+        } = queue.buffer.pop_front()?;
+        let message = MessageRef::from_shared(&message);
+        let offset = delivery.offset;
+        let now = self.turn.now();
+        let mut handler =
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
+        let outlet = &member.outlet;
+        let outcome = outlet.send(
+            &mut handler,
+            &message,
+            offset,
+            delivery.is_redelivery,
+            &state.ledger,
+        );
+        let DeliveryOutcome::Dropped(reason) = outcome else {
+            member.deliveries.on_sent(offset, now);
+            return Some(());
+        };
+        let settlement = match reason {
+            DropReason::Expired => {
+                handler.count_dropped(outlet.session.key, outcome);
+                Settlement::Acked
+            }
+            DropReason::TooLarge => Settlement::Failed(Failure::TooLarge),
+            DropReason::NotAuthorized => Settlement::Failed(Failure::NotAuthorized),
+            DropReason::Offline | DropReason::QueueFull => Settlement::Returned,
+        };
+        member.is_failing = settlement != Settlement::Acked;
+        state.settle(queue_id, offset, settlement, now);
+        Some(())
+    }
+
+    fn send_requests(&mut self) {
+        let state = &mut *self.queues;
+        let shard = self.shared.log.object_shard();
+        let Some(shard) = shard.filter(|_| !self.turn.is_fenced()) else {
+            return;
+        };
+        if self.turn.is_draining() {
+            // The reactor may exit before its next review.
+            state.consumer.flush();
+        }
+        let requests = state.consumer.next_requests(
+            (shard, self.turn.reactor()),
+            state.min_revision,
+            Placement::RoundRobin,
+            |key| member_status(&state.queues, key),
+        );
+        for request in requests {
+            self.shared.log.send_group_fetch(request);
+        }
+    }
+
+    /// Returns the sessions to disconnect, because they acknowledge nothing any more.
+    pub(crate) fn on_timer(&mut self) -> Vec<SessionHandle> {
+        self.queues.is_timer_armed = false;
+        for outcome in self.queues.ledger.take_outcomes() {
+            self.on_outcome(&outcome);
+        }
+        let mut stalled = Vec::new();
+        for id in mem::take(&mut self.queues.active) {
+            self.expire(id);
+            self.update_capacity(id, &mut stalled);
+        }
+        let state = &mut *self.queues;
+        state
+            .consumer
+            .review(self.turn.now(), |key| member_status(&state.queues, key));
+        stalled
+    }
+
+    /// Ends the deliveries that have timed out and the long waits in the buffer, and forgets the
+    /// members that are done.
+    fn expire(&mut self, id: ObjectId) {
+        let state = &mut *self.queues;
+        let Some(queue) = state.queues.get_mut(&id) else {
+            return;
+        };
+        let now = self.turn.now();
+        let mut settle =
+            |offset, settlement| state.consumer.settle(&queue.key, offset, settlement, now);
+        // A fenced node's messages would be stale by the time that it may send them.
+        let max_wait_ms = if self.turn.is_fenced() {
+            0
+        } else {
+            MAX_BUFFERED_MS
+        };
+        while let Some(oldest) = queue.buffer.front()
+            && oldest.since.plus_millis(max_wait_ms) <= now
+        {
+            settle(oldest.delivery.offset, Settlement::Returned);
+            queue.buffer.pop_front();
+        }
+        let member_count = queue.members.len();
+        queue.members.retain(|id| {
+            let Some(member) = state.members.get_mut(id) else {
+                return false;
+            };
+            while let Some(offset) = member
+                .deliveries
+                .next_timed_out(queue.policy.ack_timeout_ms, now)
+            {
+                member.is_failing = true;
+                settle(offset, Settlement::Failed(Failure::TimedOut));
+            }
+            let is_done = !member.is_subscribed && member.deliveries.timed_count() == 0;
+            if is_done {
+                state.members.remove(id);
+            }
+            !is_done
+        });
+        if queue.members.is_empty() {
+            state.queues.remove(&id);
+        } else if queue.members.len() < member_count {
+            queue.ready.retain(|id| queue.members.contains(id));
+        }
+    }
+
+    /// Tells the consumer how many messages the queue's members can take.
+    fn update_capacity(&mut self, id: ObjectId, stalled: &mut Vec<SessionHandle>) {
+        let state = &mut *self.queues;
+        let Some(queue) = state.queues.get_mut(&id) else {
+            return;
+        };
+        let acks = mem::take(&mut queue.acks_since_review);
+        let mut capacity = if acks >= MIN_PREFETCH { acks } else { 0 };
+        let mut is_active = acks > 0 || !queue.buffer.is_empty();
+        let mut succeeding = 0;
+        let mut have_room = Vec::new();
+        for member in queue.members.iter().filter_map(|id| state.members.get(id)) {
+            let deliveries = &member.deliveries;
+            capacity += deliveries.timed_count();
+            is_active |= deliveries.timed_count() > 0;
+            if !member.is_subscribed {
+                continue;
+            }
+            succeeding += u32::from(!member.is_failing);
+            let spare = member.spare_quota(self.sessions);
+            if spare > 0 {
+                capacity += spare;
+                have_room.push(member.outlet.session.number);
+            } else if deliveries.is_empty() {
+                // Other subscriptions fill the session. One message waits for the next free place.
+                capacity += 1;
+            } else if deliveries.timed_count() == 0 {
+                is_active = true;
+                let session = member.outlet.open_session(self.sessions);
+                let is_stalled =
+                    session.map(Session::inflight_messages) == Some(deliveries.overdue_count());
+                if is_stalled
+                    && deliveries.last_timeout().plus_millis(MAX_STALL_MS) <= self.turn.now()
+                {
+                    stalled.push(member.outlet.session);
+                }
+            }
+        }
+        let capacity = u32::try_from(capacity).unwrap_or(u32::MAX);
+        state
+            .consumer
+            .set_capacity(&queue.key, capacity, succeeding);
+        state.dispatchable.insert((queue.served_at, id));
+        if is_active {
+            state.active.insert(id);
+        }
+        for session in have_room {
+            state.wake(session);
+        }
+    }
+}

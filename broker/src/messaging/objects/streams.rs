@@ -1,0 +1,603 @@
+//! Reads streams for their subscribers, the *readers*.
+//!
+//! A reader that is behind has reads of its own, which fill at most half of its session's queue. At
+//! the end of its stream it joins the stream's *tail*. One waiting read serves all tails of the
+//! reactor. A reader that has no room for a message leaves the tail, and later reads from there.
+//!
+//! ```text
+//! due ── read ──> reading ── at the end ──> live
+//!  ^                 |                        |
+//!  `── blocked <─────┴───── no room ──────────'
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{ObjectId, Offset, StreamOffset};
+use quorate_model::message_log::objects::{
+    ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
+};
+use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::FilterIndex;
+use quorate_mqtt::codec::set_user_properties;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason};
+use quorate_mqtt::time::MonotonicTime;
+
+use super::access::Resolved;
+use super::outlet::{self, OFFSET_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::messaging::persistent::Checkpoints;
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::{ReactorEvent, StreamReadId};
+use crate::state::session::Sessions;
+use crate::state::turn::{Timer, Turn};
+use crate::util::handler;
+
+/// Limits the reads in flight for single readers, and again those for the tails.
+const MAX_READS: usize = 4;
+/// How often the blocked readers are checked. Their own acks wake them sooner, but the session's
+/// queue may be full of other messages.
+const BLOCKED_CHECK_INTERVAL_MS: u64 = 128;
+/// A live reader whose filter matches nothing would resume far back. Its position follows the tail
+/// after this many messages, plus `SKIP_MESSAGES_PER_READER` to pay for the checkpoints.
+const MIN_SKIP_MESSAGES: u64 = 4_096;
+const SKIP_MESSAGES_PER_READER: u64 = 16;
+
+#[derive(Debug)]
+pub(crate) struct Streams {
+    readers: BTreeMap<OutletId, Reader>,
+    /// Each reader is in `due`, in `blocked` or in a tail, or has a read in flight.
+    due: VecDeque<OutletId>,
+    blocked: BTreeSet<OutletId>,
+    tails: BTreeMap<ObjectId, Tail>,
+    reads_in_flight: usize,
+    tail_reads_in_flight: usize,
+    /// The number of the latest read of the tails. An earlier one lacks the newest tail.
+    last_tail_read: u64,
+    needs_tail_read: bool,
+    /// The readers whose stored position is outdated.
+    moved: BTreeSet<OutletId>,
+    ledger: Arc<AckLedger>,
+    is_timer_armed: bool,
+    /// As of the latest response.
+    clock_offset: ClockOffset,
+    /// Reused for each message.
+    properties: Vec<u8>,
+    recipients: Vec<OutletId>,
+}
+
+#[derive(Debug)]
+struct Reader {
+    outlet: Outlet,
+    stream: ObjectId,
+    topics: Option<TopicFilter>,
+    /// Every earlier message has been passed to the session, or is not for it.
+    next: StreamPosition,
+    /// The messages in the session, by their offsets in the shard.
+    unacked: BTreeMap<Offset, StreamOffset>,
+    /// The next message was too large for the room that was left.
+    needs_empty_queue: bool,
+}
+
+#[derive(Debug)]
+struct Tail {
+    /// No reader of the tail lacks an earlier message.
+    next: StreamPosition,
+    readers: BTreeSet<OutletId>,
+    /// The same readers, by whether they have a filter.
+    unfiltered: BTreeSet<OutletId>,
+    filtered: FilterIndex<BTreeSet<OutletId>>,
+    /// No reader's position is before this one.
+    skipped_to: StreamOffset,
+}
+
+impl Reader {
+    /// Where the session resumes.
+    fn first_unacked(&self) -> StreamPosition {
+        match self.unacked.first_key_value() {
+            Some((&shard_offset, &offset)) => StreamPosition {
+                offset,
+                shard_offset,
+            },
+            None => self.next,
+        }
+    }
+
+    /// Whether the session's queue is within this part of its limits.
+    fn is_queue_within(&self, divisor: usize, sessions: &Sessions) -> bool {
+        let limits = sessions.limits();
+        self.outlet.open_session(sessions).is_some_and(|session| {
+            session.queued_messages() <= limits.max_queue_messages / divisor
+                && session.queued_bytes() <= limits.max_queue_bytes / divisor
+        })
+    }
+
+    fn wants_read(&self, sessions: &Sessions) -> bool {
+        let divisor = if self.needs_empty_queue {
+            usize::MAX
+        } else {
+            4
+        };
+        self.is_queue_within(divisor, sessions)
+    }
+}
+
+impl Tail {
+    fn insert(&mut self, reader: &Reader) {
+        let id = reader.outlet.id;
+        self.readers.insert(id);
+        let readers = match &reader.topics {
+            Some(topics) => self
+                .filtered
+                .get_or_insert_filter_with(topics, BTreeSet::new),
+            None => &mut self.unfiltered,
+        };
+        readers.insert(id);
+    }
+
+    fn remove(&mut self, reader: &Reader) {
+        let id = reader.outlet.id;
+        self.readers.remove(&id);
+        self.unfiltered.remove(&id);
+        if let Some(topics) = &reader.topics
+            && let Some(readers) = self.filtered.get_mut(topics.as_str())
+        {
+            readers.remove(&id);
+            if readers.is_empty() {
+                self.filtered.remove(topics.as_str());
+            }
+        }
+    }
+}
+
+impl Streams {
+    pub(crate) fn new() -> Self {
+        Self {
+            readers: BTreeMap::new(),
+            due: VecDeque::new(),
+            blocked: BTreeSet::new(),
+            tails: BTreeMap::new(),
+            reads_in_flight: 0,
+            tail_reads_in_flight: 0,
+            last_tail_read: 0,
+            needs_tail_read: false,
+            moved: BTreeSet::new(),
+            // The leases never leave this reactor, which collects their outcomes in each turn.
+            ledger: AckLedger::new(|| {}),
+            is_timer_armed: false,
+            clock_offset: ClockOffset::default(),
+            properties: Vec::new(),
+            recipients: Vec::new(),
+        }
+    }
+
+    /// Whether [`StreamHandler::store_positions`] has something to do.
+    #[inline]
+    pub(crate) fn has_progress(&self) -> bool {
+        self.ledger.has_outcomes() || !self.moved.is_empty()
+    }
+
+    pub(super) fn remove_reader(&mut self, id: OutletId) {
+        self.leave_tail(id);
+        self.blocked.remove(&id);
+        self.readers.remove(&id);
+    }
+
+    fn leave_tail(&mut self, id: OutletId) {
+        if let Some(reader) = self.readers.get(&id)
+            && let Some(tail) = self.tails.get_mut(&reader.stream)
+        {
+            tail.remove(reader);
+            if tail.readers.is_empty() {
+                self.tails.remove(&reader.stream);
+            }
+        }
+    }
+}
+
+pub(crate) struct StreamHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) checkpoints: &'a mut Checkpoints,
+    pub(crate) streams: &'a mut Streams,
+}
+
+impl StreamHandler<'_> {
+    /// Adds a reader, or updates its options. Without `start`, a new one resumes from the session's
+    /// position. Returns false if there is none, because its SUBSCRIBE was never acknowledged.
+    pub(super) fn set_reader(
+        &mut self,
+        outlet: Outlet,
+        stream: Resolved,
+        start: Option<StreamPosition>,
+    ) -> bool {
+        let id = outlet.id;
+        if let Some(reader) = self.streams.readers.get_mut(&id) {
+            reader.outlet = outlet;
+            return true;
+        }
+        let persistent = self.sessions[outlet.session.key].persistent.as_ref();
+        let stored = persistent.and_then(|persistent| persistent.stream_position(&outlet.filter));
+        let next = match (start, stored) {
+            (Some(start), _) => start,
+            (None, Some((stored_id, position))) if stored_id == stream.id => position,
+            // The stream is newer than the subscription, so all of its messages are.
+            (None, Some(_)) => StreamPosition::default(),
+            (None, None) => return false,
+        };
+        let reader = Reader {
+            outlet,
+            stream: stream.id,
+            topics: stream.topics,
+            next,
+            unacked: BTreeMap::new(),
+            needs_empty_queue: false,
+        };
+        self.streams.readers.insert(id, reader);
+        self.streams.due.push_back(id);
+        self.streams.moved.insert(id);
+        true
+    }
+
+    /// Sends the reads that are due. Call it at the end of each turn.
+    pub(crate) fn start_reads(&mut self) {
+        while self.streams.reads_in_flight < MAX_READS
+            && let Some(id) = self.streams.due.pop_front()
+        {
+            let Some(reader) = self.streams.readers.get(&id) else {
+                continue;
+            };
+            if !reader.wants_read(self.sessions) {
+                self.block(id);
+                continue;
+            }
+            let streams = vec![(reader.stream, reader.next)];
+            self.send(StreamReadId::Reader(id.0), streams, reader.topics.clone());
+            self.streams.reads_in_flight += 1;
+        }
+        let state = &mut *self.streams;
+        if state.needs_tail_read
+            && state.tail_reads_in_flight < MAX_READS
+            && !state.tails.is_empty()
+        {
+            state.needs_tail_read = false;
+            state.tail_reads_in_flight += 1;
+            state.last_tail_read += 1;
+            let read = StreamReadId::Tails(state.last_tail_read);
+            let streams = state
+                .tails
+                .iter()
+                .map(|(id, tail)| (*id, tail.next))
+                .collect();
+            self.send(read, streams, None);
+        }
+    }
+
+    fn send(
+        &self,
+        read: StreamReadId,
+        streams: Vec<(ObjectId, StreamPosition)>,
+        topics: Option<TopicFilter>,
+    ) {
+        let limits = self.sessions.limits();
+        let half = |limit: usize| u32::try_from(limit.div_ceil(2)).unwrap_or(u32::MAX);
+        let request = ObjectRequest::Read(StreamRead {
+            streams,
+            topics,
+            max_messages: half(limits.max_queue_messages),
+            max_bytes: half(limits.max_queue_bytes),
+            waits: matches!(read, StreamReadId::Tails(_)),
+        });
+        self.shared
+            .log
+            .read_objects(self.turn.reactor(), request, move |response| {
+                // A failed read is repeated like one that has found nothing.
+                let batch = match response {
+                    Some(ObjectResponse::Read(batch)) => batch,
+                    _ => StreamBatch::default(),
+                };
+                ReactorEvent::StreamBatch(read, Box::new(batch))
+            });
+    }
+
+    /// Returns whether `part` continues where its reader or tail is. If so, pass its messages to
+    /// [`Self::deliver`], and then the part to [`Self::finish_part`].
+    pub(crate) fn start_part(&mut self, read: StreamReadId, part: &mut StreamPart) -> bool {
+        let next = match read {
+            StreamReadId::Reader(id) => self
+                .streams
+                .readers
+                .get(&OutletId(id))
+                .map(|reader| reader.next),
+            StreamReadId::Tails(_) => self.streams.tails.get(&part.stream).map(|tail| tail.next),
+        };
+        if next.map(|next| next.offset) != Some(part.from) {
+            return false;
+        }
+        self.streams.clock_offset = outlet::clock_offset(self.shared);
+        let missed = mem::take(&mut part.missed);
+        if missed > 0 {
+            let total = self
+                .shared
+                .metrics
+                .missed_in_streams
+                .fetch_add(missed, Ordering::Relaxed);
+            if self.shared.stream_gap_warning.should_log(self.turn.now()) {
+                tracing::warn!(
+                    messages = total + missed,
+                    "a stream has removed messages before a reader got to them"
+                );
+            }
+        }
+        true
+    }
+
+    /// Moves the reader or tail to a message that a later turn is to deliver.
+    pub(crate) fn pause_part(
+        &mut self,
+        read: StreamReadId,
+        stream: ObjectId,
+        next: StreamPosition,
+    ) {
+        match read {
+            StreamReadId::Reader(id) => self.advance(OutletId(id), next),
+            StreamReadId::Tails(_) => self.advance_tail(stream, next),
+        }
+    }
+
+    /// Returns false if the rest of the part is to be discarded.
+    pub(crate) fn deliver(
+        &mut self,
+        read: StreamReadId,
+        stream: ObjectId,
+        offset: StreamOffset,
+        fetched: &FetchedMessage<'_>,
+    ) -> bool {
+        let Some(record) = Record::decode(fetched.body) else {
+            return true;
+        };
+        let mut properties = mem::take(&mut self.streams.properties);
+        let time = outlet::time_property(self.streams.clock_offset, fetched.time);
+        let added = [(OFFSET_PROPERTY, offset.get()), (TIME_PROPERTY, time)];
+        set_user_properties(record.properties, &added, &mut properties);
+        let meta = MessageMeta {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            // A stream returns the same messages to every reader.
+            expires: MonotonicTime::NEVER,
+            publisher: record.publisher,
+        };
+        let message = MessageRef::new(meta, fetched.topic, &properties, record.payload);
+        let position = StreamPosition {
+            offset,
+            shard_offset: fetched.offset,
+        };
+        let continues = match read {
+            StreamReadId::Reader(id) => self.deliver_to(OutletId(id), &message, position),
+            StreamReadId::Tails(_) => self.deliver_to_tail(stream, &message, position),
+        };
+        self.streams.properties = properties;
+        continues
+    }
+
+    fn deliver_to_tail(
+        &mut self,
+        stream: ObjectId,
+        message: &MessageRef<'_>,
+        position: StreamPosition,
+    ) -> bool {
+        let Some(tail) = self.streams.tails.get(&stream) else {
+            return false;
+        };
+        let mut recipients = mem::take(&mut self.streams.recipients);
+        recipients.extend(&tail.unfiltered);
+        tail.filtered
+            .for_each_match(message.topic, |readers| recipients.extend(readers));
+        self.turn.add_work(1);
+        for id in recipients.drain(..) {
+            if !self.deliver_to(id, message, position) {
+                self.streams.leave_tail(id);
+                self.block(id);
+            }
+        }
+        self.streams.recipients = recipients;
+        true
+    }
+
+    /// Returns false if the reader has no room. It is then positioned at the message.
+    fn deliver_to(
+        &mut self,
+        id: OutletId,
+        message: &MessageRef<'_>,
+        position: StreamPosition,
+    ) -> bool {
+        let Some(reader) = self.streams.readers.get_mut(&id) else {
+            return false;
+        };
+        // The reader may have been ahead of the tail when it joined.
+        if position.offset < reader.next.offset {
+            return true;
+        }
+        reader.next = position;
+        if !reader.is_queue_within(2, self.sessions) {
+            return false;
+        }
+        let outlet = &reader.outlet;
+        let client = self.sessions[outlet.session.key].session.client_id();
+        let is_own =
+            outlet.no_local && message.meta.publisher == Some(ClientHash::from_client(client));
+        if !is_own {
+            let mut handler =
+                handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
+            let ledger = &self.streams.ledger;
+            let outcome = outlet.send(&mut handler, message, position.shard_offset, false, ledger);
+            reader.needs_empty_queue = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
+            match outcome {
+                DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => {
+                    return false;
+                }
+                DeliveryOutcome::Dropped(_) if outlet.open_session(handler.sessions).is_none() => {
+                    return false;
+                }
+                DeliveryOutcome::Dropped(_) => handler.count_dropped(outlet.session.key, outcome),
+                DeliveryOutcome::Sent if outlet.qos == QoS::AtMostOnce => {}
+                _ => {
+                    _ = reader
+                        .unacked
+                        .insert(position.shard_offset, position.offset)
+                }
+            }
+        }
+        reader.next = StreamPosition {
+            offset: StreamOffset::new(position.offset.get() + 1),
+            shard_offset: position.shard_offset.next(),
+        };
+        if reader.unacked.is_empty() {
+            self.streams.moved.insert(id);
+        }
+        true
+    }
+
+    /// Called once all messages of `part` have been delivered.
+    pub(crate) fn finish_part(&mut self, read: StreamReadId, part: &StreamPart) {
+        self.pause_part(read, part.stream, part.next);
+        if let StreamReadId::Reader(id) = read {
+            self.try_join_tail(OutletId(id), part.is_at_end);
+        }
+    }
+
+    fn advance(&mut self, id: OutletId, next: StreamPosition) {
+        if let Some(reader) = self.streams.readers.get_mut(&id)
+            && reader.next.offset < next.offset
+        {
+            reader.next = next;
+            self.streams.moved.insert(id);
+        }
+    }
+
+    fn advance_tail(&mut self, stream: ObjectId, next: StreamPosition) {
+        let Some(tail) = self.streams.tails.get_mut(&stream) else {
+            return;
+        };
+        tail.next = next;
+        let interval = MIN_SKIP_MESSAGES + SKIP_MESSAGES_PER_READER * tail.readers.len() as u64;
+        if next.offset.get() >= tail.skipped_to.get() + interval {
+            tail.skipped_to = next.offset;
+            for id in tail.readers.clone() {
+                self.advance(id, next);
+            }
+        }
+    }
+
+    fn try_join_tail(&mut self, id: OutletId, is_at_end: bool) {
+        let streams = &mut *self.streams;
+        let Some(reader) = streams.readers.get(&id) else {
+            return;
+        };
+        if is_at_end && !streams.tails.contains_key(&reader.stream) {
+            let tail = Tail {
+                next: reader.next,
+                readers: BTreeSet::new(),
+                unfiltered: BTreeSet::new(),
+                filtered: FilterIndex::new(self.shared.config.hash_seed),
+                skipped_to: reader.next.offset,
+            };
+            streams.tails.insert(reader.stream, tail);
+            streams.needs_tail_read = true;
+        }
+        if let Some(tail) = streams.tails.get_mut(&reader.stream)
+            && reader.next.offset >= tail.next.offset
+        {
+            tail.insert(reader);
+        }
+    }
+
+    /// Called after the last part of a response.
+    pub(crate) fn finish_read(&mut self, read: StreamReadId) {
+        let streams = &mut *self.streams;
+        match read {
+            StreamReadId::Reader(id) => {
+                let id = OutletId(id);
+                streams.reads_in_flight -= 1;
+                let reader = streams.readers.get(&id);
+                let tail = reader.and_then(|reader| streams.tails.get(&reader.stream));
+                if !tail.is_some_and(|tail| tail.readers.contains(&id)) {
+                    streams.due.push_back(id);
+                }
+            }
+            StreamReadId::Tails(number) => {
+                streams.tail_reads_in_flight -= 1;
+                streams.needs_tail_read |= number == streams.last_tail_read;
+            }
+        }
+        self.store_positions();
+    }
+
+    fn block(&mut self, id: OutletId) {
+        self.streams.blocked.insert(id);
+        if !mem::replace(&mut self.streams.is_timer_armed, true) {
+            self.turn
+                .set_timer_in(BLOCKED_CHECK_INTERVAL_MS, Timer::Streams);
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self) {
+        self.streams.is_timer_armed = false;
+        for id in mem::take(&mut self.streams.blocked) {
+            match self.streams.readers.get(&id) {
+                Some(reader) if reader.wants_read(self.sessions) => self.streams.due.push_back(id),
+                Some(_) => self.block(id),
+                None => {}
+            }
+        }
+    }
+
+    /// Passes the readers' progress to their persistent sessions. A session's last checkpoint has
+    /// only the acks that were collected before its connection closed.
+    pub(crate) fn store_positions(&mut self) {
+        let streams = &mut *self.streams;
+        for outcome in streams.ledger.take_outcomes() {
+            let id = OutletId(outcome.holder);
+            if let Some(reader) = streams.readers.get_mut(&id) {
+                // An open session gives up a message only if it can never be sent.
+                if outcome.is_acked || reader.outlet.open_session(self.sessions).is_some() {
+                    reader.unacked.remove(&outcome.offset);
+                    streams.moved.insert(id);
+                }
+            }
+        }
+        while let Some(id) = streams.moved.pop_first() {
+            let Some(reader) = streams.readers.get(&id) else {
+                continue;
+            };
+            if reader.wants_read(self.sessions) && streams.blocked.remove(&id) {
+                streams.due.push_back(id);
+            }
+            let Outlet {
+                session,
+                connection,
+                filter,
+                ..
+            } = &reader.outlet;
+            if let Some(entry) = self.sessions.resolve_mut(*session)
+                && entry.connection == Some(*connection)
+                && let Some(persistent) = &mut entry.persistent
+            {
+                persistent.set_stream_position(filter, reader.stream, reader.first_unacked());
+                self.checkpoints
+                    .schedule(session.key, self.sessions, self.turn);
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! What streams, queues and delayed messages add to a publish: one more append, to the object shard.
+//!
+//! A delayed message is only appended. When it is due, it is published like a request of the admin
+//! API, on behalf of its author.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_model::access::{UserName, WillAuthor};
+use quorate_model::ids::ObjectId;
+use quorate_model::message_log::{Delay, LoggedForBuf, Record};
+use quorate_model::object::{DelayedTopic, Fill};
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::WillKind;
+use quorate_model::topic::reserved::DELAYED_PREFIX;
+use quorate_mqtt::message::{Message, MessageMeta, MessageRef};
+use quorate_mqtt::reason::ReasonCode;
+
+use super::plan::{ObjectAppend, Plan, Refusal, RetainAction};
+use super::{PublishHandler, PublishOrigin, Waiter};
+use crate::internode::proposals::ClientWill;
+use crate::messaging::forwarding::object_fill;
+use crate::messaging::persistent::fits_into_log;
+use crate::state::turn::DueMessage;
+
+impl PublishHandler<'_> {
+    /// Returns the topic that subscribers will see, and the delay in milliseconds if there is one.
+    #[inline]
+    pub(super) fn split_delay<'t>(
+        &self,
+        topic: &'t str,
+    ) -> Result<(&'t str, Option<u64>), ReasonCode> {
+        if !topic.starts_with(DELAYED_PREFIX) {
+            return Ok((topic, None));
+        }
+        let mut now = self.shared.control.cluster_time();
+        self.shared
+            .control
+            .view(&mut |view| now = view.clock_offset().to_wall(now));
+        match DelayedTopic::parse(topic, now) {
+            Ok(delayed) => Ok((delayed.topic, Some(delayed.delay_ms))),
+            Err(error) => {
+                if self
+                    .shared
+                    .reserved_prefix_warning
+                    .should_log(self.turn.now())
+                {
+                    tracing::warn!(topic, "refused a publish: {error}");
+                }
+                Err(ReasonCode::TopicNameInvalid)
+            }
+        }
+    }
+
+    /// The part of the record that makes a message a delayed one.
+    pub(super) fn stored_delay(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+    ) -> Option<Delay> {
+        let delay_ms = origin.delay_ms?;
+        let due = self.shared.control.cluster_time().plus_millis(delay_ms);
+        let Some(session) = origin.session else {
+            return Some(Delay {
+                due,
+                address: Ipv4Addr::UNSPECIFIED.into(),
+                is_stored_user: false,
+                is_granted: true,
+            });
+        };
+        let entry = &self.sessions[session];
+        let client = entry.access.identity().client(entry.session.client_id());
+        let author = client.will_author((message.topic, message.meta.qos, message.meta.retain));
+        Some(Delay {
+            due,
+            address: author.address,
+            is_stored_user: author.is_stored_user,
+            is_granted: author.is_granted,
+        })
+    }
+
+    pub(super) fn plan_delayed(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+    ) -> Result<Plan, Refusal> {
+        let principal = self.author(origin, None).principal_key();
+        let mut fill = None;
+        self.shared.control.view(&mut |view| {
+            let status = view.catalog().status(ObjectId::DELAYED);
+            let is_refused = status.refused_principals.binary_search(&principal).is_ok();
+            fill = Some(if is_refused {
+                Fill::Full
+            } else {
+                object_fill(view, ObjectId::DELAYED)
+            });
+        });
+        if fill.is_none() && origin.can_be_refused() {
+            return Err(Refusal::Temporary);
+        }
+        let objects = [(ObjectId::DELAYED, fill.unwrap_or_default())];
+        let mut plan = Plan::without_delivery(RetainAction::NotRequested);
+        plan.objects = self.plan_objects(message, origin, &objects)?;
+        Ok(plan)
+    }
+
+    /// Chooses those of the `matching` objects that store the message. One that can be refused goes
+    /// to all of them, or nowhere at all.
+    pub(super) fn plan_objects(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        matching: &[(ObjectId, Fill)],
+    ) -> Result<Option<ObjectAppend>, Refusal> {
+        let is_reliable = message.meta.qos != QoS::AtMostOnce;
+        let may_use_reserve = is_reliable && !origin.can_be_refused();
+        let max_fill = if may_use_reserve {
+            Fill::Full
+        } else {
+            Fill::HasRoom
+        };
+        let mut keys = LoggedForBuf::default();
+        let mut refusal = None;
+        for (id, fill) in matching {
+            if *fill <= max_fill {
+                keys.push_object(*id);
+            } else {
+                refusal = Some(Refusal::ObjectFull);
+            }
+        }
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        let mut source = self
+            .append_handler()
+            .object_source(origin.session, ack_token);
+        // Without a quorum, waiting for the log would also stop the QoS 0 message's live delivery.
+        let may_wait = is_reliable || !self.turn.is_fenced();
+        source.take_if(|source| !may_wait && self.shared.log.shard(source.shard).writer.is_full());
+        if source.is_none() {
+            refusal = Some(Refusal::Temporary);
+        } else if !fits_into_log(message, keys.get().as_str().len()) {
+            source = None;
+            refusal = Some(Refusal::TooLargeForLog);
+        }
+        match refusal {
+            Some(refusal) if origin.can_be_refused() => return Err(refusal),
+            Some(_) => {
+                _ = self
+                    .shared
+                    .metrics
+                    .not_captured
+                    .fetch_add(1, Ordering::Relaxed)
+            }
+            None => {}
+        }
+        let source = source.filter(|_| !keys.get().as_str().is_empty());
+        Ok(source.map(|source| ObjectAppend { source, keys }))
+    }
+
+    /// Publishes a delayed message, unless its author may no longer do so. Dropping its lease
+    /// without an ack has it tried again.
+    pub(crate) fn publish_delayed(&mut self, due: DueMessage) {
+        let Some(record) = Record::decode(&due.record) else {
+            return due.lease.ack();
+        };
+        let meta = MessageMeta {
+            qos: record.qos,
+            retain: record.retain,
+            expires: self
+                .shared
+                .monotonic_expiry(record.expires, self.turn.now()),
+            publisher: record.publisher,
+        };
+        let message = Arc::new(Message::new(
+            meta,
+            &due.topic,
+            record.properties,
+            record.payload,
+        ));
+        let authored = with_author(&record, &message);
+        if authored
+            .as_ref()
+            .is_some_and(|authored| !self.is_still_authorized(authored))
+        {
+            return due.lease.ack();
+        }
+        let ack_id = self
+            .publishes
+            .pending_acks
+            .add(Waiter::Delayed(due.lease), 0);
+        let origin = PublishOrigin {
+            detached_ack: Some(ack_id),
+            is_request: true,
+            ..PublishOrigin::default()
+        };
+        self.publish(
+            &MessageRef::from_shared(&message),
+            &origin,
+            authored.as_ref(),
+        );
+        self.confirm(ack_id);
+    }
+}
+
+/// A delayed message is attributed and authorised like a will. `None` if it comes from the admin API.
+fn with_author(record: &Record<'_>, message: &Arc<Message>) -> Option<ClientWill> {
+    let delay = record.delay?;
+    let author = WillAuthor {
+        user: record
+            .author
+            .principal
+            .and_then(|name| UserName::new(name).ok()),
+        address: delay.address,
+        is_stored_user: delay.is_stored_user,
+        is_granted: delay.is_granted,
+    };
+    Some(ClientWill {
+        client: ClientId::new(record.author.client_id?).ok()?,
+        kind: WillKind::Client,
+        author: Some(Box::new(author)),
+        is_persistent: false,
+        message: Arc::clone(message),
+    })
+}

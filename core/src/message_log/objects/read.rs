@@ -1,0 +1,359 @@
+//! Serves seeks, reads and listings on any replica of the object shard. A core keeps nothing for a
+//! stream's reader between two reads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::ids::{ObjectId, Offset, StreamOffset};
+use quorate_model::message_log::objects::{
+    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, Progress, SeekError,
+    Selection, StreamBatch, StreamPart, StreamPosition, StreamRead,
+};
+use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatch, MessageBatchWriter};
+use quorate_model::object::{MAX_OBJECTS, StreamStart};
+use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::topic::filter::TopicFilter;
+use tokio::time::{timeout, timeout_at};
+
+use super::snapshot::{ObjectSnapshot, SeekTarget};
+use crate::message_log::Shard;
+use crate::message_log::index::IndexError;
+use crate::message_log::tail::idle_deadline;
+use crate::state::core::Core;
+
+/// Long enough for an election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_800);
+/// The most that one response holds.
+const MAX_RESPONSE: Amount = Amount {
+    messages: 8_192,
+    bytes: 2 << 20,
+};
+/// The most that one request reads of the Raft log, apart from its last entry.
+const MAX_SCANNED_BYTES: usize = 8 << 20;
+/// How often a request is tried on a new snapshot, if a compaction overtakes it.
+const ATTEMPTS: usize = 3;
+
+pub(in crate::message_log) async fn serve(
+    core: &Core,
+    shard: &Shard,
+    request: &ObjectRequest,
+) -> Result<ObjectResponse, FeedRefusal> {
+    match request {
+        ObjectRequest::Seek(id, start) => {
+            catch_up(core, shard).await?;
+            let id = *id;
+            let start = in_cluster_time(core, *start);
+            let found = query(shard, move |_, snapshot| seek(snapshot, id, start));
+            found.await.map(ObjectResponse::Seek)
+        }
+        ObjectRequest::Read(request) => {
+            check_count(request.streams.len())?;
+            let mut request = request.clone();
+            if request.waits {
+                request.streams = wait_for_messages(core, shard, &request.streams).await;
+            }
+            if request.streams.is_empty() {
+                return Ok(ObjectResponse::Read(StreamBatch::default()));
+            }
+            let batch = query(shard, move |shard, snapshot| {
+                read(shard, snapshot, &request)
+            });
+            batch.await.map(ObjectResponse::Read)
+        }
+        ObjectRequest::Stats(ids) => {
+            check_count(ids.len())?;
+            catch_up(core, shard).await?;
+            let tables = shard.objects();
+            let stats = ids.iter().map(|id| tables.stats(*id));
+            Ok(ObjectResponse::Stats(stats.collect()))
+        }
+        ObjectRequest::List(request) => {
+            catch_up(core, shard).await?;
+            let request = *request;
+            let listing = query(shard, move |shard, snapshot| list(shard, snapshot, request));
+            listing.await.map(ObjectResponse::List)
+        }
+    }
+}
+
+fn check_count(objects: usize) -> Result<(), FeedRefusal> {
+    if objects > MAX_OBJECTS {
+        return Err(FeedRefusal::malformed("too many objects in a request"));
+    }
+    Ok(())
+}
+
+/// Waits until this replica has every message that has been acknowledged.
+async fn catch_up(core: &Core, shard: &Shard) -> Result<(), FeedRefusal> {
+    // If the leader has failed, a quiescent follower has yet to notice.
+    shard.replica.group().quiescence.record_request();
+    let limit = core.config().timing.with_latency(CATCH_UP_TIMEOUT);
+    match timeout(limit, shard.replica.catch_up()).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(FeedRefusal::unavailable("the object shard has no leader")),
+    }
+}
+
+fn in_cluster_time(core: &Core, start: StreamStart) -> StreamStart {
+    let StreamStart::Time(time) = start else {
+        return start;
+    };
+    let clock_offset = core.read_local(|state| state.view().clock_offset());
+    StreamStart::Time(clock_offset.to_cluster(time))
+}
+
+/// Returns those of `streams` that have a next message, or none at the idle deadline.
+async fn wait_for_messages(
+    core: &Core,
+    shard: &Shard,
+    streams: &[(ObjectId, StreamPosition)],
+) -> Vec<(ObjectId, StreamPosition)> {
+    let deadline = idle_deadline(core);
+    let mut applied = shard.replica.watch_applied();
+    loop {
+        applied.borrow_and_update();
+        let tables = shard.objects();
+        let has_message = |(id, position): &(ObjectId, StreamPosition)| {
+            let progress = tables.progress(*id);
+            progress.is_some_and(|progress| progress.next_offset() > position.offset)
+        };
+        let ready: Vec<_> = streams.iter().copied().filter(has_message).collect();
+        drop(tables);
+        if !ready.is_empty() {
+            return ready;
+        }
+        let Ok(Ok(())) = timeout_at(deadline, applied.changed()).await else {
+            return ready;
+        };
+    }
+}
+
+async fn query<T: Send + 'static>(
+    shard: &Shard,
+    query: impl Fn(&Shard, &ObjectSnapshot) -> Result<T, IndexError> + Send + Sync + 'static,
+) -> Result<T, FeedRefusal> {
+    let query = Arc::new(query);
+    for _ in 0..ATTEMPTS {
+        let query = Arc::clone(&query);
+        let reader = shard.clone();
+        let attempt = move || query(&reader, &ObjectSnapshot::of(&reader)?);
+        match shard.offload(attempt).await {
+            Err(IndexError::Outdated) => {}
+            result => return result.map_err(FeedRefusal::unavailable),
+        }
+    }
+    Err(FeedRefusal::unavailable(IndexError::Outdated))
+}
+
+fn position(progress: &Progress, cursor: ObjectCursor) -> StreamPosition {
+    StreamPosition {
+        offset: progress.stream_offset(cursor.passed.messages),
+        shard_offset: cursor.offset,
+    }
+}
+
+fn seek(
+    snapshot: &ObjectSnapshot,
+    id: ObjectId,
+    start: StreamStart,
+) -> Result<Result<StreamPosition, SeekError>, IndexError> {
+    let progress = snapshot.progress(id);
+    let cursor = match start {
+        StreamStart::Earliest => progress.cursor,
+        StreamStart::Latest => snapshot.end(&progress),
+        StreamStart::Time(time) => snapshot.seek(id, SeekTarget::Time(time))?,
+        StreamStart::Offset(requested) => {
+            let ordinal = progress.ordinal(requested);
+            if ordinal < progress.cursor.passed.messages {
+                let first = progress.first_offset();
+                return Ok(Err(SeekError::Removed { requested, first }));
+            }
+            if ordinal > progress.appended.messages {
+                let next = progress.next_offset();
+                return Ok(Err(SeekError::BeyondEnd { requested, next }));
+            }
+            snapshot.seek(id, SeekTarget::Ordinal(ordinal))?
+        }
+    };
+    Ok(Ok(position(&progress, cursor)))
+}
+
+/// The next messages of one stream, of which a read may get through only some.
+struct Candidates {
+    stream: ObjectId,
+    progress: Progress,
+    requested: StreamOffset,
+    first_ordinal: u64,
+    /// Where the search for them has started.
+    start: Offset,
+    offsets: Vec<Offset>,
+}
+
+impl Candidates {
+    fn find(
+        snapshot: &ObjectSnapshot,
+        (stream, from): (ObjectId, StreamPosition),
+        limit: Amount,
+    ) -> Result<Self, IndexError> {
+        let progress = snapshot.progress(stream);
+        let mut first_ordinal = progress.ordinal(from.offset);
+        let mut start = from.shard_offset;
+        if first_ordinal <= progress.cursor.passed.messages {
+            first_ordinal = progress.cursor.passed.messages;
+            start = progress.cursor.offset;
+        }
+        let mut offsets = Vec::new();
+        if first_ordinal < progress.appended.messages {
+            offsets = snapshot.offsets_from(stream, start, limit)?;
+        }
+        Ok(Self {
+            stream,
+            progress,
+            requested: from.offset,
+            first_ordinal,
+            start,
+            offsets,
+        })
+    }
+
+    /// `returned` has the offsets of the batch, and `end` is where reading has stopped.
+    fn into_part(self, returned: &[Offset], end: Offset) -> StreamPart {
+        let progress = &self.progress;
+        let examined = &self.offsets[..self.offsets.partition_point(|offset| *offset < end)];
+        let mut messages = Vec::new();
+        for (count, offset) in (0..).zip(examined) {
+            if let Ok(index) = returned.binary_search(offset) {
+                messages.push((
+                    progress.stream_offset(self.first_ordinal + count),
+                    index as u32,
+                ));
+            }
+        }
+        let next_ordinal = self.first_ordinal + examined.len() as u64;
+        StreamPart {
+            stream: self.stream,
+            from: self.requested,
+            missed: self.first_ordinal - progress.ordinal(self.requested),
+            messages,
+            next: StreamPosition {
+                offset: progress.stream_offset(next_ordinal),
+                shard_offset: examined.last().map_or(self.start, |last| last.next()),
+            },
+            is_at_end: next_ordinal >= progress.appended.messages,
+        }
+    }
+}
+
+fn read(
+    shard: &Shard,
+    snapshot: &ObjectSnapshot,
+    request: &StreamRead,
+) -> Result<StreamBatch, IndexError> {
+    let limit = Amount {
+        messages: MAX_RESPONSE.messages.min(request.max_messages.into()),
+        bytes: MAX_RESPONSE.bytes.min(request.max_bytes.into()),
+    };
+    // With a filter, most of the candidates may be passed over.
+    let mut stream_limit = if request.topics.is_some() {
+        MAX_RESPONSE
+    } else {
+        limit
+    };
+    stream_limit.messages /= request.streams.len() as u64;
+    let mut streams = Vec::with_capacity(request.streams.len());
+    let mut offsets = Vec::new();
+    for stream in &request.streams {
+        let candidates = Candidates::find(snapshot, *stream, stream_limit)?;
+        offsets.extend_from_slice(&candidates.offsets);
+        streams.push(candidates);
+    }
+    offsets.sort_unstable();
+    offsets.dedup();
+    let (batch, returned) = load(shard, &offsets, request.topics.as_ref(), limit)?;
+    let streams = streams.into_iter();
+    let parts = streams.map(|stream| stream.into_part(&returned, batch.next));
+    Ok(StreamBatch {
+        parts: parts.collect(),
+        batch,
+    })
+}
+
+/// Reads the messages at `offsets` that match `topics`, until `limit` is reached. Returns them and
+/// their offsets. The batch's `next` is where reading has stopped.
+fn load(
+    shard: &Shard,
+    offsets: &[Offset],
+    topics: Option<&TopicFilter>,
+    limit: Amount,
+) -> Result<(MessageBatch, Vec<Offset>), IndexError> {
+    let mut batch = MessageBatchWriter::default();
+    let mut returned = Vec::new();
+    let mut examined = 0;
+    let end = shard.read_messages_while(offsets, MAX_SCANNED_BYTES, |message| {
+        let is_full = batch.count() as u64 >= limit.messages || batch.len() as u64 >= limit.bytes;
+        if is_full && !batch.is_empty() {
+            return false;
+        }
+        examined += 1;
+        if topics.is_none_or(|topics| topics.overlaps(message.topic)) {
+            let filters = LoggedFor::default();
+            batch.add(&FetchedMessage { filters, ..message });
+            returned.push(message.offset);
+        }
+        true
+    })?;
+    if examined < offsets.partition_point(|offset| *offset < end) {
+        // Retention has overtaken the read, and only a new snapshot shows what it has removed.
+        return Err(IndexError::Outdated);
+    }
+    Ok((batch.finish(end), returned))
+}
+
+fn list(
+    shard: &Shard,
+    snapshot: &ObjectSnapshot,
+    request: ListRequest,
+) -> Result<Listing, IndexError> {
+    let limit = Amount {
+        messages: u64::from(request.limit).clamp(1, MAX_RESPONSE.messages),
+        ..MAX_RESPONSE
+    };
+    let offsets = select(snapshot, request, limit)?;
+    let (batch, returned) = load(shard, &offsets, None, limit)?;
+    let mut next = None;
+    if let Some(last) = returned.last() {
+        let from = last.next();
+        let following = select(snapshot, ListRequest { from, ..request }, Amount::one(1))?;
+        next = following.first().copied();
+    }
+    let row = |offset: &Offset| snapshot.tables.pending(request.object, *offset).copied();
+    Ok(Listing {
+        batch,
+        pending: returned.iter().map(row).collect(),
+        next,
+    })
+}
+
+fn select(
+    snapshot: &ObjectSnapshot,
+    request: ListRequest,
+    limit: Amount,
+) -> Result<Vec<Offset>, IndexError> {
+    let ListRequest { object, from, .. } = request;
+    let tables = &snapshot.tables;
+    let count = limit.messages as usize;
+    if request.selection == Selection::DeadLetters {
+        return Ok(tables.dead_letters_from(object, from).take(count).collect());
+    }
+    if object == ObjectId::DELAYED {
+        let rows = tables.pending_from(object, from).take(count);
+        return Ok(rows.map(|(offset, _)| offset).collect());
+    }
+    let mut offsets: Vec<Offset> = tables.retriable_from(object, from).take(count).collect();
+    let progress = snapshot.progress(object);
+    if offsets.len() < count && progress.after_cursor().messages > 0 {
+        let from = from.max(progress.cursor.offset);
+        offsets.extend(snapshot.offsets_from(object, from, limit)?);
+    }
+    Ok(offsets)
+}

@@ -1,0 +1,28 @@
+//! The part of the object shard's state machine that records which messages each stream or queue
+//! still holds, and the requests that read them.
+//!
+//! ```text
+//! an object's messages:   done  pending  done  done  pending | held  held  held |
+//!                                                          cursor              end
+//! ```
+//!
+//! An object holds every message from its *cursor* on, and the *pending* ones before it. A stream
+//! has no pending messages, and only retention moves its cursor. All delayed messages are pending.
+//!
+//! - `rows`: an object's progress, and a pending message.
+//! - `tables`: those rows for all objects, and the commands that change them.
+//! - `requests`: reads and listings.
+
+mod requests;
+mod rows;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+pub use requests::{
+    ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, SeekError, Selection,
+    StreamBatch, StreamPart, StreamPosition, StreamRead,
+};
+pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
+pub(super) use tables::Appended;
+pub use tables::{ObjectCheckpoint, ObjectCommand, ObjectRow, ObjectTables, PendingAction};

@@ -1,0 +1,129 @@
+//! The requests that read objects. Any replica of the object shard serves them. All but
+//! [`ObjectRequest::Read`] are linearizable.
+
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use super::rows::{Amount, Pending};
+use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
+use crate::object::StreamStart;
+use crate::stored_message::MessageBatch;
+use crate::topic::filter::TopicFilter;
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ObjectRequest {
+    Seek(ObjectId, StreamStart),
+    Read(StreamRead),
+    Stats(Vec<ObjectId>),
+    List(ListRequest),
+}
+
+/// Each variant responds to the request of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ObjectResponse {
+    Seek(Result<StreamPosition, SeekError>),
+    Read(StreamBatch),
+    /// In the order of the request.
+    Stats(Vec<ObjectStats>),
+    List(Listing),
+}
+
+/// Where a reader is in a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamPosition {
+    /// That of the next message.
+    pub offset: StreamOffset,
+    /// The next message is the stream's first at or after this offset of the shard.
+    pub shard_offset: Offset,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
+pub enum SeekError {
+    #[error("offset {requested} is no longer kept; the stream starts at {first}")]
+    Removed {
+        requested: StreamOffset,
+        first: StreamOffset,
+    },
+    #[error("offset {requested} is beyond the end of the stream; its next offset is {next}")]
+    BeyondEnd {
+        requested: StreamOffset,
+        next: StreamOffset,
+    },
+}
+
+/// Reads the next messages of some streams. Its work is bounded, so a read with `topics` can return
+/// no message without having reached the end.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamRead {
+    pub streams: Vec<(ObjectId, StreamPosition)>,
+    pub topics: Option<TopicFilter>,
+    /// The core has limits of its own. One message may exceed `max_bytes`.
+    pub max_messages: u32,
+    pub max_bytes: u32,
+    /// Waits up to half a second for a message, and leaves out the streams that have none.
+    pub waits: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamBatch {
+    /// Each message once, however many streams it is in.
+    pub batch: MessageBatch,
+    pub parts: Vec<StreamPart>,
+}
+
+/// What a read has found in one stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StreamPart {
+    pub stream: ObjectId,
+    /// The offset that the request has named.
+    pub from: StreamOffset,
+    /// The number of messages from there on that retention had already removed.
+    pub missed: u64,
+    /// The offset of each message, and its index in the batch.
+    pub messages: Vec<(StreamOffset, u32)>,
+    pub next: StreamPosition,
+    /// Whether the replica has no later message.
+    pub is_at_end: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectStats {
+    /// Includes the dead letters.
+    pub held: Amount,
+    pub dead_letters: u64,
+    /// When the oldest message of a stream or queue was appended, apart from dead letters.
+    pub oldest: Option<Timestamp>,
+    /// Meaningful only for a stream.
+    pub first_offset: StreamOffset,
+    pub next_offset: StreamOffset,
+    /// The messages that the object has ever captured, lost to its size limit, and lost to its age
+    /// limit.
+    pub appended: u64,
+    pub dropped: u64,
+    pub expired: u64,
+}
+
+/// Lists the messages of a queue, or the delayed ones, in the order in which they were appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ListRequest {
+    pub object: ObjectId,
+    pub selection: Selection,
+    pub from: Offset,
+    pub limit: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Selection {
+    /// The messages that are yet to be acknowledged or published.
+    Waiting,
+    DeadLetters,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Listing {
+    pub batch: MessageBatch,
+    /// For each message of the batch, its row if it has one.
+    pub pending: Vec<Option<Pending>>,
+    /// Where the next page starts. `None` after the last.
+    pub next: Option<Offset>,
+}

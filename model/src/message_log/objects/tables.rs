@@ -1,0 +1,482 @@
+//! The progress and the pending messages of all objects.
+//!
+//! A deposed leader's command can commit after its successor's. That is safe, because no command
+//! moves a cursor back or brings back a message that is done.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use imbl::{OrdMap, OrdSet};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::requests::ObjectStats;
+use super::rows::{
+    Amount, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
+};
+use crate::ids::{Digest, ObjectId, Offset, StreamOffset, Timestamp};
+use crate::message_log::record::Record;
+use crate::object::Catalog;
+use crate::state::row_batches;
+use crate::stored_message::StoredMessage;
+use crate::table::Table;
+
+/// What a delayed message counts towards the quota, beyond its size: the memory of its row.
+const DELAYED_OVERHEAD_BYTES: u64 = 512;
+/// A restore assumes that a stream has had fewer messages than this per millisecond.
+const MAX_MESSAGES_PER_MS: u64 = 1_000;
+/// The least that a restore adds to a stream's offsets, in case the clock is behind.
+const MIN_RESTORE_JUMP: u64 = 1_000_000_000;
+
+/// Cloning takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct ObjectTables {
+    /// An object gets its row with its first message.
+    progress: Table<ProgressRows>,
+    /// Each is before its object's cursor. The remaining fields are derived from these rows.
+    pending: Table<PendingRows>,
+    by_due: OrdSet<(ObjectId, Timestamp, Offset)>,
+    /// A queue's pending messages, except for the dead letters.
+    retriable: OrdSet<(ObjectId, Offset)>,
+    totals: OrdMap<ObjectId, PendingTotals>,
+    /// What each principal's delayed messages count towards the quota, and the same by size.
+    delayed_usage: OrdMap<u64, u64>,
+    principals_by_usage: OrdSet<(u64, u64)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct PendingTotals {
+    all: Amount,
+    dead_letters: u64,
+}
+
+/// A row in a snapshot, a delta or a backup. `None` stands for a removed one.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ObjectRow {
+    Progress(ObjectId, Option<Progress>),
+    Pending(ObjectId, Offset, Option<Pending>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ObjectCommand {
+    Checkpoint(ObjectCheckpoint),
+    /// Enforces a limit: removes the listed pending messages, and moves the cursor.
+    Remove {
+        pending: Vec<Offset>,
+        cursor: ObjectCursor,
+        is_expiry: bool,
+    },
+    /// An operator's action on some of the pending messages in a range. The reply says where to
+    /// continue.
+    Resolve(PendingAction, Range<Offset>),
+    /// Removes some of the rows of a deleted object.
+    Forget,
+}
+
+/// What an object's consumers have done since its previous checkpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectCheckpoint {
+    pub cursor: ObjectCursor,
+    /// Every unacknowledged message that the cursor passes, and the pending ones that have failed.
+    pub unacked: Vec<(Offset, Pending)>,
+    /// The pending messages that have been acknowledged.
+    pub acked: Vec<Offset>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum PendingAction {
+    RetryDeadLetters,
+    PurgeDeadLetters,
+    /// Spares the messages that are due, because they may be being published.
+    CancelDelayed,
+}
+
+/// The progress of the objects that one `Append` adds to, so that each row is written once.
+#[derive(Default)]
+pub(in crate::message_log) struct Appended(BTreeMap<ObjectId, Progress>);
+
+impl ObjectTables {
+    /// The most pending messages that one command other than a checkpoint visits.
+    pub const ROWS_PER_COMMAND: usize = 4_096;
+    /// A queue with this many pending messages delivers no new ones.
+    pub const MAX_PENDING: u64 = 100_000;
+
+    pub fn is_empty(&self) -> bool {
+        self.progress.len() == 0
+    }
+
+    /// `None` if the object has never had a message.
+    pub fn progress(&self, id: ObjectId) -> Option<&Progress> {
+        self.progress.get(&id)
+    }
+
+    /// The objects that have had a message.
+    pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
+        self.progress.iter().map(|(id, _)| *id)
+    }
+
+    /// The objects whose progress differs in `later`, a modified clone.
+    pub fn changed_ids(&self, later: &Self) -> impl Iterator<Item = ObjectId> + use<> {
+        let changes = self.progress.changes_to(&later.progress);
+        changes.into_iter().map(|(id, _)| id)
+    }
+
+    pub fn pending(&self, id: ObjectId, offset: Offset) -> Option<&Pending> {
+        self.pending.get(&(id, offset))
+    }
+
+    /// In the order of their offsets.
+    pub fn pending_from(
+        &self,
+        id: ObjectId,
+        from: Offset,
+    ) -> impl Iterator<Item = (Offset, &Pending)> {
+        let rows = self.pending.range((id, from)..=(id, Offset::MAX));
+        rows.map(|((_, offset), pending)| (*offset, pending))
+    }
+
+    /// A queue's pending messages that are not dead letters, in the order of their offsets.
+    pub fn retriable_from(&self, id: ObjectId, from: Offset) -> impl Iterator<Item = Offset> {
+        let keys = self.retriable.range((id, from)..=(id, Offset::MAX));
+        keys.map(|(_, offset)| *offset)
+    }
+
+    /// In the order of their offsets.
+    pub fn dead_letters_from(&self, id: ObjectId, from: Offset) -> impl Iterator<Item = Offset> {
+        let due = Timestamp::NEVER;
+        let keys = self.by_due.range((id, due, from)..=(id, due, Offset::MAX));
+        keys.map(|(_, _, offset)| *offset)
+    }
+
+    /// The pending messages that may be attempted at `now`, the longest due first.
+    pub fn due(&self, id: ObjectId, now: Timestamp) -> impl Iterator<Item = Offset> {
+        let first = (id, Timestamp::default(), Offset::default());
+        let keys = self.by_due.range(first..=(id, now, Offset::MAX));
+        keys.map(|(_, _, offset)| *offset)
+    }
+
+    pub fn pending_count(&self, id: ObjectId) -> u64 {
+        self.totals(id).all.messages
+    }
+
+    fn totals(&self, id: ObjectId) -> PendingTotals {
+        self.totals.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Whether the object would still hold a message of its own anywhere from `first` to `last`.
+    pub fn holds_any(&self, id: ObjectId, first: Offset, last: Offset) -> bool {
+        let Some(progress) = self.progress(id) else {
+            return false;
+        };
+        if last >= progress.cursor.offset {
+            return true;
+        }
+        let next_pending = self.pending_from(id, first).next();
+        next_pending.is_some_and(|(offset, _)| offset <= last)
+    }
+
+    pub fn stats(&self, id: ObjectId) -> ObjectStats {
+        let Some(progress) = self.progress(id) else {
+            return ObjectStats::default();
+        };
+        let totals = self.totals(id);
+        let after_cursor = progress.after_cursor();
+        let first_pending = self.retriable_from(id, Offset::default()).next();
+        let oldest = match first_pending.and_then(|offset| self.pending(id, offset)) {
+            Some(pending) => Some(pending.time),
+            None => (after_cursor.messages > 0).then_some(progress.cursor.time),
+        };
+        ObjectStats {
+            held: after_cursor + totals.all,
+            dead_letters: totals.dead_letters,
+            oldest,
+            first_offset: progress.first_offset(),
+            next_offset: progress.next_offset(),
+            appended: progress.appended.messages,
+            dropped: progress.dropped,
+            expired: progress.expired,
+        }
+    }
+
+    /// What these delayed messages count towards their quota.
+    pub const fn delayed_charge(amount: Amount) -> u64 {
+        amount.bytes + amount.messages * DELAYED_OVERHEAD_BYTES
+    }
+
+    /// The charge for each principal's delayed messages, and its key. The largest comes first.
+    pub fn delayed_usage(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.principals_by_usage.iter().rev().copied()
+    }
+
+    /// Adds a message to the objects that it is logged for. Must be followed by `finish_append`.
+    #[inline]
+    pub(in crate::message_log) fn append(
+        &mut self,
+        appended: &mut Appended,
+        message: &StoredMessage<'_>,
+        offset: Offset,
+        time: Timestamp,
+    ) {
+        for id in message.filters.object_keys().filter_map(ObjectId::from_key) {
+            let bytes = message_size(message.topic, message.body);
+            let stored = || self.progress(id).cloned().unwrap_or_default();
+            let progress = appended.0.entry(id).or_insert_with(stored);
+            if progress.after_cursor().messages == 0 {
+                progress.cursor.offset = offset;
+                progress.cursor.time = time;
+            }
+            progress.appended = progress.appended + Amount::one(bytes);
+            if id != ObjectId::DELAYED {
+                continue;
+            }
+            progress.cursor.offset = offset.next();
+            progress.cursor.passed = progress.appended;
+            if let Some(record) = Record::decode(message.body)
+                && let Some(delay) = record.delay
+            {
+                let pending = Pending::new(time, bytes, record.author.principal_key(), delay.due);
+                self.set_pending(id, offset, Some(pending));
+            }
+        }
+    }
+
+    pub(in crate::message_log) fn finish_append(&mut self, appended: Appended) {
+        self.progress.extend(appended.0);
+    }
+
+    /// For [`ObjectCommand::Resolve`], returns the number of messages and where to continue.
+    pub(in crate::message_log) fn execute(
+        &mut self,
+        id: ObjectId,
+        command: &ObjectCommand,
+        time: Timestamp,
+    ) -> Option<(u32, Offset)> {
+        let mut progress = self.progress(id)?.clone();
+        match command {
+            ObjectCommand::Checkpoint(checkpoint) => self.checkpoint(id, &mut progress, checkpoint),
+            ObjectCommand::Remove {
+                pending,
+                cursor,
+                is_expiry,
+            } => {
+                let mut removed = advance(&mut progress, *cursor);
+                for offset in pending {
+                    removed += u64::from(self.set_pending(id, *offset, None).is_some());
+                }
+                if *is_expiry {
+                    progress.expired += removed;
+                } else {
+                    progress.dropped += removed;
+                }
+            }
+            ObjectCommand::Resolve(action, range) => {
+                return Some(self.resolve(id, *action, range, time));
+            }
+            ObjectCommand::Forget => {
+                self.forget(id);
+                return None;
+            }
+        }
+        self.progress.insert(id, progress);
+        None
+    }
+
+    fn checkpoint(&mut self, id: ObjectId, progress: &mut Progress, checkpoint: &ObjectCheckpoint) {
+        let previous = progress.cursor.offset;
+        advance(progress, checkpoint.cursor);
+        let passed = previous..progress.cursor.offset;
+        for (offset, pending) in &checkpoint.unacked {
+            let stored = self.pending(id, *offset);
+            let is_newer =
+                stored.is_some_and(|stored| stored.failed_attempts < pending.failed_attempts);
+            if is_newer || passed.contains(offset) {
+                self.set_pending(id, *offset, Some(*pending));
+            }
+        }
+        for offset in &checkpoint.acked {
+            self.set_pending(id, *offset, None);
+        }
+    }
+
+    fn resolve(
+        &mut self,
+        id: ObjectId,
+        action: PendingAction,
+        range: &Range<Offset>,
+        time: Timestamp,
+    ) -> (u32, Offset) {
+        let rows = self.first_rows(id, range);
+        let next = match rows.get(Self::ROWS_PER_COMMAND - 1) {
+            Some((last, _)) => last.next(),
+            None => range.end,
+        };
+        let mut count = 0;
+        for (offset, pending) in rows {
+            let replacement = match action {
+                PendingAction::RetryDeadLetters if pending.is_dead_letter() => Some(Pending {
+                    due: time,
+                    failed_attempts: 0,
+                    ..pending
+                }),
+                PendingAction::PurgeDeadLetters if pending.is_dead_letter() => None,
+                PendingAction::CancelDelayed if pending.due > time => None,
+                _ => continue,
+            };
+            self.set_pending(id, offset, replacement);
+            count += 1;
+        }
+        (count, next)
+    }
+
+    fn forget(&mut self, id: ObjectId) {
+        for (offset, _) in self.first_rows(id, &(Offset::default()..Offset::MAX)) {
+            self.set_pending(id, offset, None);
+        }
+        if self.pending_count(id) == 0 {
+            self.progress.remove(&id);
+        }
+    }
+
+    fn first_rows(&self, id: ObjectId, range: &Range<Offset>) -> Vec<(Offset, Pending)> {
+        self.pending_from(id, range.start)
+            .take_while(|(offset, _)| *offset < range.end)
+            .take(Self::ROWS_PER_COMMAND)
+            .map(|(offset, pending)| (offset, *pending))
+            .collect()
+    }
+
+    /// The only writer of `pending` and of what is derived from it. Returns the previous row.
+    fn set_pending(
+        &mut self,
+        id: ObjectId,
+        offset: Offset,
+        new: Option<Pending>,
+    ) -> Option<Pending> {
+        let old = match new {
+            Some(new) => self.pending.insert((id, offset), new),
+            None => self.pending.remove(&(id, offset)),
+        };
+        let mut totals = self.totals(id);
+        if let Some(old) = old {
+            let amount = Amount::one(old.bytes);
+            self.by_due.remove(&(id, old.due, offset));
+            totals.all = totals.all - amount;
+            totals.dead_letters -= u64::from(old.is_dead_letter());
+            if id == ObjectId::DELAYED {
+                self.update_usage(old.key, |usage| usage - Self::delayed_charge(amount));
+            } else {
+                self.retriable.remove(&(id, offset));
+            }
+        }
+        if let Some(new) = new {
+            let amount = Amount::one(new.bytes);
+            self.by_due.insert((id, new.due, offset));
+            totals.all = totals.all + amount;
+            totals.dead_letters += u64::from(new.is_dead_letter());
+            if id == ObjectId::DELAYED {
+                self.update_usage(new.key, |usage| usage + Self::delayed_charge(amount));
+            } else if !new.is_dead_letter() {
+                self.retriable.insert((id, offset));
+            }
+        }
+        if totals.all.messages == 0 {
+            self.totals.remove(&id);
+        } else {
+            self.totals.insert(id, totals);
+        }
+        old
+    }
+
+    fn update_usage(&mut self, key: u64, update: impl FnOnce(u64) -> u64) {
+        let old = self.delayed_usage.remove(&key).unwrap_or(0);
+        self.principals_by_usage.remove(&(old, key));
+        let new = update(old);
+        if new > 0 {
+            self.delayed_usage.insert(key, new);
+            self.principals_by_usage.insert((new, key));
+        }
+    }
+
+    /// All rows, in batches of the size of a snapshot's chunk.
+    pub fn row_batches(&self) -> impl Iterator<Item = Vec<ObjectRow>> + Send + Sync + use<> {
+        let to_progress = |(id, progress)| ObjectRow::Progress(id, Some(progress));
+        let to_pending = |((id, offset), pending)| ObjectRow::Pending(id, offset, Some(pending));
+        let progress = row_batches(&self.progress);
+        let progress = progress.map(move |rows| rows.into_iter().map(to_progress).collect());
+        let pending = row_batches(&self.pending);
+        let pending = pending.map(move |rows| rows.into_iter().map(to_pending).collect());
+        progress.chain(pending)
+    }
+
+    pub(in crate::message_log) fn changes_to(&self, later: &Self) -> Vec<ObjectRow> {
+        let mut rows = Vec::new();
+        for (id, progress) in self.progress.changes_to(&later.progress) {
+            rows.push(ObjectRow::Progress(id, progress));
+        }
+        for ((id, offset), pending) in self.pending.changes_to(&later.pending) {
+            rows.push(ObjectRow::Pending(id, offset, pending));
+        }
+        rows
+    }
+
+    pub fn apply_rows(&mut self, rows: Vec<ObjectRow>) {
+        for row in rows {
+            match row {
+                ObjectRow::Progress(id, Some(progress)) => _ = self.progress.insert(id, progress),
+                ObjectRow::Progress(id, None) => _ = self.progress.remove(&id),
+                ObjectRow::Pending(id, offset, pending) => {
+                    _ = self.set_pending(id, offset, pending)
+                }
+            }
+        }
+    }
+
+    /// Adapts the rows to the `catalog` with which they are restored at `time`. Readers may have
+    /// seen messages that the copy lacks, so each stream continues beyond the offsets that those
+    /// can have had, also in an earlier restore from the same copy.
+    pub fn rebuild(&mut self, catalog: &Catalog, time: Timestamp) {
+        let unknown: Vec<ObjectId> = self.ids().filter(|id| !catalog.contains(*id)).collect();
+        for id in unknown {
+            while self.progress.contains(&id) {
+                self.forget(id);
+            }
+        }
+        for object in catalog.iter() {
+            let mut progress = self.progress(object.id).cloned().unwrap_or_default();
+            let age_ms = time.millis_since(object.created);
+            let jump = age_ms.saturating_mul(MAX_MESSAGES_PER_MS);
+            let base = progress.next_offset().get().max(jump);
+            let next = StreamOffset::new(base.saturating_add(MIN_RESTORE_JUMP));
+            progress.jumps.push((progress.appended.messages, next));
+            self.progress.insert(object.id, progress);
+        }
+    }
+
+    pub(in crate::message_log) fn digest(&self) -> Digest {
+        self.progress.digest().with(self.pending.digest())
+    }
+
+    pub(in crate::message_log) fn validate(&self) {
+        self.progress.validate();
+        self.pending.validate();
+        assert_eq!(self.by_due.len(), self.pending.len());
+        for ((id, offset), _) in self.pending.iter() {
+            let cursor = self.progress(*id).map(|progress| progress.cursor.offset);
+            assert!(
+                Some(*offset) < cursor,
+                "pending message {offset} is not before its cursor"
+            );
+        }
+    }
+}
+
+/// Moves the cursor forwards, unless that would pass no message or more than there are. Returns the
+/// number of messages passed.
+fn advance(progress: &mut Progress, cursor: ObjectCursor) -> u64 {
+    let passed = (cursor.passed - progress.cursor.passed).messages;
+    let is_valid = (1..=progress.after_cursor().messages).contains(&passed);
+    if !is_valid || cursor.offset <= progress.cursor.offset {
+        return 0;
+    }
+    progress.cursor = cursor;
+    passed
+}

@@ -1,0 +1,348 @@
+//! The objects in the view, and the commands that change them.
+
+use std::sync::{Arc, OnceLock};
+
+use imbl::OrdMap;
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
+use crate::digest::RowHasher;
+use crate::ids::{Digest, ObjectId, Timestamp};
+use crate::table::{Row, Schema, SingleRow, Table};
+use crate::topic::index::FilterIndex;
+
+pub const MAX_OBJECTS: usize = 10_000;
+
+/// Cloning takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    pub(crate) objects: Table<Objects>,
+    /// Has no row for a default status.
+    pub(crate) statuses: Table<Statuses>,
+    pub(crate) last_id: SingleRow<ObjectId>,
+    by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
+    /// Built by the first match after a change of `objects`.
+    by_topic: Arc<OnceLock<FilterIndex<Vec<ObjectId>>>>,
+}
+
+/// What every node must know about an object's messages. The object shard's leader reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectStatus {
+    pub fill: Fill,
+    /// A limit has recently removed unacknowledged messages of a queue, or those of a stream before
+    /// their maximum age.
+    pub is_dropping: bool,
+    /// The oldest unacknowledged message has reached the queue's alarm age.
+    pub is_lagging: bool,
+    pub has_dead_letters: bool,
+    /// Only for the delayed messages: some are stored, so one node must wait for them.
+    pub needs_publisher: bool,
+    /// Only for the delayed messages: the keys of the principals that have used up their share of
+    /// the quota, in ascending order.
+    pub refused_principals: Vec<u64>,
+}
+
+/// Which messages an object still accepts.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize,
+)]
+pub enum Fill {
+    #[default]
+    HasRoom,
+    /// Only wills and client events, which cannot be refused.
+    Full,
+    /// None.
+    Overfull,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum CatalogCommand {
+    Create {
+        name: ObjectName,
+        spec: ObjectSpec,
+    },
+    /// Rejected unless the object still has the `expected` settings.
+    Update {
+        id: ObjectId,
+        expected: ObjectSpec,
+        spec: ObjectSpec,
+    },
+    Delete {
+        id: ObjectId,
+    },
+    SetStatus {
+        id: ObjectId,
+        status: ObjectStatus,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
+pub enum CatalogRejection {
+    #[error("a {0} named `{1}` exists already")]
+    Exists(ObjectKind, ObjectName),
+    #[error("the stream or queue has been deleted")]
+    Deleted,
+    #[error("the settings have been changed meanwhile; try again")]
+    Changed,
+    #[error("whether a queue is ordered cannot be changed; create another queue")]
+    FixedSetting,
+    #[error("a cluster can have at most {MAX_OBJECTS} streams and queues")]
+    TooMany,
+    #[error(transparent)]
+    Invalid(#[from] InvalidSpec),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum CatalogChange {
+    ObjectSet(Object),
+    ObjectRemoved(ObjectId),
+    StatusSet(ObjectId, ObjectStatus),
+}
+
+static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
+    fill: Fill::HasRoom,
+    is_dropping: false,
+    is_lagging: false,
+    has_dead_letters: false,
+    needs_publisher: false,
+    refused_principals: Vec::new(),
+};
+
+impl Catalog {
+    pub fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, id: ObjectId) -> Option<&Object> {
+        self.objects.get(&id)
+    }
+
+    pub fn find(&self, kind: ObjectKind, name: &ObjectName) -> Option<&Object> {
+        let id = self.by_name.get(&(kind, name.clone()))?;
+        self.get(*id)
+    }
+
+    /// In the order of their IDs.
+    pub fn iter(&self) -> impl Iterator<Item = &Object> {
+        self.objects.iter().map(|(_, object)| object)
+    }
+
+    pub fn status(&self, id: ObjectId) -> &ObjectStatus {
+        self.statuses.get(&id).unwrap_or(&DEFAULT_STATUS)
+    }
+
+    /// The statuses that differ from the default.
+    pub fn statuses(&self) -> impl Iterator<Item = (ObjectId, &ObjectStatus)> {
+        self.statuses.iter().map(|(id, status)| (*id, status))
+    }
+
+    /// `None` unless the object exists and can have consumers.
+    pub fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
+        if id == ObjectId::DELAYED {
+            return Some(DeliveryPolicy::DELAYED);
+        }
+        self.get(id)?.spec.policy()
+    }
+
+    pub fn contains(&self, id: ObjectId) -> bool {
+        id == ObjectId::DELAYED || self.objects.contains(&id)
+    }
+
+    /// False for an object that is newer than this copy of the catalog.
+    pub fn is_deleted(&self, id: ObjectId) -> bool {
+        id <= self.last_id() && !self.contains(id)
+    }
+
+    fn last_id(&self) -> ObjectId {
+        self.last_id.get().copied().unwrap_or(ObjectId::DELAYED)
+    }
+
+    /// Replaces `matching` with the objects that capture `topic`, in ascending order.
+    #[inline]
+    pub fn find_matching(&self, topic: &str, matching: &mut Vec<ObjectId>) {
+        matching.clear();
+        if self.is_empty() {
+            return;
+        }
+        let index = self.by_topic.get_or_init(|| self.index_topics());
+        index.for_each_match(topic, |ids| matching.extend(ids));
+        matching.sort_unstable();
+        matching.dedup();
+    }
+
+    fn index_topics(&self) -> FilterIndex<Vec<ObjectId>> {
+        // Only operators choose these filters, so the seed need not be secret.
+        let mut index = FilterIndex::new(0);
+        for object in self.iter() {
+            for topic in &object.spec.topics {
+                let ids = index.get_or_insert_filter_with(topic, Vec::new);
+                ids.push(object.id);
+            }
+        }
+        index
+    }
+
+    /// Returns the change that `command` makes at `time`.
+    pub(crate) fn decide(
+        &self,
+        command: CatalogCommand,
+        time: Timestamp,
+    ) -> Result<CatalogChange, CatalogRejection> {
+        match command {
+            CatalogCommand::Create { name, spec } => {
+                spec.check()?;
+                if self.find(spec.kind(), &name).is_some() {
+                    return Err(CatalogRejection::Exists(spec.kind(), name));
+                }
+                if self.len() >= MAX_OBJECTS {
+                    return Err(CatalogRejection::TooMany);
+                }
+                Ok(CatalogChange::ObjectSet(Object {
+                    id: ObjectId::new(self.last_id().get() + 1),
+                    name,
+                    created: time,
+                    spec,
+                }))
+            }
+            CatalogCommand::Update { id, expected, spec } => {
+                spec.check()?;
+                let object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
+                if object.spec != expected {
+                    return Err(CatalogRejection::Changed);
+                }
+                let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
+                if order(&spec) != order(&expected) {
+                    return Err(CatalogRejection::FixedSetting);
+                }
+                Ok(CatalogChange::ObjectSet(Object { spec, ..object }))
+            }
+            CatalogCommand::Delete { id } => {
+                self.get(id).ok_or(CatalogRejection::Deleted)?;
+                Ok(CatalogChange::ObjectRemoved(id))
+            }
+            CatalogCommand::SetStatus { id, status } if self.contains(id) => {
+                Ok(CatalogChange::StatusSet(id, status))
+            }
+            CatalogCommand::SetStatus { .. } => Err(CatalogRejection::Deleted),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: CatalogChange) {
+        match change {
+            CatalogChange::ObjectSet(object) => {
+                self.last_id.set(Some(self.last_id().max(object.id)));
+                let name = (object.spec.kind(), object.name.clone());
+                self.by_name.insert(name, object.id);
+                self.objects.insert(object.id, object);
+                self.by_topic = Arc::default();
+            }
+            CatalogChange::ObjectRemoved(id) => {
+                if let Some(object) = self.objects.remove(&id) {
+                    self.by_name.remove(&(object.spec.kind(), object.name));
+                }
+                self.statuses.remove(&id);
+                self.by_topic = Arc::default();
+            }
+            CatalogChange::StatusSet(id, status) => {
+                if status == DEFAULT_STATUS {
+                    self.statuses.remove(&id);
+                } else {
+                    self.statuses.insert(id, status);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn restore(&mut self, rows: Vec<(ObjectId, Object)>) {
+        for (_, object) in rows {
+            self.apply(CatalogChange::ObjectSet(object));
+        }
+    }
+
+    /// Changes with the objects' names and settings, but not with their statuses.
+    pub fn definitions_digest(&self) -> Digest {
+        self.objects.digest()
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        self.objects
+            .digest()
+            .with(self.statuses.digest())
+            .with(self.last_id.digest())
+    }
+
+    pub(crate) fn validate(&self) {
+        self.objects.validate();
+        self.statuses.validate();
+        assert_eq!(self.by_name.len(), self.objects.len());
+    }
+}
+
+impl CatalogCommand {
+    /// An upper bound on the encoded size.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        let contents = match self {
+            Self::Create { spec, .. } => spec.encoded_bytes(),
+            Self::Update { expected, spec, .. } => expected.encoded_bytes() + spec.encoded_bytes(),
+            Self::Delete { .. } => 0,
+            Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
+        };
+        512 + contents
+    }
+}
+
+pub(crate) struct Objects;
+
+pub(crate) struct Statuses;
+
+impl Schema for Objects {
+    const TAG: u8 = 90;
+    type Key = ObjectId;
+    type Value = Object;
+
+    fn hash(id: &ObjectId, object: &Object, hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+        hasher.write_str(object.name.as_str());
+        hasher.write_u64(object.created.get());
+        object.spec.hash(hasher);
+    }
+
+    fn row_bytes(_: &ObjectId, object: &Object) -> usize {
+        object.spec.encoded_bytes()
+    }
+}
+
+impl Schema for Statuses {
+    const TAG: u8 = 91;
+    type Key = ObjectId;
+    type Value = ObjectStatus;
+
+    fn hash(id: &ObjectId, status: &ObjectStatus, hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+        hasher.write_u64(status.fill as u64);
+        hasher.write_u64(u64::from(status.is_dropping));
+        hasher.write_u64(u64::from(status.is_lagging));
+        hasher.write_u64(u64::from(status.has_dead_letters));
+        hasher.write_u64(u64::from(status.needs_publisher));
+        for key in &status.refused_principals {
+            hasher.write_u64(*key);
+        }
+    }
+
+    fn row_bytes(_: &ObjectId, status: &ObjectStatus) -> usize {
+        32 + 8 * status.refused_principals.len()
+    }
+}
+
+impl Row for ObjectId {
+    const TAG: u8 = 92;
+
+    fn hash(&self, hasher: &mut RowHasher) {
+        hasher.write_u64(self.get());
+    }
+}

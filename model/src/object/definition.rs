@@ -1,0 +1,266 @@
+//! The name and settings of a stream or queue.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::digest::RowHasher;
+use crate::ids::{ObjectId, Timestamp};
+use crate::text::Text;
+use crate::topic::filter::TopicFilter;
+use crate::topic::reserved::{OBJECT_KEY_PREFIX, reserved_prefix};
+use crate::validated_text::validated_text;
+
+const MAX_NAME_BYTES: usize = 128;
+const MAX_TOPICS: usize = 64;
+const MAX_TOPIC_BYTES: usize = 4_096;
+const MIN_SIZE_LIMIT: u64 = 1_000;
+const MIN_ACK_TIMEOUT_MS: u64 = 100;
+const SECOND_MS: u64 = 1_000;
+const DAY_MS: u64 = 24 * 3_600 * SECOND_MS;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
+#[rkyv(bytecheck(verify))]
+pub struct ObjectName(#[rkyv(with = Text)] Arc<str>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a name has 1 to {MAX_NAME_BYTES} letters, digits, `_`, `-` or `.`, and no leading `.`")]
+pub struct InvalidName;
+
+fn check_name(name: &str) -> Result<(), InvalidName> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    let has_valid_length = (1..=MAX_NAME_BYTES).contains(&name.len());
+    if has_valid_length && !name.starts_with('.') && name.bytes().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(InvalidName)
+    }
+}
+
+validated_text!(ObjectName, ArchivedObjectName, check_name, InvalidName);
+
+/// Each kind has its own names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum ObjectKind {
+    Stream,
+    Queue,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Object {
+    pub id: ObjectId,
+    pub name: ObjectName,
+    pub created: Timestamp,
+    pub spec: ObjectSpec,
+}
+
+/// The settings that an operator chooses.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectSpec {
+    /// The object captures each message that matches any of these, once.
+    pub topics: Vec<TopicFilter>,
+    /// Limits the topics and records of its messages, including dead letters.
+    pub max_bytes: u64,
+    pub max_age_ms: Option<u64>,
+    pub overflow: Overflow,
+    pub mode: Mode,
+}
+
+/// What happens once an object has reached `max_bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Overflow {
+    DropOldest,
+    /// The publishes that match the object are refused.
+    Refuse,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Mode {
+    Stream,
+    Queue(DeliveryPolicy),
+}
+
+/// How an object's messages are given to its consumers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DeliveryPolicy {
+    /// A message waits until its publisher's previous one is acknowledged or a dead letter.
+    pub is_ordered: bool,
+    pub ack_timeout_ms: u64,
+    /// A message becomes a dead letter when this many attempts have failed.
+    pub max_attempts: u32,
+    /// The wait after the first failed attempt. It doubles with each further one.
+    pub backoff_ms: u64,
+    pub max_backoff_ms: u64,
+    /// An alarm is raised once a message has been unacknowledged for this long.
+    pub alarm_age_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
+pub enum InvalidSpec {
+    #[error("give 1 to {MAX_TOPICS} topic filters, of at most {MAX_TOPIC_BYTES} bytes together")]
+    Topics,
+    #[error("no message is published to `{0}`; give an ordinary topic filter")]
+    ReservedTopic(TopicFilter),
+    #[error("the size limit must be at least 1KB")]
+    MaxBytes,
+    #[error("an age must be at least 1s")]
+    Age,
+    #[error("the acknowledgement timeout must be between {MIN_ACK_TIMEOUT_MS}ms and 24h")]
+    AckTimeout,
+    #[error("the limit on attempts must be at least 1")]
+    MaxAttempts,
+    #[error("the backoff must not exceed the maximum backoff, nor that 24h")]
+    Backoff,
+}
+
+impl fmt::Display for ObjectKind {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Stream => "stream",
+            Self::Queue => "queue",
+        })
+    }
+}
+
+impl ObjectId {
+    /// The built-in object that holds the delayed messages.
+    pub const DELAYED: Self = Self::new(0);
+
+    /// The filter that the object's messages are logged for, and the name of its consumer group. No
+    /// client can subscribe to it.
+    pub fn key(self) -> TopicFilter {
+        let key = TopicFilter::new(format!("{OBJECT_KEY_PREFIX}{self}"));
+        key.unwrap_or_else(|error| panic!("the key of object {self} is invalid: {error}"))
+    }
+
+    pub fn from_key(key: &str) -> Option<Self> {
+        let number = key.strip_prefix(OBJECT_KEY_PREFIX)?;
+        number.parse().ok().map(Self::new)
+    }
+}
+
+impl ObjectSpec {
+    /// The default settings. A queue loses nothing by default.
+    pub const fn new(kind: ObjectKind, topics: Vec<TopicFilter>) -> Self {
+        let max_bytes = 1 << 30;
+        match kind {
+            ObjectKind::Stream => Self {
+                topics,
+                max_bytes,
+                max_age_ms: Some(7 * DAY_MS),
+                overflow: Overflow::DropOldest,
+                mode: Mode::Stream,
+            },
+            ObjectKind::Queue => Self {
+                topics,
+                max_bytes,
+                max_age_ms: None,
+                overflow: Overflow::Refuse,
+                mode: Mode::Queue(DeliveryPolicy::DEFAULT),
+            },
+        }
+    }
+
+    pub const fn kind(&self) -> ObjectKind {
+        match self.mode {
+            Mode::Stream => ObjectKind::Stream,
+            Mode::Queue(_) => ObjectKind::Queue,
+        }
+    }
+
+    /// `None` for a stream.
+    pub const fn policy(&self) -> Option<DeliveryPolicy> {
+        match self.mode {
+            Mode::Stream => None,
+            Mode::Queue(policy) => Some(policy),
+        }
+    }
+
+    pub fn check(&self) -> Result<(), InvalidSpec> {
+        if !(1..=MAX_TOPICS).contains(&self.topics.len()) || self.topic_bytes() > MAX_TOPIC_BYTES {
+            return Err(InvalidSpec::Topics);
+        }
+        for topic in &self.topics {
+            if topic.share_group().is_some() || reserved_prefix(topic.as_str()).is_some() {
+                return Err(InvalidSpec::ReservedTopic(topic.clone()));
+            }
+        }
+        if self.max_bytes < MIN_SIZE_LIMIT {
+            return Err(InvalidSpec::MaxBytes);
+        }
+        check_age(self.max_age_ms)?;
+        self.policy().map_or(Ok(()), DeliveryPolicy::check)
+    }
+
+    fn topic_bytes(&self) -> usize {
+        self.topics.iter().map(|topic| topic.as_str().len()).sum()
+    }
+
+    /// An upper bound on the encoded size, together with a name.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        256 + MAX_NAME_BYTES + 16 * self.topics.len() + self.topic_bytes()
+    }
+
+    pub(super) fn hash(&self, hasher: &mut RowHasher) {
+        hasher.write_u64(self.topics.len() as u64);
+        for topic in &self.topics {
+            hasher.write_str(topic.as_str());
+        }
+        hasher.write_u64(self.max_bytes);
+        hasher.write_option(self.max_age_ms);
+        hasher.write_u64(self.overflow as u64);
+        if let Some(policy) = self.policy() {
+            hasher.write_u64(u64::from(policy.is_ordered));
+            hasher.write_u64(policy.ack_timeout_ms);
+            hasher.write_u64(u64::from(policy.max_attempts));
+            hasher.write_u64(policy.backoff_ms);
+            hasher.write_u64(policy.max_backoff_ms);
+            hasher.write_option(policy.alarm_age_ms);
+        }
+    }
+}
+
+const fn check_age(age_ms: Option<u64>) -> Result<(), InvalidSpec> {
+    match age_ms {
+        Some(..SECOND_MS) => Err(InvalidSpec::Age),
+        _ => Ok(()),
+    }
+}
+
+impl DeliveryPolicy {
+    pub const DEFAULT: Self = Self {
+        is_ordered: false,
+        ack_timeout_ms: 30 * SECOND_MS,
+        max_attempts: 10,
+        backoff_ms: SECOND_MS,
+        max_backoff_ms: 60 * SECOND_MS,
+        alarm_age_ms: Some(900 * SECOND_MS),
+    };
+
+    /// A delayed message that is refused when it is due is tried again until it is cancelled.
+    pub const DELAYED: Self = Self {
+        max_attempts: u32::MAX,
+        ..Self::DEFAULT
+    };
+
+    pub fn backoff_ms_after(self, failed_attempts: u32) -> u64 {
+        let factor = 2_u64.saturating_pow(failed_attempts.saturating_sub(1));
+        self.max_backoff_ms
+            .min(self.backoff_ms.saturating_mul(factor))
+    }
+
+    fn check(self) -> Result<(), InvalidSpec> {
+        if !(MIN_ACK_TIMEOUT_MS..=DAY_MS).contains(&self.ack_timeout_ms) {
+            return Err(InvalidSpec::AckTimeout);
+        }
+        if self.max_attempts == 0 {
+            return Err(InvalidSpec::MaxAttempts);
+        }
+        if !(self.backoff_ms..=DAY_MS).contains(&self.max_backoff_ms) {
+            return Err(InvalidSpec::Backoff);
+        }
+        check_age(self.alarm_age_ms)
+    }
+}

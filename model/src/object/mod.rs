@@ -1,0 +1,22 @@
+//! *Objects*: the streams and queues that operators create. The delayed messages belong to one
+//! more, which is built in.
+//!
+//! This module defines them. Their messages and progress are in the object shard of the message
+//! log. See `docs/design/streams-and-queues.md`.
+//!
+//! - `definition`: names and settings.
+//! - `catalog`: the objects in the view, and the commands that change them.
+//! - `syntax`: the topics with which MQTT clients use them.
+
+pub(crate) mod catalog;
+mod definition;
+mod syntax;
+
+pub use catalog::{
+    Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_OBJECTS, ObjectStatus,
+};
+pub use definition::{
+    DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind, ObjectName, ObjectSpec,
+    Overflow,
+};
+pub use syntax::{DelayedTopic, ObjectFilter, StreamStart, SyntaxError};
