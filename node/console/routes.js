@@ -7,6 +7,7 @@ import { clientPage } from './pages/client.js';
 import { clientsPage } from './pages/clients.js';
 import { clusterPage } from './pages/cluster.js';
 import { configPage } from './pages/config.js';
+import { delayedPage } from './pages/delayed.js';
 import { disconnectsPage } from './pages/disconnects.js';
 import { groupsPage } from './pages/groups.js';
 import { historyPage } from './pages/history.js';
@@ -16,11 +17,15 @@ import { operationsPage } from './pages/operations.js';
 import { operatorsPage } from './pages/operators.js';
 import { overviewPage } from './pages/overview.js';
 import { publishPage } from './pages/publish.js';
+import { queuePage } from './pages/queue.js';
+import { queuesPage } from './pages/queues.js';
 import { retainedPage } from './pages/retained.js';
 import { routesPage } from './pages/routes.js';
 import { rulesPage } from './pages/rules.js';
 import { sessionsPage } from './pages/sessions.js';
 import { shardsPage } from './pages/shards.js';
+import { streamPage } from './pages/stream.js';
+import { streamsPage } from './pages/streams.js';
 import { subscribersPage } from './pages/subscribers.js';
 import { tokensPage } from './pages/tokens.js';
 import { tracePage } from './pages/trace.js';
@@ -73,6 +78,14 @@ export const NAVIGATION = [
     ],
   },
   {
+    title: 'Streams and queues',
+    routes: [
+      { path: '/streams', title: 'Streams', icon: 'layers', page: streamsPage },
+      { path: '/queues', title: 'Queues', icon: 'queue', page: queuesPage },
+      { path: '/delayed', title: 'Delayed messages', icon: 'timer', page: delayedPage },
+    ],
+  },
+  {
     title: 'Access',
     routes: [
       { path: '/users', title: 'Users', icon: 'user', page: usersPage },
@@ -99,6 +112,14 @@ const listed = (path) => LISTED.find((route) => route.path === path);
 const DETAILS = [
   { path: '/node', title: 'Node', parent: listed('/cluster'), subject: 'name', page: nodePage },
   { path: '/client', title: 'Client', parent: listed('/clients'), subject: 'id', page: clientPage },
+  {
+    path: '/stream',
+    title: 'Stream',
+    parent: listed('/streams'),
+    subject: 'name',
+    page: streamPage,
+  },
+  { path: '/queue', title: 'Queue', parent: listed('/queues'), subject: 'name', page: queuePage },
 ];
 
 /** @returns {Route} */

@@ -19,7 +19,7 @@ const PAGES = {
   },
   Topology: row('Nodes', 'Leader'),
   Operations: row('Releases', 'core1@'),
-  'Message log': row('Shards', 'Available', 'Leader'),
+  'Message log': row('Shards', 'Streams, queues', 'Available', 'Leader'),
   'Membership history': row('Membership history', 'core2@127.0.0.1 joined'),
   'Join tokens': row('Join tokens', 'core2@'),
   Clients: row('Clients', 'austin-meter-01'),
@@ -32,6 +32,9 @@ const PAGES = {
     await tab.submit(tab.main, { Topic: 'sites/berlin/meter/01/telemetry' }, 'Find');
     await tab.seesRow('Subscribers', 'billing');
   },
+  Streams: row('Streams', 'archive'),
+  Queues: row('Queues', 'reports'),
+  'Delayed messages': row('Delayed messages', 'reports/weekly'),
   // A user would lock the demo's anonymous devices out, so this page is empty.
   Users: (tab) => tab.sees('No users'),
   async Rules(tab) {
@@ -60,6 +63,11 @@ const { cluster, test } = suite({
   async prepare(cluster) {
     await cluster.post('bans', { subject: 'client:truck-99', reason: 'Stolen', ttl_s: 3600 });
     await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
+    await cluster.post('streams', { name: 'archive', topics: ['reports/#'] });
+    await cluster.post('queues', { name: 'reports', topics: ['reports/#'] });
+    for (const topic of ['reports/daily', '$delayed/3600/reports/weekly']) {
+      await cluster.post('publish', { topic, payload: '{}', qos: 1 });
+    }
   },
 });
 
@@ -109,6 +117,22 @@ test('page: a client', async (tab) => {
   await tab.logIn();
   await tab.page.goto(`${cluster.url}/#/client?id=billing`);
   await tab.seesRow('In-flight and queued messages', 'Awaiting PUBACK');
+  await checkLayout(tab);
+});
+
+test('page: a stream', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Streams');
+  await tab.follow('archive');
+  await tab.seesRow('Messages', 'reports/daily');
+  await checkLayout(tab);
+});
+
+test('page: a queue', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Queues');
+  await tab.follow('reports');
+  await tab.seesRow('Waiting messages', 'reports/daily');
   await checkLayout(tab);
 });
 

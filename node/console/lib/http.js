@@ -28,7 +28,7 @@ export function sawStaleResponse() {
 export async function request(method, path, { key, query, body, signal } = {}) {
   const headers = {};
   if (key) headers.Authorization = `Bearer ${key}`;
-  if (method === 'POST') headers['Content-Type'] = 'application/json';
+  if (['POST', 'PATCH'].includes(method)) headers['Content-Type'] = 'application/json';
   const timeout = AbortSignal.timeout(method === 'GET' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS);
 
   let response, text;

@@ -93,5 +93,6 @@ async function authenticated(method, path, options) {
 export const api = {
   get: (path, query, signal) => authenticated('GET', path, { query, signal }),
   post: (path, body, signal) => authenticated('POST', path, { body, signal }),
+  patch: (path, body) => authenticated('PATCH', path, { body }),
   delete: (path, query) => authenticated('DELETE', path, { query }),
 };

@@ -91,6 +91,9 @@ export function filterBar(fields, onchange) {
  * @param {HTMLElement[]} [spec.filters]
  * @param {number} [spec.limit]
  * @param {(response: *) => *} [spec.above] Content to show above the table.
+ * @param {(response: *) => [string, *?]} [spec.explainEmpty] Replaces `empty`, even with filters.
+ * @param {(response: *) => string} [spec.extent] Replaces the total in the footer.
+ * @param {number} [spec.intervalMs]
  */
 export function list(signal, spec) {
   const { path, items, filters = [], limit = PAGE_SIZE, above } = spec;
@@ -98,10 +101,12 @@ export function list(signal, spec) {
   const names = filters.map((filter) => filter.querySelector('[name]').name);
   let earlierCursors = [];
 
-  const resource = new Resource(signal, (request) => {
+  const resource = new Resource(signal, loadPage, spec.intervalMs);
+
+  function loadPage(request) {
     const query = Object.fromEntries([...names, 'from'].map((name) => [name, param(name)]));
     return load(items && { ...query, limit }, request);
-  });
+  }
 
   function showPage(from, earlier) {
     earlierCursors = earlier;
@@ -109,7 +114,9 @@ export function list(signal, spec) {
     resource.requery();
   }
 
-  function pager(shown, { total = shown, next }) {
+  function pager(shown, response) {
+    const { total = shown, next } = response;
+    const extent = spec.extent?.(response) ?? `${count(total)} in total`;
     const from = param('from');
     const step = (label, isPossible, go) => {
       const onclick = () => isPossible && !resource.isOutdated && go();
@@ -119,7 +126,7 @@ export function list(signal, spec) {
     const forward = () => showPage(next, [...earlierCursors, from]);
     const steps = [step('Previous', from, back), step('Next', next, forward)];
     return tableFooter(
-      h('span', `${count(shown)} shown · ${count(total)} in total`),
+      h('span', `${count(shown)} shown · ${extent}`),
       (from || next) && h('nav.buttons', { 'aria-label': 'Pages' }, steps),
     );
   }
@@ -130,8 +137,8 @@ export function list(signal, spec) {
     const empty = isFiltered ? ['No matches', 'Try other search terms.', 'search'] : spec.empty;
     return [
       above?.(response),
-      table({ ...spec, empty }, rows),
-      (rows.length > 0 || param('from')) && pager(rows.length, response),
+      table({ ...spec, empty: spec.explainEmpty?.(response) ?? empty }, rows),
+      (rows.length > 0 || param('from') || response.next) && pager(rows.length, response),
     ];
   }
 

@@ -153,6 +153,13 @@ function topicCheck(resource) {
 async function checkTopic({ id, user, session, stored, subscriptions }, topic) {
   const match = subscriptions.find(({ filter }) => matchesTopic(filter, topic));
   if (!match) {
+    if (subscriptions.some(({ filter }) => /^\$(stream|queue)\//.test(filter))) {
+      return notice(
+        'info',
+        'No ordinary subscription matches',
+        'It may still receive this topic through a stream or queue.',
+      );
+    }
     const isPartial = (session ?? stored)?.subscriptions > subscriptions.length;
     return isPartial
       ? notice(

@@ -5,6 +5,7 @@ import { h } from '../lib/dom.js';
 import { segmented } from '../lib/form.js';
 import { bytes, capitalise, compact, count, milliseconds, plural } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
+import { objectAlarmLinks } from '../lib/objects.js';
 import { Resource, live } from '../lib/resource.js';
 import { param, setParams } from '../lib/router.js';
 import { api } from '../lib/session.js';
@@ -139,7 +140,7 @@ function healthSummary(cluster) {
 
 function alarmList(alarms) {
   if (alarms.length === 0) return h('p.all-clear', icon('good'), 'No active alarms');
-  return alarms.map(({ severity, summary, action, node }) => {
+  return alarms.map(({ name, severity, summary, action, node }) => {
     const tone = severity === 'critical' ? 'bad' : 'warn';
     const title = [`${capitalise(severity)}: `, prose(summary)];
     return notice(
@@ -147,6 +148,7 @@ function alarmList(alarms) {
       title,
       prose(action),
       node && [' ', link('/node', { name: node }, 'Show node')],
+      objectAlarmLinks(name, summary).map((element) => [' ', element]),
     );
   });
 }

@@ -51,6 +51,7 @@ function publishForm() {
     buttons: submitButton('Publish', { iconName: 'send', admin: true }),
     async submit(message) {
       const result = await api.post('publish', { ...message, qos: Number(message.qos) });
+      if (message.topic.startsWith('$delayed/')) return toast('Message scheduled');
       toast('Message published', !result.has_subscribers && 'No MQTT client is subscribed to it.');
     },
   });

@@ -1,9 +1,9 @@
-import { errorNotice, facts, inline, mono, muted, relativeTime } from '../lib/components.js';
+import { errorNotice, mono, muted } from '../lib/components.js';
 import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { button, field, removeButton } from '../lib/form.js';
 import { bytes, plural } from '../lib/format.js';
-import { userName } from '../lib/mqtt.js';
+import { messageFacts } from '../lib/messages.js';
 import { payloadPreview, payloadViewer } from '../lib/payload.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
@@ -45,24 +45,6 @@ function showMessage(topic) {
     (message) => content.replaceChildren(messageFacts(message), payloadViewer(message.payload)),
     (error) => content.replaceChildren(errorNotice(error)),
   );
-}
-
-function messageFacts({ topic, qos, payload, user, expires, properties }) {
-  const optional = (label, value) => value && [label, mono(value)];
-  const userProperties = properties.user_properties
-    .slice(0, 20)
-    .map(({ name, value }) => `${name}=${value}`);
-  return facts([
-    ['Topic', mono(topic)],
-    ['QoS', qos],
-    ['Size', bytes(payload.size)],
-    ['Published by', userName(user)],
-    ['Expires', relativeTime(expires, 'Never')],
-    optional('Content type', properties.content_type),
-    optional('Response topic', properties.response_topic),
-    optional('Correlation data', properties.correlation_data),
-    userProperties.length > 0 && ['User properties', inline(userProperties.map(mono))],
-  ]);
 }
 
 function deleteMessage(topic) {

@@ -8,7 +8,7 @@ import { column, countColumn, table } from '../lib/table.js';
 export function shardsPage(signal) {
   return {
     description:
-      'Stores messages for persistent sessions and shared groups. Each shard is a Raft group.',
+      'Stores messages for persistent sessions, shared groups, streams and queues. Each shard is a Raft group.',
     content: h('div.card', live(topology, signal, shardTable)),
   };
 }
@@ -24,6 +24,9 @@ function shardTable({ shards, nodes }) {
     });
   const columns = [
     column('Shard', (shard) => h('strong', shard.shard)),
+    column('Stores', (shard) =>
+      shard.stores_objects ? 'Streams, queues, delayed' : 'Sessions, groups',
+    ),
     column('State', (shard) =>
       shard.leader ? badge('Available', 'good') : badge('No leader', 'bad'),
     ),

@@ -1,0 +1,62 @@
+/** Stored messages: the columns of their tables, and their details. */
+
+import {
+  absoluteTime,
+  clientLink,
+  facts,
+  inline,
+  mono,
+  muted,
+  prose,
+  relativeTime,
+} from './components.js';
+import { openDialog } from './dialog.js';
+import { h } from './dom.js';
+import { button } from './form.js';
+import { bytes } from './format.js';
+import { userName } from './mqtt.js';
+import { payloadPreview, payloadViewer } from './payload.js';
+import { column } from './table.js';
+
+export const CONTENT_COLUMNS = [
+  column('Topic', (message) => mono(message.topic)),
+  column('Payload', (message) => muted(payloadPreview(message.payload))),
+];
+
+/** Opens a message of a stream or queue, or a delayed one. */
+export function viewButton(message) {
+  const content = () =>
+    h('div.stack', messageFacts(message, storageFacts(message)), payloadViewer(message.payload));
+  const open = () => openDialog(`Message ${message.id ?? message.offset}`, content, { wide: true });
+  return button('View', open, { kind: 'quiet' });
+}
+
+function storageFacts({ client, time, retain, due, attempts, reason }) {
+  return [
+    client && ['Client', clientLink(client)],
+    retain && ['Retain', 'Yes'],
+    ['Stored', absoluteTime(time)],
+    due && ['Due', absoluteTime(due)],
+    attempts > 0 && ['Failed attempts', attempts],
+    reason && ['Last failure', prose(reason)],
+  ];
+}
+
+export function messageFacts({ topic, qos, payload, user, expires, properties }, moreFacts = []) {
+  const optional = (label, value) => value && [label, mono(value)];
+  const userProperties = properties.user_properties
+    .slice(0, 20)
+    .map(({ name, value }) => `${name}=${value}`);
+  return facts([
+    ['Topic', mono(topic)],
+    ['QoS', qos],
+    ['Size', bytes(payload.size)],
+    ['Published by', userName(user)],
+    ...moreFacts,
+    ['Expires', relativeTime(expires, 'Never')],
+    optional('Content type', properties.content_type),
+    optional('Response topic', properties.response_topic),
+    optional('Correlation data', properties.correlation_data),
+    userProperties.length > 0 && ['User properties', inline(userProperties.map(mono))],
+  ]);
+}

@@ -1,0 +1,168 @@
+/** Creating, editing and deleting a stream or queue. */
+
+import { prose, untrusted } from './components.js';
+import { confirmDialog, formDialog } from './dialog.js';
+import { h } from './dom.js';
+import { field, fieldRow } from './form.js';
+import { capitalise, plural } from './format.js';
+import { href } from './router.js';
+import { api } from './session.js';
+import { toast } from './toast.js';
+
+export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse new' };
+
+const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
+
+/** The initial values of a new object's form. */
+const DEFAULTS = {
+  stream: { max_bytes: '1GB', max_age: '7d', overflow: 'drop-oldest' },
+  queue: {
+    max_bytes: '1GB',
+    max_age: 'off',
+    overflow: 'refuse',
+    ack_timeout: '30s',
+    max_attempts: 10,
+    backoff: '1s',
+    max_backoff: '1m',
+    alarm_age: '15m',
+  },
+};
+
+/** The object's path in the API. */
+export function objectPath({ kind, name }) {
+  return `${kind}s/${encodeURIComponent(name)}`;
+}
+
+export function createObject(kind) {
+  formDialog({
+    title: `Create ${kind}`,
+    fields: [
+      field('name', 'Name', {
+        required: true,
+        hint: 'Letters, digits, dots, hyphens and underscores.',
+      }),
+      settingFields(kind, DEFAULTS[kind]),
+      kind === 'queue' &&
+        field('ordered', "Keep each publisher's order", {
+          type: 'checkbox',
+          hint: 'Delivers one message per publisher at a time. Cannot be changed later.',
+        }),
+    ],
+    action: 'Create',
+    submit: (values) => api.post(`${kind}s`, toSettings(values)),
+    done({ name }) {
+      toast(`${capitalise(kind)} created`);
+      location.hash = href(`/${kind}`, { name });
+    },
+  });
+}
+
+export function editObject(object) {
+  const initial = {
+    ...object,
+    ...object.delivery,
+    topics: object.topics.join('\n'),
+    max_bytes: exactSize(object.max_bytes),
+  };
+  formDialog({
+    title: `Edit ${object.kind}`,
+    text: [
+      'Lower limits also apply to the messages that ',
+      h('strong', untrusted(object.name)),
+      ' already holds.',
+    ],
+    fields: settingFields(object.kind, initial),
+    action: 'Save',
+    submit(values) {
+      // Sending only the changes preserves what another operator has changed meanwhile.
+      const changes = Object.entries(values).filter(
+        ([key, value]) => value !== String(initial[key]),
+      );
+      if (changes.length === 0) return null;
+      return api.patch(objectPath(object), toSettings(Object.fromEntries(changes)));
+    },
+    done: `${capitalise(object.kind)} updated`,
+  });
+}
+
+export function deleteObject(object) {
+  const { kind, name, stats } = object;
+  const isEmpty = stats?.messages === 0 && stats.dead_letters === 0;
+  confirmDialog({
+    title: `Delete ${kind}`,
+    text: [
+      'Delete ',
+      h('strong', untrusted(name)),
+      ' and disconnect its subscribers? ',
+      isEmpty ? 'It holds no messages.' : describeLoss(stats),
+    ],
+    action: 'Delete',
+    async submit() {
+      try {
+        await api.delete(objectPath(object), { force: !isEmpty });
+      } catch (error) {
+        if (isEmpty && error.status === 409)
+          error.hint = 'it is no longer empty; cancel, and delete it again';
+        throw error;
+      }
+    },
+    done() {
+      toast(`${capitalise(kind)} deleted`);
+      location.hash = href(`/${kind}s`);
+    },
+  });
+}
+
+function describeLoss(stats) {
+  if (!stats) return 'All its messages will be lost. They cannot be counted at the moment.';
+  const deadLetters = stats.dead_letters > 0 && ` and ${plural(stats.dead_letters, 'dead letter')}`;
+  return [
+    h('strong', plural(stats.messages, 'message'), deadLetters),
+    ' will be lost. This cannot be undone.',
+  ];
+}
+
+function settingFields(kind, values) {
+  const setting = (name, label, spec) =>
+    field(name, label, { required: true, value: values[name], ...spec });
+  return [
+    setting('topics', 'Topic filters', {
+      type: 'textarea',
+      rows: 2,
+      class: 'mono',
+      placeholder: 'plant/+/events',
+      hint: 'One per line. Only new messages are captured.',
+    }),
+    fieldRow(
+      setting('max_bytes', 'Size limit'),
+      setting('overflow', 'When full', { options: Object.entries(OVERFLOW_LABELS) }),
+      setting('max_age', 'Age limit'),
+    ),
+    kind === 'queue' && [
+      fieldRow(
+        setting('ack_timeout', 'Ack timeout'),
+        setting('max_attempts', 'Attempts', { type: 'number', min: 1 }),
+        setting('alarm_age', 'Alarm age'),
+      ),
+      fieldRow(setting('backoff', 'First backoff'), setting('max_backoff', 'Longest backoff')),
+    ],
+    h('p.hint', prose('Write durations like `30s`, `15m` or `7d`. An age can be `off`.')),
+  ];
+}
+
+function toSettings({ topics, max_attempts, ...rest }) {
+  return {
+    ...rest,
+    topics: topics
+      ?.split('\n')
+      .map((line) => line.trim())
+      .filter(Boolean),
+    max_attempts: max_attempts && Number(max_attempts),
+  };
+}
+
+/** Formats without rounding, in the syntax of the API. */
+function exactSize(size) {
+  const power = SIZE_UNITS.findLastIndex((_, index) => size % 1024 ** index === 0);
+  return `${size / 1024 ** power}${SIZE_UNITS[power]}`;
+}

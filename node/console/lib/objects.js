@@ -1,0 +1,194 @@
+/** What the pages of streams and queues share. An object's `kind` is `stream` or `queue`. */
+
+import {
+  absoluteTime,
+  card,
+  emptyState,
+  facts,
+  inline,
+  link,
+  mono,
+  muted,
+  notice,
+  prose,
+  status,
+  tiles,
+  untrusted,
+} from './components.js';
+import { h, patch } from './dom.js';
+import { addButton, button } from './form.js';
+import { NONE, bytes, count, duration, humanise } from './format.js';
+import {
+  OVERFLOW_LABELS,
+  createObject,
+  deleteObject,
+  editObject,
+  objectPath,
+} from './object-dialogs.js';
+import { Resource, live, orNull } from './resource.js';
+import { param } from './router.js';
+import { api, isAdmin } from './session.js';
+import { column, countColumn, list, searchField } from './table.js';
+
+const NEARLY_FULL_PERCENT = 80;
+const OBJECT_ALARMS = ['object_full', 'object_dropping', 'no_disk_for_objects'];
+const QUEUE_ALARMS = ['queue_lagging', 'queue_dead_letters'];
+
+const EXPLANATIONS = new Map([
+  ['full', 'Publishes that match its topic filters are refused until it has room.'],
+  ['dropping', 'It is losing messages to its limits. Raise them to keep more.'],
+  ['lagging', 'A waiting message has reached the alarm age. Start or add consumers.'],
+  ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
+]);
+
+const conditionTone = (condition) => (condition === 'full' ? 'bad' : 'warn');
+
+export function objectListPage(signal, { kind, label, description, empty }) {
+  return {
+    description,
+    actions: isAdmin() && addButton(`Create ${kind}`, () => createObject(kind)),
+    content: list(signal, {
+      label,
+      path: `${kind}s`,
+      items: 'items',
+      key: (object) => object.id,
+      filters: [searchField('Part of a name')],
+      empty,
+      columns: [
+        column('Name', ({ name }) => link(`/${kind}`, { name }, untrusted(name))),
+        column('Status', statusBadges),
+        countColumn('Messages', ({ stats }) => stats?.messages),
+        kind === 'queue' && countColumn('Dead letters', ({ stats }) => stats?.dead_letters),
+        column('Oldest', ({ stats }) => oldestAge(stats), 'number'),
+        column('Size', usage),
+        column('Topic filters', ({ topics: [first, ...rest] }) =>
+          inline(mono(first), rest.length > 0 && muted(`and ${rest.length} more`)),
+        ),
+      ].filter(Boolean),
+    }),
+  };
+}
+
+/**
+ * The page of the object that the URL names.
+ *
+ * @param {object} spec
+ * @param {(object: *) => object} spec.tile The key figure that only this kind has.
+ * @param {(name: string) => Array<[string, string]>} spec.examples Explanations and what to type.
+ * @param {(object: *) => *} [spec.actions]
+ * @param {(path: string) => *} spec.browser Called once, when the object is known to exist.
+ */
+export function objectPage(signal, spec) {
+  const { kind } = spec;
+  const path = objectPath({ kind, name: param('name') });
+  const resource = new Resource(signal, (request) => orNull(api.get(path, {}, request)));
+  const actions = h('div.buttons');
+  const browser = h('div.stack');
+
+  resource.subscribe(({ data: object }) => {
+    patch(actions, object && [spec.actions?.(object), isAdmin() && adminButtons(object)]);
+    browser.hidden = !object;
+    if (object && !browser.hasChildNodes()) patch(browser, spec.browser(path));
+  }, signal);
+
+  function render(object) {
+    if (!object) return h('div.card', emptyState(`No such ${kind}`, 'It may have been deleted.'));
+    return h(
+      'div.stack',
+      object.status.map(conditionNotice),
+      object.stats
+        ? keyFigures(object, spec.tile(object))
+        : notice('warn', 'No statistics', 'The message log did not respond.'),
+      h('div.columns', settingsCard(object), examplesCard(spec.examples(object.name))),
+    );
+  }
+  return { actions, content: [live(resource, signal, render), browser] };
+}
+
+/** Links to the streams, queues or delayed messages that an alarm concerns, if any. */
+export function objectAlarmLinks(alarm, summary) {
+  if (alarm === 'delayed_quota_full') return [link('/delayed', {}, 'Show delayed messages')];
+  if (!OBJECT_ALARMS.includes(alarm) && !QUEUE_ALARMS.includes(alarm)) return [];
+  // An alarm names its object only in the summary.
+  const [, kind, name] = summary.match(/^The (stream|queue) "([^"]+)"/) ?? [];
+  if (name) {
+    const view = alarm === 'queue_dead_letters' ? 'dead-letters' : '';
+    return [link(`/${kind}`, { name, view }, `Show ${kind}`)];
+  }
+  const lists = QUEUE_ALARMS.includes(alarm) ? ['queues'] : ['streams', 'queues'];
+  return lists.map((page) => link(`/${page}`, {}, `Show ${page}`));
+}
+
+function adminButtons(object) {
+  return [
+    button('Edit', () => editObject(object), { admin: true }),
+    button('Delete', () => deleteObject(object), { kind: 'danger', admin: true }),
+  ];
+}
+
+function statusBadges({ status: conditions, stats }) {
+  if (conditions.length === 0) return stats ? status('OK', 'good') : status('Unknown', 'neutral');
+  return inline(conditions.map((name) => status(humanise(name), conditionTone(name))));
+}
+
+function conditionNotice(condition) {
+  return notice(conditionTone(condition), humanise(condition), EXPLANATIONS.get(condition));
+}
+
+function oldestAge(stats) {
+  return Number.isFinite(stats?.oldest_age_ms) ? duration(stats.oldest_age_ms / 1000) : NONE;
+}
+
+function usage({ stats, max_bytes }) {
+  const percent = Math.min((100 * (stats?.bytes ?? 0)) / max_bytes, 100);
+  const tone = percent >= NEARLY_FULL_PERCENT ? 'warn' : 'info';
+  return h(
+    'span.usage',
+    h('span', bytes(stats?.bytes), muted(` of ${bytes(max_bytes)}`)),
+    h('span.usage-bar', { class: tone }, h('i', { style: { width: `${percent}%` } })),
+  );
+}
+
+function keyFigures({ stats, max_bytes }, ownTile) {
+  return tiles([
+    {
+      label: 'Messages',
+      value: count(stats.messages),
+      detail: `${count(stats.appended)} captured in total`,
+    },
+    ownTile,
+    { label: 'Size', value: bytes(stats.bytes), detail: `of ${bytes(max_bytes)}` },
+    { label: 'Oldest', value: oldestAge(stats), detail: 'since it was stored' },
+    { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },
+    { label: 'Expired', value: count(stats.expired), detail: 'by the age limit' },
+  ]);
+}
+
+function settingsCard({ topics, overflow, max_age, delivery, created }) {
+  return card(
+    { title: 'Settings' },
+    facts([
+      ['Topic filters', inline(topics.map(mono))],
+      ['When full', OVERFLOW_LABELS[overflow]],
+      ['Age limit', prose(max_age)],
+      ...(delivery ? deliveryFacts(delivery) : []),
+      ['Created', absoluteTime(created)],
+    ]),
+  );
+}
+
+function deliveryFacts({ ordered, ack_timeout, backoff, max_backoff, alarm_age }) {
+  return [
+    ['Delivery', prose(`${ordered ? 'ordered' : 'unordered'}, ack within ${ack_timeout}`)],
+    ['Backoff', prose(`${backoff}, doubling up to ${max_backoff}`)],
+    ['Alarm age', prose(alarm_age)],
+  ];
+}
+
+function examplesCard(examples) {
+  const example = ([text, code]) => h('div', h('dt', prose(text)), h('dd', h('code', code)));
+  return card(
+    { title: 'How to subscribe', note: 'With any MQTT client' },
+    h('dl.examples', examples.map(example)),
+  );
+}

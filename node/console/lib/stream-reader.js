@@ -1,0 +1,84 @@
+/**
+ * Pages of a stream, in either direction. The API reads only forwards, so a page of the newest
+ * messages comes from a window of offsets before the end.
+ */
+
+import { api } from './session.js';
+
+/** The offsets that one backward page searches for a topic filter. */
+const FILTER_WINDOW = 1_000;
+/** Shrinks the window of a stream whose messages are large. */
+const WINDOW_BYTES = 2 * 1024 * 1024;
+
+/** Returns a loader for `list`, which reads a page again only if that can have grown. */
+export function streamLoader(path) {
+  let cached = {};
+  return async ({ follow, ...query }, signal) => {
+    const key = JSON.stringify(query);
+    const previous = cached.key === key ? cached.page : null;
+    const canGrow = query.start ? !previous?.next : follow && !query.from;
+    if (previous && !canGrow) return previous;
+    const page = query.start
+      ? await readForwards(path, query, signal)
+      : await readBackwards(path, query, previous, signal);
+    cached = { key, page };
+    return page;
+  };
+}
+
+async function readForwards(path, { start, offset, time, from, topic, limit }, signal) {
+  const position = { offset, time: time && new Date(time).toISOString() }[start];
+  const query = { from: from || position, topic, limit, skip_removed: true };
+  const { messages, next, at_end, skipped } = await api.get(`${path}/messages`, query, signal);
+  return { messages, skipped, next: at_end ? null : String(next) };
+}
+
+/** Returns the matches from `begin` up to `end`, newest first, reusing those of `previous`. */
+async function readBackwards(path, { from, topic, limit }, previous, signal) {
+  const { stats } = await api.get(path, {}, signal);
+  if (!stats) throw new Error('the message log did not respond');
+  const end = from ? Number(from) : stats.next_offset;
+  const affordable = stats.bytes > 0 ? Math.ceil((WINDOW_BYTES * stats.messages) / stats.bytes) : 1;
+  const width = Math.min(topic ? FILTER_WINDOW : limit, affordable);
+
+  const isAdjacent = previous?.end >= end - width && previous.end <= end;
+  const windowEnd = isAdjacent ? end : await skipGap(path, stats, end, signal);
+  const windowStart = Math.max(windowEnd - width, stats.first_offset);
+  const known = isAdjacent ? previous : { messages: [], begin: windowStart, end: windowStart };
+  const added = await readRange(path, topic, known.end, windowEnd, signal);
+  const matches = [...added.reverse(), ...known.messages];
+  const messages = matches.filter(({ offset }) => offset >= stats.first_offset).slice(0, limit);
+  const begin = messages.length === limit ? messages.at(-1).offset : known.begin;
+  return { messages, begin, end, next: begin > stats.first_offset ? String(begin) : null };
+}
+
+/** Returns the offset after the last message before `end`. A restore leaves unused offsets. */
+async function skipGap(path, stats, end, signal) {
+  const hasGaps = stats.next_offset - stats.first_offset > stats.messages;
+  if (!hasGaps) return end;
+  let low = stats.first_offset;
+  let high = end;
+  // A binary search, whose first probe usually shows that there is no gap here.
+  let from = end - 1;
+  while (low < high) {
+    const query = { from, limit: 1, skip_removed: true };
+    const { messages } = await api.get(`${path}/messages`, query, signal);
+    if (messages[0]?.offset < end) low = messages[0].offset + 1;
+    else high = from;
+    from = low + Math.floor((high - low) / 2);
+  }
+  return low;
+}
+
+async function readRange(path, topic, begin, end, signal) {
+  const messages = [];
+  let from = begin;
+  while (from < end) {
+    const query = { from, topic, limit: end - from, skip_removed: true };
+    const page = await api.get(`${path}/messages`, query, signal);
+    messages.push(...page.messages.filter(({ offset }) => offset < end));
+    if (page.at_end) break;
+    from = page.next;
+  }
+  return messages;
+}

@@ -1,0 +1,76 @@
+import {
+  absoluteTime,
+  badge,
+  clientLink,
+  inline,
+  mono,
+  muted,
+  prose,
+  relativeTime,
+} from '../lib/components.js';
+import { confirmDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { button, removeButton } from '../lib/form.js';
+import { ago, bytes, count, plural } from '../lib/format.js';
+import { CONTENT_COLUMNS, viewButton } from '../lib/messages.js';
+import { api, isAdmin } from '../lib/session.js';
+import { actionsColumn, column, list } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
+
+export function delayedPage(signal) {
+  return {
+    description: 'Messages that will be published later, in the order in which they arrived.',
+    content: list(signal, {
+      label: 'Delayed messages',
+      path: 'delayed',
+      items: 'messages',
+      key: (message) => message.id,
+      empty: [
+        'No delayed messages',
+        prose('Publish to `$delayed/SECONDS/TOPIC` to schedule one.'),
+        'timer',
+      ],
+      above: (page) => page.total > 0 && summary(page),
+      columns: [
+        column('Due', ({ due, attempts }) =>
+          inline(absoluteTime(due), attempts > 0 ? badge('Retrying', 'warn') : muted(ago(due))),
+        ),
+        ...CONTENT_COLUMNS,
+        column('Publisher', (message) => clientLink(message.client)),
+        column('Stored', (message) => relativeTime(message.time)),
+        actionsColumn((message) => [
+          viewButton(message),
+          isAdmin() && removeButton('Cancel', () => cancelOne(message)),
+        ]),
+      ],
+    }),
+  };
+}
+
+function summary(page) {
+  return h(
+    'div.card-header',
+    h('div', h('h2', plural(page.total, 'message')), h('p.muted', bytes(page.bytes))),
+    isAdmin() && button('Cancel all', () => cancelAll(page.total), { kind: 'danger', admin: true }),
+  );
+}
+
+function cancelOne({ id, topic }) {
+  confirmDialog({
+    title: 'Cancel delayed message',
+    text: ['Discard the message for ', mono(topic), '? It will not be published.'],
+    action: 'Discard',
+    submit: () => api.delete(`delayed/${id}`),
+    done: 'Delayed message cancelled',
+  });
+}
+
+function cancelAll(total) {
+  confirmDialog({
+    title: 'Cancel all delayed messages',
+    text: `Discard all delayed messages (currently ${count(total)})? Only those that are already due will be published.`,
+    action: 'Discard',
+    submit: () => api.delete('delayed'),
+    done: (result) => toast(`Cancelled ${plural(result.count, 'delayed message')}`),
+  });
+}

@@ -1,0 +1,14 @@
+import { objectListPage } from '../lib/objects.js';
+
+export function streamsPage(signal) {
+  return objectListPage(signal, {
+    kind: 'stream',
+    label: 'Streams',
+    description: 'A stream keeps the messages of its topics, so that clients can replay them.',
+    empty: [
+      'No streams',
+      'Create one to let late subscribers read what they have missed.',
+      'layers',
+    ],
+  });
+}
