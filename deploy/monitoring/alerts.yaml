@@ -243,6 +243,57 @@ groups:
           summary: The clock of node {{ $labels.instance }} is off by {{ $value | humanizeDuration }}.
           description: Synchronise it with NTP. The node checks tokens and certificates against it.
 
+  - name: quorate-streams-and-queues
+    rules:
+      - alert: QuorateObjectFull
+        expr: max by (job, namespace, kind, name) (quorate_object_full) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is full.
+          description: Publishes that match it are refused. Add consumers, or raise `--max-bytes`.
+
+      - alert: QuorateObjectDropping
+        expr: max by (job, namespace, kind, name) (quorate_object_dropping) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} loses messages.
+          description: Add consumers, or raise its limits with `quorate {{ $labels.kind }} update`.
+
+      - alert: QuorateQueueLagging
+        expr: max by (job, namespace, kind, name) (quorate_object_lagging) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} lags.
+          description: An unacknowledged message has reached `--alarm-age`. Start or add consumers.
+
+      - alert: QuorateQueueDeadLetters
+        expr: max by (job, namespace, kind, name) (quorate_object_dead_letters) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} has dead letters.
+          description: Run `quorate queue dead-letters {{ $labels.name }}`, and retry or purge them.
+
+      - alert: QuorateNoDiskForObjects
+        expr: max by (job, namespace) (quorate_object_shard_full) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The streams and queues of {{ $labels.job }} refuse messages for lack of disk.
+          description: Add disk space on the cores, or lower the limits of the largest ones.
+
+      - alert: QuorateMessagesNotCaptured
+        expr: sum by (job, namespace) (increase(quorate_messages_not_captured_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Streams or queues of {{ $labels.job }} miss messages that cannot be refused.
+          description: One is full, or the cluster cannot commit. Run `quorate cluster alarms`.
+
+      - alert: QuorateStreamReadersTooSlow
+        expr: sum by (job, namespace) (increase(quorate_stream_messages_missed_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A stream of {{ $labels.job }} removed messages before a reader got to them.
+          description: Check the nodes' logs. Speed the reader up, or raise the stream's limits.
+
   - name: quorate-certificates
     rules:
       # From 28 days before expiry, or for the last quarter of a shorter lifetime.

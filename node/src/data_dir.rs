@@ -27,6 +27,8 @@ const DAMAGED_IDENTITY_FILE: &str = "identity.damaged";
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
 /// Identifies the content of `auth.file` that this core applied last.
 pub(crate) const APPLIED_ACCESS_FILE: &str = "applied-access-file";
+/// The same for `cluster.declarations`.
+pub(crate) const APPLIED_DECLARATIONS_FILE: &str = "applied-declarations";
 pub(crate) const ADMIN_SOCKET_FILE: &str = "admin.sock";
 
 /// An open data directory, exclusively locked until this value is dropped.

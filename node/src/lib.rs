@@ -12,11 +12,12 @@
 //! - `process`: the async runtime, signals, the open file limit and the memory allocator.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
-//! - `access_file`: applies the users and ACL rules that `auth.file` declares.
+//! - `watched_file`: applies the users and ACL rules of `access_file`, and the streams and queues
+//!   of `declarations_file`.
 //! - `mqtt_client`: the MQTT client of `quorate pub`, `quorate sub` and `quorate dev --demo`.
 //! - `terminal`: a command's output, tables and errors.
 //!
-//! Imports run one way: from `cli` to `start` and `dev`, then to `access_file`, then to `admin`,
+//! Imports run one way: from `cli` to `start` and `dev`, then to those files, then to `admin`,
 //! then to the others.
 
 mod access_file;
@@ -25,6 +26,7 @@ mod certificates;
 pub mod cli;
 mod config;
 mod data_dir;
+mod declarations_file;
 mod dev;
 mod discovery;
 mod live_config;
@@ -37,3 +39,4 @@ mod platform;
 mod process;
 mod start;
 mod terminal;
+mod watched_file;

@@ -29,9 +29,11 @@ use tokio::signal::unix::SignalKind;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use crate::access_file::AccessFile;
 use crate::admin::{self, LocalNode, problems};
 use crate::certificates::Certificates;
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
+use crate::declarations_file::DeclarationsFile;
 use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
 use crate::memory;
@@ -39,7 +41,7 @@ use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
 use crate::process::{NodeRuntimes, Signals};
 use crate::terminal::{Failure, Output};
-use crate::{access_file, config, logging, mqtt, pki, process};
+use crate::{config, logging, mqtt, pki, process, watched_file};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -70,7 +72,8 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     output.configuration_warnings(&loaded.warnings);
     // Fail on bad certificates or keys now, before a cluster is formed or joined.
     mqtt::check_files(config)?;
-    access_file::check(config)?;
+    watched_file::check::<AccessFile>(config)?;
+    watched_file::check::<DeclarationsFile>(config)?;
     set_private_umask();
     process::tune_allocator();
     let open_files = process::raise_open_file_limit();
@@ -153,7 +156,10 @@ async fn serve(
     let service = admin::service(Arc::clone(&local_node));
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()));
-    tasks.spawn(access_file::watch(Arc::clone(&local_node)));
+    tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)));
+    tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(
+        &local_node,
+    )));
     tasks.spawn(admin::collect_stats(Arc::clone(&local_node)));
     tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)));
     tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)));

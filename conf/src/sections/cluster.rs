@@ -1,5 +1,7 @@
 //! The `[cluster]` section. Its subsections are in `discovery`.
 
+use std::path::PathBuf;
+
 use quorate_model::cluster::ClusterName;
 use quorate_model::limits::MAX_CORES;
 use quorate_model::timing::{Timing, TimingProfile};
@@ -7,7 +9,7 @@ use quorate_model::timing::{Timing, TimingProfile};
 use super::declare::section;
 use crate::diagnostics::Problem;
 use crate::value::human_duration::HumanDuration;
-use crate::value::syntax::{duration, integer, keywords, one_of, string, to_problem};
+use crate::value::syntax::{duration, integer, keywords, one_of, path, string, to_problem};
 
 section! {
     /// How the cluster forms and how it treats nodes that are down or isolated.
@@ -66,6 +68,11 @@ section! {
         /// reconnect to a healthy node. A core does not count other cores as unreachable.
         #[key(duration(), default = "30s")]
         pub isolation_grace: HumanDuration,
+
+        /// TOML file that declares streams and queues, as for `quorate apply`. A core applies it
+        /// whenever its content has changed, and deletes nothing. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/declarations.toml")]
+        pub declarations: Option<PathBuf>,
 
         /// Timing profile: "default", or "fast" for tests and local development. With "fast",
         /// discovered cores form a cluster after 1 s instead of 5 s, and certificates and auth.file

@@ -17,6 +17,7 @@ use quorate_model::access::{
     Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId, RuleQuery,
     StoredRule, UserName,
 };
+use quorate_model::ids::Timestamp;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -26,6 +27,7 @@ use super::access::{apply, blocking, confirm, current_policy, local_policy};
 use super::caller::Caller;
 use super::import::{Draft, invalid_file};
 use super::local_node::{HandlerState, Router};
+use super::messaging::publish::delivered_topic;
 use super::rule_info::{parse_qos, parse_rule, rule_info};
 
 /// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
@@ -252,7 +254,10 @@ async fn check_acl(
     QueryParams(request): QueryParams<AclCheck>,
 ) -> Result<Json<AclCheckResult>, Problem> {
     let policy = local_policy(&node)?;
-    blocking(move || check(&policy, &request)).await.map(Json)
+    let now = node.time_of_day();
+    blocking(move || check(&policy, &request, now))
+        .await
+        .map(Json)
 }
 
 fn checked_filter(request: &AclCheck) -> Result<TopicFilter, Problem> {
@@ -265,7 +270,7 @@ fn checked_filter(request: &AclCheck) -> Result<TopicFilter, Problem> {
     TopicFilter::new(text).map_err(Problem::usage)
 }
 
-fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem> {
+fn check(policy: &Policy, request: &AclCheck, now: Timestamp) -> Result<AclCheckResult, Problem> {
     let name = request.user.as_deref().map(UserName::new).transpose();
     let principal = name.map_err(Problem::usage)?.map(|name| {
         let method = match policy.user(&name) {
@@ -293,7 +298,8 @@ fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem>
         }
         CheckedAction::Publish => {
             let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
-            permissions.publish(client, topic.as_str(), qos, request.retain)
+            let topic = delivered_topic(topic.as_str(), now)?;
+            permissions.publish(client, topic, qos, request.retain)
         }
         CheckedAction::Subscribe => permissions.subscribe(client, &checked_filter(request)?, qos),
     };

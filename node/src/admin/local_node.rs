@@ -13,7 +13,7 @@ use quorate_broker::{BrokerAdmin, Committed};
 use quorate_conf::Config;
 use quorate_core::{CoreNode, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord, PUBLISH_ACTION};
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
@@ -121,6 +121,12 @@ impl LocalNode {
             Problem::new(Code::Unavailable, "the node is not serving MQTT clients")
                 .with_hint("run `quorate cluster status` to see which nodes are ready")
         })
+    }
+
+    /// The time on the wall clocks of most cores.
+    pub(super) fn time_of_day(&self) -> Timestamp {
+        let now = self.cluster.clock().now();
+        self.cluster.clock_offset().to_wall(now)
     }
 
     /// Calls `read` with this node's view.
@@ -248,7 +254,7 @@ impl LocalNode {
     pub(super) async fn commit(
         &self,
         caller: &Caller,
-        action: &'static str,
+        action: &str,
         target: String,
         command: Command,
     ) -> Result<(Revision, Reply), Problem> {

@@ -35,6 +35,7 @@ mod members;
 mod messaging;
 mod monitoring;
 mod node;
+mod objects;
 mod operators;
 pub(crate) mod problems;
 mod publish_tally;
@@ -64,6 +65,8 @@ pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;
 pub(crate) use self::messaging::publish::{flush_publish_audit, run_publish_audit};
 pub(crate) use self::monitoring::stats::collect as collect_stats;
+pub(crate) use self::objects::apply::apply_declarations_file;
+pub(crate) use self::objects::declarations::DeclaredObjects;
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;
 use self::tunnel::{QueryHandler, TunnelServer};
@@ -99,6 +102,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(drain::router())
         .merge(login::router(Arc::clone(&local_node)))
         .merge(node::router())
+        .merge(objects::router())
         .merge(operators::router())
         .merge(rebalance::router())
         .merge(recovery::router())

@@ -9,6 +9,7 @@ use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, 
 use quorate_model::access::command::AccessRejection;
 use quorate_model::admin::AdminRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
+use quorate_model::object::CatalogRejection;
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
 use quorate_replicant::ReplicantError;
@@ -235,11 +236,24 @@ pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
     match rejection {
         Rejection::Access(rejection) => from_access_rejection(rejection),
         Rejection::Admin(rejection) => from_admin_rejection(rejection),
+        Rejection::Catalog(rejection) => from_catalog_rejection(rejection),
         Rejection::ConfigChanged => Problem::new(Code::TryAgain, rejection.to_string()),
         Rejection::NoSuchClient => {
             Problem::new(Code::NotFound, rejection.to_string()).with_hint(UNKNOWN_CLIENT_HINT)
         }
         _ => Problem::new(Code::NotAllowed, rejection.to_string()),
+    }
+}
+
+fn from_catalog_rejection(rejection: &CatalogRejection) -> Problem {
+    let problem = |code| Problem::new(code, rejection.to_string());
+    match rejection {
+        CatalogRejection::Exists(kind, name) => problem(Code::Conflict)
+            .with_hint(format!("to change it, run `quorate {kind} update {name}`")),
+        CatalogRejection::Deleted => problem(Code::NotFound),
+        CatalogRejection::Changed => problem(Code::TryAgain),
+        CatalogRejection::FixedSetting | CatalogRejection::TooMany => problem(Code::Conflict),
+        CatalogRejection::Invalid(_) => problem(Code::Usage),
     }
 }
 

@@ -1,13 +1,13 @@
 //! What `quorate user` and `quorate acl` share: the file to import, and the note on down nodes.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use quorate_admin::api::{ImportFormat, decode_access_text};
 
-use crate::access_file::read_bounded;
 use crate::terminal::{Failure, Output};
+use crate::watched_file::read_bounded;
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -36,18 +36,23 @@ impl ImportArgs {
     }
 
     pub(super) fn read(&self) -> Result<String, Failure> {
-        let bytes = match self.file.to_str() {
-            Some("-") => read_bounded(std::io::stdin()),
-            _ => File::open(&self.file).and_then(read_bounded),
-        };
-        let bytes = bytes.map_err(|error| {
-            Failure::usage(
-                format!("cannot read {}: {error}", self.file.display()),
-                "give the path of a readable file, or - for stdin",
-            )
-        })?;
-        Ok(decode_access_text(bytes)?)
+        read_text(&self.file)
     }
+}
+
+/// Reads stdin if `file` is `-`.
+pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
+    let bytes = match file.to_str() {
+        Some("-") => read_bounded(std::io::stdin()),
+        _ => File::open(file).and_then(read_bounded),
+    };
+    let bytes = bytes.map_err(|error| {
+        Failure::usage(
+            format!("cannot read {}: {error}", file.display()),
+            "give the path of a readable file, or - for stdin",
+        )
+    })?;
+    Ok(decode_access_text(bytes)?)
 }
 
 pub(super) fn note_unconfirmed(nodes: &[String], output: &Output) {

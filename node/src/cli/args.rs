@@ -15,6 +15,10 @@ use super::clients::ClientCommand;
 use super::cluster::ClusterCommand;
 use super::global::GlobalArgs;
 use super::node::NodeCommand;
+use super::objects::apply::ApplyArgs;
+use super::objects::delayed::DelayedCommand;
+use super::objects::queues::QueueCommand;
+use super::objects::streams::StreamCommand;
 use super::operators::OperatorCommand;
 use super::pub_sub::publish::PubArgs;
 use super::pub_sub::subscribe::SubArgs;
@@ -78,6 +82,19 @@ pub(super) enum Command {
     /// List, show and delete retained messages
     #[command(subcommand, arg_required_else_help = true)]
     Retained(RetainedCommand),
+    /// Manage and read streams, which keep messages for replay
+    #[command(subcommand, arg_required_else_help = true)]
+    Stream(StreamCommand),
+    /// Manage work queues and their dead letters
+    #[command(subcommand, arg_required_else_help = true)]
+    Queue(QueueCommand),
+    /// List and cancel the messages published to $delayed/SECONDS/TOPIC
+    #[command(subcommand, arg_required_else_help = true)]
+    Delayed(DelayedCommand),
+    /// Create and update the streams and queues that a file declares
+    Apply(ApplyArgs),
+    /// Print the streams and queues as a file for `quorate apply`
+    Export,
     /// Follow the packets, ACL decisions and drops of a client or topic on all nodes
     Trace(TraceArgs),
     /// Publish a message over MQTT

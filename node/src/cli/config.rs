@@ -10,10 +10,13 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
 use super::global::GlobalArgs;
+use crate::access_file::AccessFile;
 use crate::config::load;
+use crate::declarations_file::DeclarationsFile;
 use crate::mqtt;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, escape_controls, one_line};
+use crate::watched_file;
 
 pub(super) fn run(
     command: &ConfigCommand,
@@ -26,7 +29,8 @@ pub(super) fn run(
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
             mqtt::check_files(&loaded.config)?;
-            crate::access_file::check(&loaded.config)?;
+            watched_file::check::<AccessFile>(&loaded.config)?;
+            watched_file::check::<DeclarationsFile>(&loaded.config)?;
             crate::start::load_admin_tls(&loaded.config)?;
             output.line("configuration ok")
         }

@@ -20,6 +20,7 @@ mod duration;
 mod global;
 mod monitor;
 mod node;
+mod objects;
 mod operators;
 mod page;
 mod progress;
@@ -44,6 +45,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use self::args::{Cli, Command};
+use self::objects::{apply, delayed, queues, streams};
 use crate::process::block_on;
 use crate::terminal::{ColorChoice, Failure, Output};
 
@@ -84,6 +86,11 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
         Command::Route(command) => block_on(routes::run(global.client()?, command, output)),
         Command::Retained(command) => block_on(retained::run(global.client()?, command, output)),
+        Command::Stream(command) => block_on(streams::run(global.client()?, command, output)),
+        Command::Queue(command) => block_on(queues::run(global.client()?, command, output)),
+        Command::Delayed(command) => block_on(delayed::run(global.client()?, command, output)),
+        Command::Apply(args) => block_on(apply::run(global.client()?, args, output)),
+        Command::Export => block_on(apply::export(global.client()?, output)),
         Command::Trace(args) => block_on(trace::run(global.client()?, args, output)),
         Command::Pub(args) => block_on(pub_sub::publish::run(args)),
         Command::Sub(args) => block_on(pub_sub::subscribe::run(args, output)),

@@ -111,6 +111,13 @@ fn shard_table(shards: &[ShardInfo]) -> Table<'_, ShardInfo> {
         })
         .right("MESSAGES", newest(|replica| replica.messages))
         .right("BYTES", newest(|replica| replica.bytes))
+        .left("STORES", |shard| {
+            if shard.stores_objects {
+                "streams, queues"
+            } else {
+                "sessions"
+            }
+        })
 }
 
 /// A column that describes the most advanced replica of a shard.

@@ -28,6 +28,8 @@ const PER_SEGMENT: u64 = 2;
 const SEGMENT_BYTES: u64 = 64 << 20;
 /// A shard's first segments are smaller, and it has a few other files.
 const EXTRA_SEGMENTS_PER_SHARD: u64 = 20;
+/// The least growth of the object shard that is provided for, once a stream or queue exists.
+const OBJECT_HEADROOM_BYTES: u64 = 2 << 30;
 
 /// How many descriptors client connections may use at present.
 pub(super) fn for_clients(config: &Config, cluster: &ClusterHandle) -> usize {
@@ -70,7 +72,8 @@ pub(super) async fn follow_limit(
 }
 
 fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
-    let mut shards = config.sessions.shard_count(config.cluster.bootstrap_expect);
+    // The object shard comes in addition to the configured ones.
+    let mut shards = config.sessions.shard_count(config.cluster.bootstrap_expect) + 1;
     cluster.view(|view| shards = view.log_layout().map_or(shards, |log| log.shard_count()));
     let listeners = &config.listeners.enabled;
     let quic_listeners = listeners.iter();
@@ -91,8 +94,26 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
     if config.node.roles.is_core() {
         // Appends wait before the log is this large.
         let log_bytes = config.sessions.max_log_bytes.bytes().saturating_mul(2);
+        let log_bytes = log_bytes.saturating_add(object_bytes(cluster));
         let segments = log_bytes / SEGMENT_BYTES + EXTRA_SEGMENTS_PER_SHARD * u64::from(shards);
         reserve += PER_SEGMENT * segments;
     }
     reserve
+}
+
+/// The size of the object shard to provide for. It follows the actual size, because the limits of
+/// many idle objects would leave no descriptors for clients.
+fn object_bytes(cluster: &ClusterHandle) -> u64 {
+    let ClusterHandle::Core(core) = cluster else {
+        return 0;
+    };
+    let shards = core.shards();
+    let shard = shards.iter().find(|shard| shard.stores_objects);
+    let mut bytes = shard.map_or(0, |shard| 2 * shard.bytes);
+    cluster.view(|view| {
+        if !view.catalog().is_empty() {
+            bytes += OBJECT_HEADROOM_BYTES;
+        }
+    });
+    bytes
 }

@@ -119,6 +119,20 @@ impl Output {
         self.text(&fields.iter().map(line).collect::<String>())
     }
 
+    /// Prints `response` if `json` is set, and otherwise the line `text`.
+    pub(crate) fn outcome(
+        &self,
+        json: bool,
+        response: &impl Serialize,
+        text: &str,
+    ) -> Result<(), Failure> {
+        if json {
+            self.json(response)
+        } else {
+            self.line(&one_line(text))
+        }
+    }
+
     /// Prints a new secret. Nothing else goes to stdout, so that `$(quorate ..)` captures it.
     pub(crate) fn secret(&self, secret: &Secret, label: &str, until: &str) -> Result<(), Failure> {
         self.line(&one_line(secret.expose()))?;

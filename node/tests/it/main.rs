@@ -7,6 +7,7 @@
 //! - `dev`: `quorate dev`, which starts a temporary local cluster.
 //! - `client_commands`: the commands that manage MQTT clients, sessions, routes and bans.
 //! - `cluster_commands`: the commands that manage the cluster, its nodes and its join tokens.
+//! - `object_commands`: the commands for streams, queues and delayed messages.
 //! - `pub_sub`: `quorate pub`, `sub` and `retained` against a real node.
 //! - `book`: generates the reference pages in `docs/`, and runs the tutorial's commands.
 //!
@@ -61,6 +62,7 @@ mod dev;
 mod external_ca;
 mod message_log;
 mod monitoring;
+mod object_commands;
 mod observability;
 mod operations;
 mod packet_order;

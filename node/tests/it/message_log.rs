@@ -151,22 +151,23 @@ fn backlogs_follow_their_shards_as_cores_join_and_leave() {
             published += 1;
             let stored = cluster.cores.iter().map(|core| {
                 let metrics = core.http_get("/metrics").unwrap_or_default();
-                metrics.matches("\nquorate_message_log_messages{").count()
+                let session_shards = metrics.matches("\nquorate_message_log_messages{").count();
+                session_shards + metrics.matches("\nquorate_object_shard_size_bytes").count()
             });
             let mut stored: Vec<usize> = stored.collect();
             stored.sort_unstable();
             ensure(stored == expected, stored)
         });
     };
-    publish_until(&cluster, &[4, 4, 4]);
+    publish_until(&cluster, &[5, 5, 5]);
     for name in ["fourth", "fifth"] {
         cluster.add(Node::start_standalone(directory.path(), name));
     }
-    publish_until(&cluster, &[2, 2, 2, 3, 3]);
+    publish_until(&cluster, &[3, 3, 3, 3, 3]);
     for _ in 0..2 {
         cluster.remove(0).cli("node leave").expect_success();
     }
-    publish_until(&cluster, &[4, 4, 4]);
+    publish_until(&cluster, &[5, 5, 5]);
     cluster.cores[0].kill();
     for id in sessions {
         expect_numbers(&mut resume(address, id), published);

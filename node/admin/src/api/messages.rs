@@ -93,7 +93,7 @@ pub struct UserProperty {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PublishRequest {
-    /// Topic name, without wildcards and outside `$SYS`.
+    /// Topic name, without wildcards and outside `$SYS`. `$delayed/SECONDS/TOPIC` publishes later.
     pub topic: String,
     /// The payload. An empty one with `retain` deletes the topic's retained message.
     #[serde(default)]

@@ -145,6 +145,8 @@ pub enum LinkState {
 pub struct ShardInfo {
     /// Shard number.
     pub shard: u8,
+    /// Whether it stores the streams, queues and delayed messages, instead of sessions' messages.
+    pub stores_objects: bool,
     /// Name of the shard's leader; null if no core reports that it leads with a quorum.
     pub leader: Option<String>,
     /// The replicas on the cores that responded.

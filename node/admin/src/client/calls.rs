@@ -35,6 +35,18 @@ fn drain_path(node: Option<&str>) -> String {
     }
 }
 
+fn object_path(kind: ObjectType, name: &str) -> String {
+    format!("/api/v1/{kind}s/{}", escape(name))
+}
+
+fn dead_letters_path(queue: &str, id: Option<u64>) -> String {
+    let queue = object_path(ObjectType::Queue, queue);
+    match id {
+        Some(id) => format!("{queue}/dead-letters/{id}"),
+        None => format!("{queue}/dead-letters"),
+    }
+}
+
 impl AdminClient {
     pub async fn list_rules(&self, page: &PageRequest) -> Result<RulePage, ClientError> {
         self.find_rules(&RuleFilter::default(), page).await
@@ -516,6 +528,137 @@ impl AdminClient {
     pub async fn delete_retained(&self, filter: &str) -> Result<RetainedDeleted, ClientError> {
         let path = format!("/api/v1/retained?filter={}", escape(filter));
         self.delete(&path).await
+    }
+
+    pub async fn list_objects(
+        &self,
+        kind: ObjectType,
+        search: Option<&str>,
+        page: &PageRequest,
+    ) -> Result<ObjectPage, ClientError> {
+        let path = paged(&format!("/api/v1/{kind}s"), page);
+        self.get(&with_parameters(path, &[("search", search)]))
+            .await
+    }
+
+    pub async fn create_object(
+        &self,
+        kind: ObjectType,
+        settings: &ObjectSettings,
+    ) -> Result<ObjectInfo, ClientError> {
+        self.post(&format!("/api/v1/{kind}s"), settings).await
+    }
+
+    pub async fn show_object(
+        &self,
+        kind: ObjectType,
+        name: &str,
+    ) -> Result<ObjectInfo, ClientError> {
+        self.get(&object_path(kind, name)).await
+    }
+
+    pub async fn update_object(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        settings: &ObjectSettings,
+    ) -> Result<ObjectInfo, ClientError> {
+        let body = serde_json::to_vec(settings).map_err(|error| self.invalid_response(error))?;
+        let path = object_path(kind, name);
+        self.call(Method::PATCH, &path, body, WRITE_TIMEOUT).await
+    }
+
+    /// Without `force`, fails with [`Code::Conflict`] if the object holds messages.
+    pub async fn delete_object(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        force: bool,
+    ) -> Result<(), ClientError> {
+        let path = format!("{}?force={force}", object_path(kind, name));
+        self.delete(&path).await
+    }
+
+    pub async fn read_stream(
+        &self,
+        name: &str,
+        query: &StreamQuery,
+    ) -> Result<StreamPage, ClientError> {
+        let limit = query.limit.map(|limit| limit.to_string());
+        let parameters = [
+            ("from", query.from.as_deref()),
+            ("topic", query.topic.as_deref()),
+            ("limit", limit.as_deref()),
+            ("wait", query.wait.then_some("true")),
+            ("skip_removed", query.skip_removed.then_some("true")),
+        ];
+        let path = format!("{}/messages", object_path(ObjectType::Stream, name));
+        self.get(&with_parameters(path, &parameters)).await
+    }
+
+    pub async fn list_queue_messages(
+        &self,
+        queue: &str,
+        page: &PageRequest,
+    ) -> Result<StoredMessagePage, ClientError> {
+        let path = format!("{}/messages", object_path(ObjectType::Queue, queue));
+        self.get(&paged(&path, page)).await
+    }
+
+    pub async fn list_dead_letters(
+        &self,
+        queue: &str,
+        page: &PageRequest,
+    ) -> Result<StoredMessagePage, ClientError> {
+        self.get(&paged(&dead_letters_path(queue, None), page))
+            .await
+    }
+
+    /// Retries the dead letter `id`, or else all.
+    pub async fn retry_dead_letters(
+        &self,
+        queue: &str,
+        id: Option<u64>,
+    ) -> Result<MessageCount, ClientError> {
+        let path = format!("{}/retry", dead_letters_path(queue, id));
+        self.post(&path, &NoParameters {}).await
+    }
+
+    /// Deletes the dead letter `id`, or else all.
+    pub async fn purge_dead_letters(
+        &self,
+        queue: &str,
+        id: Option<u64>,
+    ) -> Result<MessageCount, ClientError> {
+        self.delete(&dead_letters_path(queue, id)).await
+    }
+
+    pub async fn list_delayed(&self, page: &PageRequest) -> Result<StoredMessagePage, ClientError> {
+        self.get(&paged("/api/v1/delayed", page)).await
+    }
+
+    /// Cancels the delayed message `id`, or else all.
+    pub async fn cancel_delayed(&self, id: Option<u64>) -> Result<MessageCount, ClientError> {
+        match id {
+            Some(id) => self.delete(&format!("/api/v1/delayed/{id}")).await,
+            None => self.delete("/api/v1/delayed").await,
+        }
+    }
+
+    pub async fn export_declarations(&self) -> Result<Declarations, ClientError> {
+        self.get("/api/v1/declarations").await
+    }
+
+    pub async fn apply_declarations(
+        &self,
+        text: String,
+        options: ApplyOptions,
+    ) -> Result<ApplyPlan, ClientError> {
+        let path = format!(
+            "/api/v1/declarations/import?dry_run={}&prune={}&force={}",
+            options.dry_run, options.prune, options.force
+        );
+        self.post_text(&path, text).await
     }
 
     pub async fn publish(&self, request: &PublishRequest) -> Result<Published, ClientError> {

@@ -3,7 +3,7 @@
 mod bans;
 pub(super) mod clients;
 pub(super) mod publish;
-mod retained;
+pub(super) mod retained;
 pub(super) mod routes;
 mod sessions;
 pub(super) mod subscribers;

@@ -9,10 +9,14 @@ use axum::extract::State;
 use futures::future::join_all;
 use quorate_admin::JsonBody;
 use quorate_admin::api::{Code, Problem, PublishRequest, Published};
+use quorate_model::ids::Timestamp;
+use quorate_model::object::DelayedTopic;
 use quorate_model::retained::QoS;
 use quorate_model::text;
 use quorate_model::topic::name::TopicName;
-use quorate_model::topic::reserved::reserved_prefix;
+use quorate_model::topic::reserved::{
+    DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX, reserved_prefix,
+};
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::PublishProperties;
 use quorate_mqtt::reason::ReasonCode;
@@ -108,9 +112,10 @@ pub(in crate::admin) async fn publish_locally(
     request: &PublishRequest,
 ) -> Result<Published, Problem> {
     let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
-    if let Some(prefix) = reserved_prefix(topic.as_str()) {
-        let error = format!("topics that start with {prefix} are not supported");
-        return Err(Problem::usage(error));
+    let delivered = delivered_topic(topic.as_str(), node.time_of_day())?;
+    // The broker makes this check only of the whole topic.
+    if delivered.split('/').next() == Some("$SYS") {
+        return Err(refusal(ReasonCode::NotAuthorized));
     }
     let payload = request.payload_encoding.decode(&request.payload)?;
     let qos = match request.qos {
@@ -129,6 +134,26 @@ pub(in crate::admin) async fn publish_locally(
     Ok(Published {
         has_subscribers: result.map_err(refusal)?,
     })
+}
+
+/// Returns the topic that subscribers see, which lacks any `$delayed/SECONDS/`. Fails if that topic
+/// has a reserved prefix. `now` is the time of day.
+pub(in crate::admin) fn delivered_topic(mut topic: &str, now: Timestamp) -> Result<&str, Problem> {
+    if topic.starts_with(DELAYED_PREFIX) {
+        topic = DelayedTopic::parse(topic, now)
+            .map_err(Problem::usage)?
+            .topic;
+    }
+    let problem = match reserved_prefix(topic) {
+        None => return Ok(topic),
+        Some(DELAYED_PREFIX) => Problem::usage("a message can be delayed only once"),
+        Some(prefix @ (STREAM_PREFIX | QUEUE_PREFIX)) => {
+            Problem::usage(format!("{prefix} is only for subscriptions"))
+                .with_hint("publish to a topic that the stream or queue captures")
+        }
+        Some(prefix) => Problem::usage(format!("topics that start with {prefix} are reserved")),
+    };
+    Err(problem)
 }
 
 /// Makes the checks that the decoder makes of a client's PUBLISH.
@@ -195,7 +220,7 @@ fn refusal(reason: ReasonCode) -> Problem {
         ),
         ReasonCode::QuotaExceeded => (
             Code::Conflict,
-            "delete retained messages, or raise the limits in `quotas`",
+            "a stream, queue, backlog or limit in `quotas` is full; run `quorate cluster alarms`",
         ),
         _ => (
             Code::Usage,

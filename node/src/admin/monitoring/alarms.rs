@@ -15,7 +15,7 @@ const QUOTA_WARNING_PERCENT: u64 = 80;
 /// The broker starts to disconnect clients at 70%.
 const MEMORY_WARNING_PERCENT: u64 = 60;
 
-/// Returns the alarms, most severe first. `reports` is keyed by node name.
+/// `reports` is keyed by node name.
 pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
     let mut alarms = cluster_alarms(topology, reports);
     let cores = reports.values().filter_map(|report| report.core.as_ref());
@@ -53,7 +53,6 @@ pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>)
             ..alarm
         }));
     }
-    alarms.sort_by_key(|alarm| alarm.severity);
     alarms
 }
 
@@ -87,13 +86,20 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
             .iter()
             .filter(|shard| shard.leader.is_none())
         {
+            let users = if shard.stores_objects {
+                "streams and queues"
+            } else {
+                "persistent sessions"
+            };
             alarms.push(alarm(
                 "shard_without_leader",
                 Critical,
                 format!("Shard {} of the message log has no leader", shard.shard),
-                "Messages for persistent sessions wait until one is elected. If this lasts, check \
-                 the disks and logs of the cores. If most of its replicas are lost for good, run \
-                 `quorate cluster recover`.",
+                format!(
+                    "Messages for {users} wait until one is elected. If this lasts, check the \
+                     disks and logs of the cores. If most of its replicas are lost for good, run \
+                     `quorate cluster recover`."
+                ),
             ));
         }
     }
@@ -110,7 +116,10 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     }
     let core = reports.values().find_map(|report| report.core.as_ref());
     alarms.extend(core.iter().flat_map(|core| core.backlog_alarms.clone()));
-    for (quota, percent) in core.iter().flat_map(|core| &core.quotas) {
+    // Only the replicas of the object shard report the quota on delayed messages.
+    let cores = reports.values().filter_map(|report| report.core.as_ref());
+    let quotas: BTreeMap<_, _> = cores.flat_map(|core| &core.quotas).collect();
+    for (quota, percent) in quotas {
         if *percent >= QUOTA_WARNING_PERCENT {
             alarms.push(alarm(
                 "quota_nearly_full",

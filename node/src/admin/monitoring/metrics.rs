@@ -18,6 +18,7 @@ use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::member::Roles;
 use quorate_model::limits::Resource;
 use quorate_model::message_log::LogAlarm;
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::protocol::control::DiskState;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
@@ -29,7 +30,7 @@ use utoipa_axum::routes;
 
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
-use super::{expiry, local_alarms};
+use super::{expiry, local_alarms, objects};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::process::{ResourceUsage, open_file_count};
@@ -39,6 +40,7 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let registry = scrape::registry(move |scrape| {
         node_metrics(scrape, &node);
         expiry::metrics(scrape, &node);
+        objects::metrics(scrape, &node);
         if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
             scrape.family(
                 "quorate_clock_skew_seconds",
@@ -193,11 +195,12 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
          not (0).",
         u64::from(disk == Some(DiskState::Slow)),
     );
+    let objects = node.object_tables();
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
         if state.is_complete() {
-            quota_metrics(scrape, state);
+            quota_metrics(scrape, state, objects.as_ref());
         }
         scrape.gauge(
             "quorate_persistent_sessions",
@@ -205,7 +208,16 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
             state.session_count(),
         );
     });
-    let shards = node.shards();
+    let mut shards = node.shards();
+    if let Some(shard) = shards.iter().find(|shard| shard.stores_objects) {
+        scrape.gauge(
+            "quorate_object_shard_size_bytes",
+            "Approximate size of this core's log of streams, queues and delayed messages before \
+             compression, in bytes.",
+            shard.bytes,
+        );
+    }
+    shards.retain(|shard| !shard.stores_objects);
     scrape.family(
         "quorate_message_log_messages",
         "Number of messages that this core's message log stores for persistent sessions.",
@@ -215,7 +227,8 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     );
     scrape.family(
         "quorate_message_log_size_bytes",
-        "Approximate size of this core's message log before compression, in bytes.",
+        "Approximate size of this core's message log for persistent sessions before \
+         compression, in bytes.",
         shards
             .iter()
             .map(|s| ([("shard", s.shard)], ConstGauge::new(s.bytes))),
@@ -242,9 +255,9 @@ fn member_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     );
 }
 
-fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState) {
+fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState, objects: Option<&ObjectTables>) {
     let view = state.view();
-    let usage = quota_usage(state);
+    let usage = quota_usage(state, objects);
     let series = |resource: Resource, value: u64| {
         let value = i64::try_from(value).unwrap_or(i64::MAX);
         ([("quota", resource.name())], ConstGauge::new(value))
@@ -252,12 +265,14 @@ fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState) {
     scrape.family(
         "quorate_quota_usage",
         "The cluster's usage of each quota, in the unit that its name gives.",
-        usage.map(|(resource, used)| series(resource, used)),
+        usage.iter().map(|&(resource, used)| series(resource, used)),
     );
     scrape.family(
         "quorate_quota_limit",
         "The ceiling in force for each quota.",
-        usage.map(|(resource, _)| series(resource, view.quotas().ceiling(resource))),
+        usage
+            .iter()
+            .map(|&(resource, _)| series(resource, view.quotas().ceiling(resource))),
     );
 }
 
@@ -351,6 +366,12 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
          replicas are full (1) or not (0).",
         u64::from(view.is_log_full()),
     );
+    scrape.gauge(
+        "quorate_object_shard_full",
+        "Whether streams, queues and delayed publishes refuse messages for lack of disk space (1) \
+         or not (0).",
+        u64::from(view.has_alarm(&LogAlarm::NoDiskForObjects)),
+    );
     let alarms = |is_counted: fn(&&LogAlarm) -> bool| view.alarms().filter(is_counted).count();
     scrape.gauge(
         "quorate_message_log_large_backlogs",
@@ -427,6 +448,17 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
         "Total wills and client events that were not stored for a consumer in \
          sessions.refuse_when_full, because the message log had no room left for it.",
         broker.skipped_for_backlog.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_messages_not_captured_total",
+        "Total QoS 0 messages, wills and client events that a stream, a queue or the quota on \
+         delayed messages had no room for.",
+        broker.not_captured.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_stream_messages_missed_total",
+        "Total messages that a stream removed before a reader on this node got to them.",
+        broker.missed_in_streams.load(Relaxed),
     );
     scrape.gauge(
         "quorate_subscriptions",

@@ -2,14 +2,15 @@
 //!
 //! `probes` and `metrics` describe this node, and `scrape` connects the latter to
 //! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
-//! every node's `report`. `expiry` adds the metrics and alarms for certificates, and
-//! `local_alarms` the other alarms that a node raises about itself.
+//! every node's `report`. `expiry` adds the metrics and alarms for certificates, `objects` those
+//! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
 
 mod alarm;
 mod alarms;
 mod expiry;
 mod local_alarms;
 mod metrics;
+mod objects;
 mod probes;
 pub(super) mod report;
 mod scrape;

@@ -10,7 +10,10 @@ use quorate_admin::api::{
 use quorate_broker::{BrokerAdmin, LinkFault};
 use quorate_core::{CoreMetrics, CoreNode, DropCause, Role};
 use quorate_model::histogram::Distribution;
+use quorate_model::ids::ObjectId;
 use quorate_model::limits::Resource;
+use quorate_model::message_log::LogLayout;
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
@@ -65,6 +68,8 @@ pub(super) struct Activity {
 pub(super) struct CoreReport {
     /// Indexed by shard number.
     pub(super) shards: BTreeMap<u8, ShardReplica>,
+    /// The number of the shard that stores streams and queues.
+    pub(super) object_shard: Option<u8>,
     pub(super) persistent_sessions: u64,
     pub(super) retained: u64,
     /// See `Cluster::awaited_cores`.
@@ -74,6 +79,13 @@ pub(super) struct CoreReport {
     /// The alarms that name the largest backlogs.
     pub(super) backlog_alarms: Vec<Alarm>,
     pub(super) findings: Findings,
+}
+
+impl CoreReport {
+    pub(super) fn session_shards(&self) -> impl Iterator<Item = (&u8, &ShardReplica)> {
+        let shards = self.shards.iter();
+        shards.filter(|(shard, _)| Some(**shard) != self.object_shard)
+    }
 }
 
 pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem> {
@@ -200,6 +212,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
     let shards = shards.collect();
     let awaited_cores = node.cluster.awaited_cores();
     let findings = node.stats.findings.lock().clone();
+    let objects = core.object_tables();
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
             let ceiling = state.view().quotas().ceiling(resource).max(1);
@@ -210,10 +223,14 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         };
         CoreReport {
             shards,
+            object_shard: state.view().log_layout().map(LogLayout::object_shard),
             awaited_cores,
             persistent_sessions: state.session_count() as u64,
             retained: state.view().retained_count() as u64,
-            quotas: quota_usage(state).map(percent).into(),
+            quotas: quota_usage(state, objects.as_ref())
+                .into_iter()
+                .map(percent)
+                .collect(),
             backlog_alarms: state.view().alarms().filter_map(backlog_alarm).collect(),
             findings,
         }
@@ -230,13 +247,25 @@ fn effective_role(metrics: &CoreMetrics) -> Role {
     }
 }
 
-pub(super) fn quota_usage(state: &ClusterState) -> [(Resource, u64); 5] {
+/// Lacks the delayed messages on a core without a replica of the object shard.
+pub(super) fn quota_usage(
+    state: &ClusterState,
+    objects: Option<&ObjectTables>,
+) -> Vec<(Resource, u64)> {
     let view = state.view();
-    [
+    let mut usage = vec![
         (Resource::RouteBytes, view.route_bytes()),
         (Resource::SessionBytes, state.session_bytes()),
         (Resource::WillBytes, state.will_bytes()),
         (Resource::RetainedBytes, view.retained_bytes()),
         (Resource::ComplexShapes, state.complex_shape_count() as u64),
-    ]
+    ];
+    if let Some(objects) = objects {
+        let delayed = objects.stats(ObjectId::DELAYED).held;
+        usage.push((
+            Resource::DelayedBytes,
+            ObjectTables::delayed_charge(delayed),
+        ));
+    }
+    usage
 }

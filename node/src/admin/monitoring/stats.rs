@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tokio::time::{MissedTickBehavior, interval};
 use utoipa_axum::routes;
 
-use super::report::{Activity, Report};
+use super::report::{Activity, CoreReport, Report};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 use crate::admin::stats_history::{Findings, SAMPLE_INTERVAL};
@@ -133,7 +133,7 @@ impl Sampler {
         let mut shards = BTreeMap::<u8, (u64, u64)>::new();
         for (name, report) in reports {
             add_gauges(&mut sample, &report);
-            for (shard, replica) in report.core.iter().flat_map(|core| &core.shards) {
+            for (shard, replica) in report.core.iter().flat_map(CoreReport::session_shards) {
                 let largest = shards.entry(*shard).or_default();
                 *largest = (replica.messages, replica.bytes).max(*largest);
             }

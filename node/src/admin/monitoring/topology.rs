@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::alarms;
 use super::report::Report;
+use super::{alarms, objects};
 use crate::admin::cluster::role_names;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::admin::members::Query;
@@ -95,7 +95,9 @@ impl Surveys {
         let named = members
             .iter()
             .filter_map(|member| Some((member.name.to_string(), reports.get(&member.id)?)));
-        let alarms = alarms::evaluate(&topology, &named.collect());
+        let mut alarms = alarms::evaluate(&topology, &named.collect());
+        alarms.extend(objects::alarms(node));
+        alarms.sort_by_key(|alarm| alarm.severity);
         let survey = Survey {
             topology,
             alarms,
@@ -188,7 +190,9 @@ fn assemble(
 
 fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
     let mut shards = BTreeMap::<u8, Vec<_>>::new();
+    let mut object_shard = None;
     for core in reports.filter_map(|report| report.core.as_ref()) {
+        object_shard = object_shard.or(core.object_shard);
         for (shard, replica) in &core.shards {
             shards.entry(*shard).or_default().push(replica.clone());
         }
@@ -202,6 +206,7 @@ fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
             .map(|replica| replica.node.clone());
         ShardInfo {
             shard,
+            stores_objects: object_shard == Some(shard),
             leader,
             replicas,
         }

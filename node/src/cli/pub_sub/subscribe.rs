@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args};
 use quorate_admin::api::{Code, Payload, Problem};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::reserved::QUEUE_PREFIX;
 use serde_json::json;
 
 use super::{ConnectionArgs, parse_qos};
@@ -24,9 +25,9 @@ pub(in crate::cli) struct SubArgs {
     /// Topic filter, as an option; can be repeated
     #[arg(short, long, value_name = "FILTER", group = "subscriptions")]
     topic: Vec<String>,
-    /// Maximum QoS level: 0, 1 or 2
-    #[arg(short, long, default_value = "0", value_parser = parse_qos)]
-    qos: QoS,
+    /// Maximum QoS level: 0, 1 or 2 [default: 1 for $queue/NAME, otherwise 0]
+    #[arg(short, long, value_parser = parse_qos)]
+    qos: Option<QoS>,
     /// Exit after this many messages
     #[arg(short = 'C', long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -61,7 +62,8 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
     let session_expiry_s = args.session_expiry.map(to_seconds);
     let mut connection = args.connection.open(session_expiry_s).await?;
     for filter in filters() {
-        connection.subscribe(filter, args.qos)?;
+        let qos = args.qos.unwrap_or_else(|| default_qos(filter));
+        connection.subscribe(filter, qos)?;
     }
     let result = tokio::select! {
         result = receive(&mut connection, &args, output) => result,
@@ -74,6 +76,15 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
     };
     let closed = connection.close().await;
     result.and(closed.map_err(Failure::from))
+}
+
+/// A queue needs acknowledgements in order to keep the messages that were not printed.
+fn default_qos(filter: &str) -> QoS {
+    if filter.starts_with(QUEUE_PREFIX) {
+        QoS::AtLeastOnce
+    } else {
+        QoS::AtMostOnce
+    }
 }
 
 async fn receive(

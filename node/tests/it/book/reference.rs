@@ -155,8 +155,11 @@ fn wait_for_metrics(node: &Node, expected: &str) -> String {
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
+    let create = cluster.cores[0].cli("queue create jobs --topic jobs");
+    create.expect_success();
     // Some metrics appear only once their component has started: wait for the per-shard metrics of
     // the core's message log, and for those of the replicant's MQTT broker.
+    wait_for_metrics(&cluster.cores[0], "{kind=");
     let core_metrics = wait_for_metrics(&cluster.cores[0], "{shard=");
     let replicant_metrics = wait_for_metrics(&cluster.replicants[0], "quorate_connections");
 

@@ -35,6 +35,10 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     let base_dir = directory.path();
     let file = directory.path().join("backup");
     let old = Cluster::start(base_dir, 3, 1);
+    // A replicant forwards changes to a core, and reads a stream by itself.
+    for line in ["stream create log -t other", "stream update log -t state"] {
+        cli_with_key(&old.replicants[0], &old.cores[0], line).expect_success();
+    }
     offline_session(old.address(0), "device");
     publish_numbers(old.address(0), "device", 0..200);
     connect_v5(old.address(0), "sensor").publish(&retained_message("state", b"on"));
@@ -51,7 +55,7 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     let create = format!("backup create {}", file.display());
     cli_with_key(&old.replicants[0], &old.cores[0], &create).expect_success();
     let verified = run(&["backup", "verify", file.to_str().unwrap()]);
-    let summary = "1 users, 1 rules, 1 retained messages, 1 sessions, 200 queued messages";
+    let summary = "1 users, 1 rules, 1 retained messages, 1 sessions, 201 queued messages";
     assert!(
         verified.expect_success().contains(summary),
         "{}",
@@ -83,6 +87,8 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     expect_numbers(&mut resume(new.address(0), "device"), 210);
     subscribed(new.address(0), "reader", "state").expect_message("state", b"on");
     let output = |line| new.cores[0].cli(line).expect_success().to_owned();
+    let replay = new.replicants[0].cli("stream read log");
+    assert!(replay.expect_success().ends_with(" state on\n"));
     assert!(output("user list").contains("alice"));
     assert!(output("audit list").contains("backup.restore"));
     assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));

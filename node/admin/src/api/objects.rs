@@ -1,0 +1,316 @@
+//! Streams, queues and delayed messages: `/api/v1/streams`, `/api/v1/queues`, `/api/v1/delayed`
+//! and `/api/v1/declarations`. An *object* is a stream or a queue.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{MessageProperties, Payload};
+
+/// A `stream` or a `queue`. Each kind has its own names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectType {
+    Stream,
+    Queue,
+}
+
+/// What a full stream or queue does: remove its oldest messages (`drop-oldest`), or `refuse` the
+/// publishes that match it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OverflowPolicy {
+    DropOldest,
+    Refuse,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected a number of bytes, or a size such as \"10GB\""
+)]
+pub enum SizeSetting {
+    Bytes(u64),
+    Text(String),
+}
+
+/// The settings of a stream or queue. An omitted one gets its default on creation, and stays as it
+/// is in an update. Durations are written like `250ms`, `30s` or `7d`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ObjectSettings {
+    /// Up to 128 letters, digits, `_`, `-` or `.`. Required on creation, and fixed afterwards.
+    pub name: Option<String>,
+    /// The topic filters to capture. Required on creation.
+    pub topics: Option<Vec<String>>,
+    /// Size limit, such as `1GB` (the default), or a JSON number of bytes.
+    #[schema(value_type = Option<String>)]
+    pub max_bytes: Option<SizeSetting>,
+    /// Age at which a message is removed, or `off`. Default: `7d` for streams, `off` for queues.
+    pub max_age: Option<String>,
+    /// Default: `drop-oldest` for streams, `refuse` for queues.
+    pub overflow: Option<OverflowPolicy>,
+    /// Queues only: whether to keep each publisher's order (default false). Fixed after creation.
+    pub ordered: Option<bool>,
+    /// Queues only: time for a consumer to acknowledge a message (default `30s`).
+    pub ack_timeout: Option<String>,
+    /// Queues only: failed attempts after which a message is a dead letter (default 10).
+    pub max_attempts: Option<u32>,
+    /// Queues only: wait before the first retry, which doubles with each one (default `1s`).
+    pub backoff: Option<String>,
+    /// Queues only: longest wait before a retry (default `1m`, or `backoff` if that is longer).
+    pub max_backoff: Option<String>,
+    /// Queues only: age of a waiting message that raises an alarm, or `off` (default `15m`).
+    pub alarm_age: Option<String>,
+}
+
+/// One page of the streams or queues, sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObjectPage {
+    /// The streams or queues on this page.
+    pub items: Vec<ObjectInfo>,
+    /// Total number of selected ones across all pages.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A stream or queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObjectInfo {
+    /// An ID that is never reused, even if the name is.
+    pub id: u64,
+    /// Its kind.
+    pub kind: ObjectType,
+    /// Its name.
+    pub name: String,
+    /// Creation time in RFC 3339 format.
+    pub created: String,
+    /// The topic filters that it captures.
+    pub topics: Vec<String>,
+    /// Size limit, in bytes.
+    pub max_bytes: u64,
+    /// Age at which a message is removed, such as `7d`, or `off`.
+    pub max_age: String,
+    /// What happens at the size limit.
+    pub overflow: OverflowPolicy,
+    /// How a queue delivers its messages; null for a stream.
+    pub delivery: Option<DeliverySettings>,
+    /// Any of `full`, `dropping`, `lagging` and `dead_letters`; empty if it needs no attention.
+    pub status: Vec<String>,
+    /// What it holds; null if the message log did not respond.
+    pub stats: Option<ObjectStatistics>,
+}
+
+/// How a queue delivers its messages. Durations are written like `30s`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeliverySettings {
+    /// Whether each publisher's order is kept.
+    pub ordered: bool,
+    /// Time for a consumer to acknowledge a message.
+    pub ack_timeout: String,
+    /// Failed attempts after which a message is a dead letter.
+    pub max_attempts: u32,
+    /// Wait before the first retry.
+    pub backoff: String,
+    /// Longest wait before a retry.
+    pub max_backoff: String,
+    /// Age of an unacknowledged message that raises an alarm, or `off`.
+    pub alarm_age: String,
+}
+
+/// What a stream or queue holds. A queue's acknowledgements show after a fraction of a second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObjectStatistics {
+    /// Number of messages, apart from dead letters. For a queue, this is its consumers' lag.
+    pub messages: u64,
+    /// Number of dead letters.
+    pub dead_letters: u64,
+    /// Size of the messages and dead letters, in bytes.
+    pub bytes: u64,
+    /// Age of the oldest of `messages`, in milliseconds; null if there is none.
+    pub oldest_age_ms: Option<u64>,
+    /// Offset of a stream's oldest message; null for a queue.
+    pub first_offset: Option<u64>,
+    /// Offset that a stream's next message will get; null for a queue.
+    pub next_offset: Option<u64>,
+    /// Total messages captured.
+    pub appended: u64,
+    /// Total messages removed by the size limit.
+    pub dropped: u64,
+    /// Total messages removed by the age limit.
+    pub expired: u64,
+}
+
+/// Selects messages of a stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct StreamQuery {
+    /// `earliest` (default), `latest`, an offset, an RFC 3339 time, or an age such as `15m`
+    pub from: Option<String>,
+    /// Only the messages that match this topic filter
+    pub topic: Option<String>,
+    /// Page size, 1-1000 (default 100)
+    pub limit: Option<u32>,
+    /// At the end of the stream, wait up to 2 seconds for a message
+    #[serde(default)]
+    pub wait: bool,
+    /// If the offset `from` is no longer kept, start with the oldest message instead of failing
+    #[serde(default)]
+    pub skip_removed: bool,
+}
+
+/// One page of a stream. It can be short, or even empty, before the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StreamPage {
+    /// The messages, oldest first.
+    pub messages: Vec<StoredMessageInfo>,
+    /// Value of `from` for the next page.
+    pub next: u64,
+    /// Whether the stream had no later message.
+    pub at_end: bool,
+    /// Whether the stream's limits removed messages before this read got to them.
+    pub skipped: bool,
+}
+
+/// One page of a queue's messages, of its dead letters, or of the delayed messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredMessagePage {
+    /// The messages, in the order in which they were stored.
+    pub messages: Vec<StoredMessageInfo>,
+    /// Total number of messages across all pages.
+    pub total: u64,
+    /// Size of the whole queue, or of all delayed messages, in bytes.
+    pub bytes: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A message of a stream or queue, or a delayed one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredMessageInfo {
+    /// Its offset; only in a stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u64>,
+    /// Its ID, which consumers see as the user property `message-id`; not in a stream. It is a
+    /// string, because it can exceed the integers of JavaScript.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// When it was stored, in RFC 3339 format.
+    pub time: String,
+    /// Topic name.
+    pub topic: String,
+    /// QoS with which it was published.
+    pub qos: u8,
+    /// Whether it was published with the RETAIN flag.
+    pub retain: bool,
+    /// Client ID of the publisher; null for the broker and the admin API.
+    pub client: Option<String>,
+    /// User name of the publisher; null if it has none.
+    pub user: Option<String>,
+    /// Expiry time in RFC 3339 format; null if it does not expire.
+    pub expires: Option<String>,
+    /// MQTT 5 properties.
+    pub properties: MessageProperties,
+    /// The payload.
+    pub payload: Payload,
+    /// Number of failed attempts to deliver it; not in a stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attempts: Option<u32>,
+    /// Why the latest attempt failed, if one has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// When a delayed message will be published or a failed one retried, in RFC 3339 format.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub due: Option<String>,
+}
+
+/// The result of retrying, purging or cancelling messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MessageCount {
+    /// Number of messages affected.
+    pub count: u64,
+}
+
+/// Options for applying a file of declarations.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApplyOptions {
+    /// Return the plan, and change nothing
+    pub dry_run: bool,
+    /// Delete the streams and queues that the file does not declare
+    pub prune: bool,
+    /// With `prune`, delete them even if they hold messages
+    pub force: bool,
+}
+
+/// The changes that make the cluster match a file of declarations.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ApplyPlan {
+    /// The changes, in the order in which they are made.
+    pub changes: Vec<PlannedChange>,
+    /// Number of declarations that were in effect already.
+    pub unchanged: u64,
+    /// Number of streams and queues that are kept although the file does not declare them.
+    pub undeclared: u64,
+}
+
+/// A change to one stream or queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlannedChange {
+    /// What is done.
+    pub action: ChangeAction,
+    /// Its kind.
+    pub kind: ObjectType,
+    /// Its name.
+    pub name: String,
+    /// The settings that change, or that differ from the defaults, such as `max_age = "1d"`.
+    pub settings: Vec<String>,
+}
+
+/// Whether to `create`, `update` or `delete`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeAction {
+    Create,
+    Update,
+    Delete,
+}
+
+/// The cluster's streams and queues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Declarations {
+    /// A file for `quorate apply`, without the settings that have their defaults.
+    pub toml: String,
+}
+
+impl fmt::Display for ObjectType {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Stream => "stream",
+            Self::Queue => "queue",
+        })
+    }
+}
+
+impl fmt::Display for OverflowPolicy {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::DropOldest => "drop-oldest",
+            Self::Refuse => "refuse",
+        })
+    }
+}
+
+impl fmt::Display for ChangeAction {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        })
+    }
+}

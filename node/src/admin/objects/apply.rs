@@ -1,0 +1,125 @@
+//! Applies and exports declarations: `/api/v1/declarations`.
+//!
+//! A file is validated as a whole, but committed in batches. Applying it again completes an
+//! interrupted attempt.
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::QueryParams;
+use quorate_admin::api::{ApplyOptions, ApplyPlan, Code, Declarations, Problem};
+use quorate_model::object::CatalogCommand;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use utoipa_axum::routes;
+
+use super::catalog;
+use super::declarations::{Change, DeclaredObjects};
+use crate::admin::access::{blocking, confirm};
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
+
+/// Keeps a Raft entry near 1 MB even if every change is of the largest size.
+const MAX_BATCH_CHANGES: usize = 64;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(export_declarations))
+        .routes(routes!(import_declarations))
+}
+
+/// Get all streams and queues as a file of declarations.
+#[utoipa::path(
+    get, path = "/api/v1/declarations", tag = "streams and queues",
+    responses((status = OK, body = Declarations), Problem)
+)]
+async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarations>, Problem> {
+    let catalog = catalog::local(&node)?;
+    let toml = blocking(move || Ok(DeclaredObjects::of(catalog.iter()).to_toml())).await?;
+    Ok(Json(Declarations { toml }))
+}
+
+/// Create and update the streams and queues that a TOML file declares, or none if it has an error.
+///
+/// Each `[[stream]]` or `[[queue]]` table has the fields of `ObjectSettings`. An omitted setting
+/// means its default.
+#[utoipa::path(
+    post, path = "/api/v1/declarations/import", tag = "streams and queues",
+    params(ApplyOptions),
+    request_body(content = String, content_type = "text/plain", description = "The file"),
+    responses((status = OK, body = ApplyPlan), Problem)
+)]
+async fn import_declarations(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(options): QueryParams<ApplyOptions>,
+    text: String,
+) -> Result<Json<ApplyPlan>, Problem> {
+    let declared = blocking(move || DeclaredObjects::parse(&text)).await?;
+    apply(&node, &caller, &declared, options).await.map(Json)
+}
+
+/// Applies the file in this core's configuration, which deletes nothing.
+pub(crate) async fn apply_declarations_file(
+    node: &LocalNode,
+    declared: &DeclaredObjects,
+) -> Result<ApplyPlan, Problem> {
+    let caller = Caller::local(node.config.node.name.as_str());
+    apply(node, &caller, declared, ApplyOptions::default()).await
+}
+
+async fn apply(
+    node: &LocalNode,
+    caller: &Caller,
+    declared: &DeclaredObjects,
+    options: ApplyOptions,
+) -> Result<ApplyPlan, Problem> {
+    let before = catalog::current(node).await?;
+    let plan = declared.plan(before.iter(), options.prune)?;
+    if options.dry_run {
+        return Ok(plan.into_info());
+    }
+    if !options.force {
+        let mut deleted = Vec::new();
+        for change in &plan.changes {
+            if let CatalogCommand::Delete { id } = change.command {
+                deleted.extend(before.get(id));
+            }
+        }
+        catalog::require_empty(node, &deleted).await?;
+    }
+    for batch in plan.changes.chunks(MAX_BATCH_CHANGES) {
+        commit(node, caller, batch).await?;
+    }
+    // Only the outcome counts: a change is also rejected if another core has applied the same file.
+    let (after, revision) = node.view(|view| (view.catalog().clone(), view.revision()))?;
+    let remaining = declared.plan(after.iter(), options.prune)?;
+    if let Some(Change { info, .. }) = remaining.changes.first() {
+        let error = format!(
+            "{} `{}` conflicts with a concurrent change",
+            info.kind, info.name
+        );
+        return Err(Problem::new(Code::TryAgain, error).with_hint("apply the file again"));
+    }
+    // An empty plan waits too, because the attempt that made the changes may not have.
+    confirm(node, revision).await?;
+    Ok(plan.into_info())
+}
+
+/// A rejected change is skipped, and leaves no audit entry.
+async fn commit(node: &LocalNode, caller: &Caller, changes: &[Change]) -> Result<(), Problem> {
+    let mut commands = Vec::new();
+    let mut records = Vec::new();
+    for change in changes {
+        let record = node.audit_record(caller, &change.audit_action(), change.audit_target());
+        let command = Command::Catalog(Box::new(change.command.clone()));
+        records.push((commands.len(), record.clone()));
+        commands.extend(command.audited(Some(record)));
+    }
+    let replies = node.propose(commands).await?.replies;
+    for (index, record) in records {
+        if !matches!(replies.get(index), Some(Reply::Rejected(_))) {
+            log_change(&record);
+        }
+    }
+    Ok(())
+}

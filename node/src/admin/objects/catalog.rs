@@ -1,0 +1,203 @@
+//! Lists, creates, updates and deletes streams and queues.
+//!
+//! Reads use this node's view. A change returns only once the visibility watermark has passed it,
+//! so a new object captures every publish that is acknowledged afterwards.
+
+use std::time::Duration;
+
+use quorate_admin::PageRequest;
+use quorate_admin::api::{Code, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics, Problem};
+use quorate_model::message_log::objects::ObjectStats;
+use quorate_model::object::{Catalog, Fill, Object, ObjectKind, ObjectStatus};
+use quorate_model::state::command::Command;
+use serde::Deserialize;
+use tokio::time::timeout;
+use utoipa::IntoParams;
+
+use super::declarations::Change;
+use super::{messages, settings};
+use crate::admin::access::confirm;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::LocalNode;
+
+/// After this time, objects are described without their statistics.
+const STATS_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeleteOptions {
+    /// Delete it even if it holds messages
+    #[serde(default)]
+    force: bool,
+}
+
+pub(super) fn local(node: &LocalNode) -> Result<Catalog, Problem> {
+    node.view(|view| view.catalog().clone())
+}
+
+/// Includes all committed changes. Needs a core and a quorum.
+pub(super) async fn current(node: &LocalNode) -> Result<Catalog, Problem> {
+    node.read(|state| state.view().catalog().clone()).await
+}
+
+pub(super) fn find(catalog: &Catalog, kind: ObjectKind, name: &str) -> Result<Object, Problem> {
+    let object = catalog.find(kind, &settings::parse_name(name)?);
+    object.cloned().ok_or_else(|| {
+        Problem::new(Code::NotFound, format!("there is no {kind} named `{name}`"))
+            .with_hint(format!("run `quorate {kind} list` to see the names"))
+    })
+}
+
+pub(super) async fn list(
+    node: &LocalNode,
+    kind: ObjectKind,
+    search: &str,
+    page: &PageRequest,
+) -> Result<ObjectPage, Problem> {
+    let catalog = local(node)?;
+    let search = search.to_ascii_lowercase();
+    let mut objects: Vec<&Object> = catalog.iter().collect();
+    objects.retain(|object| object.spec.kind() == kind);
+    objects.retain(|object| object.name.as_str().to_ascii_lowercase().contains(&search));
+    let total = objects.len() as u64;
+    let from = page.from.as_deref().unwrap_or_default();
+    objects.retain(|object| object.name.as_str() >= from);
+    objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let next = page.truncate(&mut objects, |object| object.name.to_string());
+    let mut stats = available_stats(node, &objects).await.into_iter();
+    let describe = |object| object_info(node, &catalog, object, stats.next());
+    let items = objects.into_iter().map(describe).collect();
+    Ok(ObjectPage { items, total, next })
+}
+
+pub(super) async fn show(
+    node: &LocalNode,
+    kind: ObjectKind,
+    name: &str,
+) -> Result<ObjectInfo, Problem> {
+    let catalog = local(node)?;
+    let object = find(&catalog, kind, name)?;
+    let stats = available_stats(node, &[&object]).await.pop();
+    Ok(object_info(node, &catalog, &object, stats))
+}
+
+pub(super) async fn create(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    settings: &ObjectSettings,
+) -> Result<ObjectInfo, Problem> {
+    let (name, spec) = settings::parse_new(kind, settings)?;
+    commit(node, caller, Change::create(name.clone(), spec)).await?;
+    show(node, kind, name.as_str()).await
+}
+
+pub(super) async fn update(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    name: &str,
+    settings: &ObjectSettings,
+) -> Result<ObjectInfo, Problem> {
+    if settings.name.as_deref().is_some_and(|new| new != name) {
+        return Err(Problem::usage(format!("a {kind} cannot be renamed")));
+    }
+    let object = find(&current(node).await?, kind, name)?;
+    let spec = settings::merge(object.spec.clone(), settings)?;
+    commit(node, caller, Change::update(&object, spec)?).await?;
+    show(node, kind, name).await
+}
+
+pub(super) async fn delete(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    name: &str,
+    options: DeleteOptions,
+) -> Result<(), Problem> {
+    let object = find(&current(node).await?, kind, name)?;
+    if !options.force {
+        require_empty(node, &[&object]).await?;
+    }
+    commit(node, caller, Change::delete(&object)).await
+}
+
+/// Guards against an operator's mistake. It cannot exclude a publish before the deletion commits.
+pub(super) async fn require_empty(node: &LocalNode, objects: &[&Object]) -> Result<(), Problem> {
+    let ids = objects.iter().map(|object| object.id).collect();
+    let stats = messages::stats(node, ids).await?;
+    for (object, stats) in objects.iter().zip(stats) {
+        let held = match stats.held.messages {
+            0 => continue,
+            1 => String::from("1 message"),
+            count => format!("{count} messages"),
+        };
+        let error = format!("{} `{}` holds {held}", object.spec.kind(), object.name);
+        let hint = "to delete its messages too, pass --yes, or `force=true` in the API";
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
+    Ok(())
+}
+
+async fn commit(node: &LocalNode, caller: &Caller, change: Change) -> Result<(), Problem> {
+    let action = change.audit_action();
+    let target = change.audit_target();
+    let command = Command::Catalog(Box::new(change.command));
+    let (revision, _) = node.commit(caller, &action, target, command).await?;
+    confirm(node, revision).await.map(drop)
+}
+
+/// Empty if the object shard is unavailable.
+async fn available_stats(node: &LocalNode, objects: &[&Object]) -> Vec<ObjectStats> {
+    let ids = objects.iter().map(|object| object.id).collect();
+    match timeout(STATS_TIMEOUT, messages::stats(node, ids)).await {
+        Ok(Ok(stats)) => stats,
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+fn object_info(
+    node: &LocalNode,
+    catalog: &Catalog,
+    object: &Object,
+    stats: Option<ObjectStats>,
+) -> ObjectInfo {
+    let spec = &object.spec;
+    let now = node.cluster.clock().now();
+    let is_stream = spec.kind() == ObjectKind::Stream;
+    ObjectInfo {
+        id: object.id.get(),
+        kind: settings::kind_info(spec.kind()),
+        name: object.name.to_string(),
+        created: node.cluster.clock_offset().format(object.created),
+        topics: spec.topics.iter().map(ToString::to_string).collect(),
+        max_bytes: spec.max_bytes,
+        max_age: settings::format_age(spec.max_age_ms),
+        overflow: settings::overflow_info(spec.overflow),
+        delivery: spec.policy().map(settings::delivery_info),
+        status: status_info(catalog.status(object.id)),
+        stats: stats.map(|stats| ObjectStatistics {
+            messages: stats.held.messages - stats.dead_letters,
+            dead_letters: stats.dead_letters,
+            bytes: stats.held.bytes,
+            oldest_age_ms: stats.oldest.map(|oldest| now.millis_since(oldest)),
+            first_offset: is_stream.then_some(stats.first_offset.get()),
+            next_offset: is_stream.then_some(stats.next_offset.get()),
+            appended: stats.appended,
+            dropped: stats.dropped,
+            expired: stats.expired,
+        }),
+    }
+}
+
+fn status_info(status: &ObjectStatus) -> Vec<String> {
+    let conditions = [
+        ("full", status.fill != Fill::HasRoom),
+        ("dropping", status.is_dropping),
+        ("lagging", status.is_lagging),
+        ("dead_letters", status.has_dead_letters),
+    ];
+    let active = conditions.into_iter().filter(|(_, holds)| *holds);
+    active.map(|(name, _)| name.to_owned()).collect()
+}

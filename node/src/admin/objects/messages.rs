@@ -1,0 +1,193 @@
+//! Reads the messages of the object shard, and retries, purges or cancels pending ones.
+
+use std::time::Duration;
+
+use quorate_admin::PageRequest;
+use quorate_admin::api::{
+    Code, MessageCount, Payload, Problem, StoredMessageInfo, StoredMessagePage,
+};
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::objects::{
+    ListRequest, ObjectRequest, ObjectResponse, ObjectStats, Pending, PendingAction, Selection,
+};
+use quorate_model::message_log::{FetchedMessage, Record};
+use tokio::time::{sleep, timeout};
+
+use crate::admin::access::try_again;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::LocalNode;
+use crate::admin::messaging::retained::properties;
+
+/// A page ends with the message that reaches this size. JSON can make it six times as large.
+pub(super) const PAGE_BYTES: u32 = 256 * 1024;
+/// Allows for an election, but ends before the client's timeout.
+const READ_TIMEOUT: Duration = Duration::from_secs(6);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn read(
+    node: &LocalNode,
+    request: ObjectRequest,
+) -> Result<ObjectResponse, Problem> {
+    let mut reason = String::from("no core responded");
+    let attempts = async {
+        loop {
+            match node.cluster.read_objects(request.clone()).await {
+                Ok(response) => return response,
+                Err(error) => reason = error.reason,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    let response = timeout(READ_TIMEOUT, Box::pin(attempts)).await;
+    response.map_err(|_| {
+        Problem::new(
+            Code::TryAgain,
+            format!("cannot read the message log: {reason}"),
+        )
+        .with_hint("run `quorate cluster alarms`")
+    })
+}
+
+pub(super) fn malformed_response() -> Problem {
+    Problem::new(Code::Internal, "the message log sent a malformed response")
+}
+
+/// In the order of `ids`.
+pub(super) async fn stats(
+    node: &LocalNode,
+    ids: Vec<ObjectId>,
+) -> Result<Vec<ObjectStats>, Problem> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    match read(node, ObjectRequest::Stats(ids)).await? {
+        ObjectResponse::Stats(stats) => Ok(stats),
+        _ => Err(malformed_response()),
+    }
+}
+
+pub(super) async fn list(
+    node: &LocalNode,
+    object: ObjectId,
+    selection: Selection,
+    page: &PageRequest,
+) -> Result<StoredMessagePage, Problem> {
+    let from = page.from.as_deref().map(parse_id).transpose()?;
+    let request = ListRequest {
+        object,
+        selection,
+        from: from.unwrap_or_default(),
+        limit: page.limit,
+    };
+    let ObjectResponse::List(listing) = read(node, ObjectRequest::List(request)).await? else {
+        return Err(malformed_response());
+    };
+    let stats = stats(node, vec![object]).await?.pop().unwrap_or_default();
+    let clock = node.cluster.clock_offset();
+    let mut messages = Vec::new();
+    let mut next = listing.next;
+    let mut bytes = 0;
+    for (message, pending) in listing.batch.messages().zip(&listing.pending) {
+        if bytes >= PAGE_BYTES as usize {
+            next = Some(message.offset);
+            break;
+        }
+        bytes += message.topic.len() + message.body.len();
+        messages.push(pending_info(&message, *pending, clock)?);
+    }
+    Ok(StoredMessagePage {
+        messages,
+        total: match selection {
+            Selection::Waiting => stats.held.messages - stats.dead_letters,
+            Selection::DeadLetters => stats.dead_letters,
+        },
+        bytes: stats.held.bytes,
+        next: next.map(|offset| offset.get().to_string()),
+    })
+}
+
+/// Applies `action` to the message `id`, or else to all, and audits that under the object's `name`.
+pub(super) async fn resolve(
+    node: &LocalNode,
+    caller: &Caller,
+    object: ObjectId,
+    name: &str,
+    action: PendingAction,
+    id: Option<&str>,
+) -> Result<MessageCount, Problem> {
+    let range = match id.map(parse_id).transpose()? {
+        Some(offset) => offset..offset.next(),
+        None => Offset::default()..Offset::MAX,
+    };
+    let audit_action = match action {
+        PendingAction::RetryDeadLetters => "queue.retry",
+        PendingAction::PurgeDeadLetters => "queue.purge",
+        PendingAction::CancelDelayed => "delayed.cancel",
+    };
+    let target = match id {
+        Some(id) => format!("{name}: message {id}"),
+        None => format!("{name}: all"),
+    };
+    let resolution = node.core()?.resolve_pending(object, action, range);
+    let Ok(Ok(count)) = timeout(RESOLVE_TIMEOUT, resolution).await else {
+        node.audit(caller, audit_action, format!("{target}, unconfirmed"))
+            .await;
+        return Err(try_again(
+            "the request was not confirmed; it may still take effect",
+        ));
+    };
+    if count > 0 {
+        node.audit(caller, audit_action, format!("{target}, count: {count}"))
+            .await;
+    }
+    Ok(MessageCount { count })
+}
+
+fn parse_id(text: &str) -> Result<Offset, Problem> {
+    match text.parse().map(Offset::new) {
+        Ok(offset) if offset < Offset::MAX => Ok(offset),
+        _ => Err(Problem::usage(format!("{text:?} is not a message ID"))),
+    }
+}
+
+fn pending_info(
+    message: &FetchedMessage<'_>,
+    pending: Option<Pending>,
+    clock: ClockOffset,
+) -> Result<StoredMessageInfo, Problem> {
+    let mut info = message_info(message, clock)?;
+    info.id = Some(message.offset.get().to_string());
+    info.attempts = Some(pending.map_or(0, |pending| pending.failed_attempts));
+    if let Some(pending) = pending {
+        info.reason = pending.last_failure.map(|failure| failure.to_string());
+        if pending.last_failure.is_some() && !pending.is_dead_letter() {
+            info.due = Some(clock.format(pending.due));
+        }
+    }
+    Ok(info)
+}
+
+pub(super) fn message_info(
+    message: &FetchedMessage<'_>,
+    clock: ClockOffset,
+) -> Result<StoredMessageInfo, Problem> {
+    let record = Record::decode(message.body).ok_or_else(malformed_response)?;
+    Ok(StoredMessageInfo {
+        offset: None,
+        id: None,
+        time: clock.format(message.time),
+        topic: message.topic.to_owned(),
+        qos: record.qos as u8,
+        retain: record.retain,
+        client: record.author.client_id.map(str::to_owned),
+        user: record.author.principal.map(str::to_owned),
+        expires: record.expires.map(|time| clock.format(time)),
+        properties: properties(record.properties),
+        payload: Payload::new(record.payload, record.payload.len()),
+        attempts: None,
+        reason: None,
+        due: record.delay.map(|delay| clock.format(delay.due)),
+    })
+}

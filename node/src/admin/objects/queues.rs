@@ -1,0 +1,222 @@
+//! Queues and their dead letters: `/api/v1/queues`.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    Code, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage,
+};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_model::message_log::objects::PendingAction::{
+    self, PurgeDeadLetters, RetryDeadLetters,
+};
+use quorate_model::message_log::objects::Selection;
+use quorate_model::object::ObjectKind::Queue;
+use utoipa_axum::routes;
+
+use super::catalog::{self, DeleteOptions};
+use super::messages;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::search::Search;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_queues, create_queue))
+        .routes(routes!(show_queue, update_queue, delete_queue))
+        .routes(routes!(list_queue_messages))
+        .routes(routes!(list_dead_letters, purge_dead_letters))
+        .routes(routes!(purge_dead_letter))
+        .routes(routes!(retry_dead_letters))
+        .routes(routes!(retry_dead_letter))
+}
+
+/// List queues, sorted by name.
+#[utoipa::path(
+    get, path = "/api/v1/queues", tag = "streams and queues",
+    params(Search, PageRequest),
+    responses((status = OK, body = ObjectPage), Problem)
+)]
+async fn list_queues(
+    State(node): HandlerState,
+    Search { search }: Search,
+    page: PageRequest,
+) -> Result<Json<ObjectPage>, Problem> {
+    catalog::list(&node, Queue, &search, &page).await.map(Json)
+}
+
+/// Create a queue. It captures every matching message that is published after the response.
+#[utoipa::path(
+    post, path = "/api/v1/queues", tag = "streams and queues",
+    request_body = ObjectSettings,
+    responses((status = CREATED, body = ObjectInfo), Problem)
+)]
+async fn create_queue(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(settings): JsonBody<ObjectSettings>,
+) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
+    let info = catalog::create(&node, &caller, Queue, &settings).await?;
+    Ok((StatusCode::CREATED, Json(info)))
+}
+
+/// Get a queue's settings and statistics.
+///
+/// Its consumers are listed by `/api/v1/subscribers?filter=$queue/NAME`.
+#[utoipa::path(
+    get, path = "/api/v1/queues/{name}", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name")),
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn show_queue(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    catalog::show(&node, Queue, &name).await.map(Json)
+}
+
+/// Change some of a queue's settings. Lower limits also apply to the messages that it holds.
+#[utoipa::path(
+    patch, path = "/api/v1/queues/{name}", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name")),
+    request_body = ObjectSettings,
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn update_queue(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    JsonBody(settings): JsonBody<ObjectSettings>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    let info = catalog::update(&node, &caller, Queue, &name, &settings).await?;
+    Ok(Json(info))
+}
+
+/// Delete a queue, and disconnect its subscribers. One that holds messages needs `force`.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), DeleteOptions),
+    responses((status = NO_CONTENT, description = "Queue deleted"), Problem)
+)]
+async fn delete_queue(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(options): QueryParams<DeleteOptions>,
+) -> Result<StatusCode, Problem> {
+    catalog::delete(&node, &caller, Queue, &name, options).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List a queue's unacknowledged messages, without consuming them.
+#[utoipa::path(
+    get, path = "/api/v1/queues/{name}/messages", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), PageRequest),
+    responses((status = OK, body = StoredMessagePage), Problem)
+)]
+async fn list_queue_messages(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    page: PageRequest,
+) -> Result<Json<StoredMessagePage>, Problem> {
+    let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
+    let page = messages::list(&node, queue.id, Selection::Waiting, &page).await?;
+    Ok(Json(page))
+}
+
+/// List the messages that have used up a queue's attempts.
+#[utoipa::path(
+    get, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), PageRequest),
+    responses((status = OK, body = StoredMessagePage), Problem)
+)]
+async fn list_dead_letters(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    page: PageRequest,
+) -> Result<Json<StoredMessagePage>, Problem> {
+    let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
+    let page = messages::list(&node, queue.id, Selection::DeadLetters, &page).await?;
+    Ok(Json(page))
+}
+
+/// Deliver all of a queue's dead letters again, each with a new set of attempts.
+#[utoipa::path(
+    post, path = "/api/v1/queues/{name}/dead-letters/retry", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name")),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<MessageCount>, Problem> {
+    resolve(&node, &caller, &name, RetryDeadLetters, None).await
+}
+
+/// Deliver one dead letter again, with a new set of attempts.
+#[utoipa::path(
+    post, path = "/api/v1/queues/{name}/dead-letters/{id}/retry", tag = "streams and queues",
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        ("id" = String, Path, description = "Message ID"),
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    resolve(&node, &caller, &name, RetryDeadLetters, Some(&id)).await
+}
+
+/// Delete all of a queue's dead letters.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name")),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<MessageCount>, Problem> {
+    resolve(&node, &caller, &name, PurgeDeadLetters, None).await
+}
+
+/// Delete one dead letter.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}/dead-letters/{id}", tag = "streams and queues",
+    params(
+        ("name" = String, Path, description = "Queue name"),
+        ("id" = String, Path, description = "Message ID"),
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    resolve(&node, &caller, &name, PurgeDeadLetters, Some(&id)).await
+}
+
+async fn resolve(
+    node: &LocalNode,
+    caller: &Caller,
+    name: &str,
+    action: PendingAction,
+    id: Option<&str>,
+) -> Result<Json<MessageCount>, Problem> {
+    let queue = catalog::find(&catalog::current(node).await?, Queue, name)?;
+    let resolved = messages::resolve(node, caller, queue.id, name, action, id).await?;
+    if let Some(id) = id
+        && resolved.count == 0
+    {
+        let error = format!("queue `{name}` has no dead letter with the ID {id}");
+        let hint = format!("run `quorate queue dead-letters {name}` to see the IDs");
+        return Err(Problem::new(Code::NotFound, error).with_hint(hint));
+    }
+    Ok(Json(resolved))
+}

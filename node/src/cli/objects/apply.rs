@@ -1,0 +1,89 @@
+//! `quorate apply` and `quorate export`: streams and queues as a TOML file.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_admin::AdminClient;
+use quorate_admin::api::{ApplyOptions, ApplyPlan, ChangeAction};
+
+use crate::cli::access::{count, read_text};
+use crate::cli::prompt::ask;
+use crate::terminal::{Failure, Output, one_line};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ApplyArgs {
+    /// TOML file as `quorate export` prints it, or - for stdin; omitted settings are reset
+    file: PathBuf,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete the streams and queues that the file does not declare, with their messages
+    #[arg(long)]
+    prune: bool,
+    /// Do not ask for confirmation before deleting
+    #[arg(long, short)]
+    yes: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in crate::cli) async fn run(
+    client: AdminClient,
+    args: ApplyArgs,
+    output: &Output,
+) -> Result<(), Failure> {
+    let text = read_text(&args.file)?;
+    let mut options = ApplyOptions {
+        dry_run: args.dry_run,
+        prune: args.prune,
+        force: true,
+    };
+    if args.prune && !args.dry_run && !args.yes {
+        let preview = ApplyOptions {
+            dry_run: true,
+            ..options
+        };
+        let mut plan = client.apply_declarations(text.clone(), preview).await?;
+        plan.changes
+            .retain(|change| change.action == ChangeAction::Delete);
+        options.prune = !plan.changes.is_empty();
+        if options.prune {
+            output.write_stderr(&describe_changes(&plan));
+            ask("Delete these, with their messages?")?;
+        }
+    }
+    let plan = client.apply_declarations(text, options).await?;
+    if args.json {
+        return output.json(&plan);
+    }
+    output.text(&describe_changes(&plan))?;
+    let verb = if args.dry_run { "would make" } else { "made" };
+    let changes = count(plan.changes.len() as u64, "change");
+    output.line(&format!("{verb} {changes}; {} unchanged", plan.unchanged))?;
+    if plan.undeclared > 0 {
+        let kept = plan.undeclared;
+        output.note(&format!(
+            "kept {kept} that the file does not declare; --prune deletes those"
+        ));
+    }
+    Ok(())
+}
+
+fn describe_changes(plan: &ApplyPlan) -> String {
+    let mut text = String::new();
+    for change in &plan.changes {
+        let mut line = format!("{} {} {}", change.action, change.kind, change.name);
+        if !change.settings.is_empty() {
+            line = format!("{line}: {}", change.settings.join(", "));
+        }
+        text.push_str(&one_line(&line));
+        text.push('\n');
+    }
+    text
+}
+
+pub(in crate::cli) async fn export(client: AdminClient, output: &Output) -> Result<(), Failure> {
+    let declarations = client.export_declarations().await?;
+    output.untrusted(declarations.toml.as_bytes())
+}

@@ -1,0 +1,278 @@
+//! What `quorate stream` and `quorate queue` share: creating, listing, updating and deleting.
+
+use clap::{Args, ValueEnum};
+use indicatif::HumanBytes;
+use quorate_admin::api::{
+    Code, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy, SizeSetting,
+    SubscriberQuery,
+};
+use quorate_admin::{AdminClient, ClientError, PageRequest};
+use quorate_model::topic::reserved::QUEUE_PREFIX;
+use serde_json::json;
+
+use crate::cli::page::{PageArgs, warn_unreachable};
+use crate::cli::prompt::ask;
+use crate::terminal::{Cell, Failure, Output, Table, Tone};
+
+const NO_STATISTICS: &str = "statistics are missing, because the message log did not respond";
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct NameArgs {
+    /// Name, of letters, digits, '_', '-' and '.'
+    pub(super) name: String,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SettingArgs {
+    /// Topic filters to capture, such as 'plant/#'; an update replaces all of them
+    #[arg(short, long, value_name = "FILTER", num_args = 1..)]
+    topic: Option<Vec<String>>,
+    /// Size limit, such as 500MB [initially: 1GB]
+    #[arg(long, value_name = "SIZE")]
+    max_bytes: Option<String>,
+    /// Age at which messages are removed, or off [initially: 7d for a stream, off for a queue]
+    #[arg(long, value_name = "DURATION")]
+    max_age: Option<String>,
+    /// What to do at the size limit [initially: drop-oldest for a stream, refuse for a queue]
+    #[arg(long, value_name = "POLICY")]
+    overflow: Option<Overflow>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Overflow {
+    DropOldest,
+    Refuse,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ListArgs {
+    /// Only the names that contain this text
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    #[command(flatten)]
+    page: PageArgs,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DeleteArgs {
+    #[command(flatten)]
+    target: NameArgs,
+    /// Do not ask for confirmation if it holds messages
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl SettingArgs {
+    pub(super) fn into_settings(self) -> ObjectSettings {
+        ObjectSettings {
+            topics: self.topic,
+            max_bytes: self.max_bytes.map(SizeSetting::Text),
+            max_age: self.max_age,
+            overflow: self.overflow.map(|overflow| match overflow {
+                Overflow::DropOldest => OverflowPolicy::DropOldest,
+                Overflow::Refuse => OverflowPolicy::Refuse,
+            }),
+            ..ObjectSettings::default()
+        }
+    }
+}
+
+/// The objects of one kind.
+pub(super) struct Catalog<'a> {
+    pub(super) client: &'a AdminClient,
+    pub(super) kind: ObjectType,
+    pub(super) output: &'a Output,
+}
+
+impl Catalog<'_> {
+    pub(super) async fn create(
+        &self,
+        args: NameArgs,
+        mut settings: ObjectSettings,
+    ) -> Result<(), Failure> {
+        let kind = self.kind;
+        let name = &args.name;
+        if settings.topics.is_none() {
+            let error = format!("a {kind} needs a topic filter to capture");
+            return Err(Failure::usage(error, "add --topic FILTER"));
+        }
+        settings.name = Some(name.clone());
+        let info = self.client.create_object(kind, &settings).await?;
+        let text = format!("created {kind} {name}; clients subscribe to ${kind}/{name}");
+        self.output.outcome(args.json, &info, &text)
+    }
+
+    pub(super) async fn update(
+        &self,
+        args: NameArgs,
+        settings: ObjectSettings,
+    ) -> Result<(), Failure> {
+        let kind = self.kind;
+        let name = &args.name;
+        if settings == ObjectSettings::default() {
+            let hint = format!("run `quorate {kind} update --help` to see the settings");
+            return Err(Failure::usage("no setting to change", hint));
+        }
+        let info = self.client.update_object(kind, name, &settings).await?;
+        let text = format!("updated {kind} {name}");
+        self.output.outcome(args.json, &info, &text)
+    }
+
+    pub(super) async fn delete(&self, args: DeleteArgs) -> Result<(), Failure> {
+        let kind = self.kind;
+        let NameArgs { name, json } = args.target;
+        match self.client.delete_object(kind, &name, args.yes).await {
+            Err(ClientError::Problem(problem)) if problem.code == Code::Conflict => {
+                ask(&format!("The {problem}. Delete it?"))?;
+                self.client.delete_object(kind, &name, true).await?;
+            }
+            result => result?,
+        }
+        let text = format!("deleted {kind} {name}");
+        self.output
+            .outcome(json, &json!({ "deleted": name }), &text)
+    }
+
+    pub(super) async fn list(&self, args: ListArgs) -> Result<(), Failure> {
+        let request = args.page.request();
+        let search = args.search.as_deref();
+        let page = self
+            .client
+            .list_objects(self.kind, search, &request)
+            .await?;
+        let table = table(self.kind, &page.items);
+        let if_empty = format!("no {}s", self.kind);
+        self.output.list(args.page.json, &page, &table, &if_empty)?;
+        if page.items.iter().any(|info| info.stats.is_none()) {
+            self.output.warning(NO_STATISTICS);
+        }
+        args.page
+            .hint_next(page.total, page.next.as_deref(), self.output);
+        Ok(())
+    }
+
+    pub(super) async fn show(&self, args: NameArgs) -> Result<(), Failure> {
+        let info = self.client.show_object(self.kind, &args.name).await?;
+        let mut lines = setting_lines(&info);
+        lines.push(("status", status(&info)));
+        match &info.stats {
+            Some(stats) => lines.extend(statistics_lines(stats)),
+            None => self.output.warning(NO_STATISTICS),
+        }
+        if self.kind == ObjectType::Queue && !args.json {
+            lines.push(("consumers", self.consumers(&args.name).await));
+        }
+        self.output.details(args.json, &info, &lines)
+    }
+
+    async fn consumers(&self, queue: &str) -> String {
+        let query = SubscriberQuery {
+            topic: None,
+            filter: Some(format!("{QUEUE_PREFIX}{queue}")),
+            limit: Some(PageRequest::MAX_LIMIT),
+        };
+        let Ok(list) = self.client.list_subscribers(&query).await else {
+            return String::from("unknown");
+        };
+        warn_unreachable(&list.unreachable, self.output);
+        if list.total > list.subscribers.len() as u64 {
+            return format!("{} subscribed", list.total);
+        }
+        let connected = list.subscribers.iter().filter(|info| info.connected);
+        format!("{} connected", connected.count())
+    }
+}
+
+fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
+    let mut table = Table::new(items)
+        .left("NAME", |info| &info.name)
+        .right("MESSAGES", statistic(|stats| stats.messages.to_string()));
+    if kind == ObjectType::Queue {
+        table = table.right("DEAD", statistic(|stats| stats.dead_letters.to_string()));
+    }
+    table
+        .right(
+            "SIZE",
+            statistic(|stats| HumanBytes(stats.bytes).to_string()),
+        )
+        .right("LIMIT", |info| HumanBytes(info.max_bytes))
+        .right("OLDEST", statistic(oldest_age))
+        .left("STATUS", |info| {
+            let tone = if info.status.is_empty() {
+                Tone::Plain
+            } else {
+                Tone::Warning
+            };
+            Cell::new(&status(info), tone)
+        })
+        .left("TOPICS", |info| info.topics.join(", "))
+}
+
+fn statistic(text: fn(&ObjectStatistics) -> String) -> impl Fn(&ObjectInfo) -> Cell {
+    move |info| Cell::optional(info.stats.as_ref().map(text))
+}
+
+fn status(info: &ObjectInfo) -> String {
+    if info.status.is_empty() {
+        return String::from("ok");
+    }
+    info.status.join(", ").replace('_', " ")
+}
+
+fn oldest_age(stats: &ObjectStatistics) -> String {
+    let Some(age_ms) = stats.oldest_age_ms else {
+        return String::from("-");
+    };
+    let seconds = age_ms / 1_000;
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3_600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+fn setting_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
+    let mut lines = vec![
+        ("name", info.name.clone()),
+        ("ID", info.id.to_string()),
+        ("created", info.created.clone()),
+        ("topics", info.topics.join(", ")),
+        ("max bytes", HumanBytes(info.max_bytes).to_string()),
+        ("max age", info.max_age.clone()),
+        ("overflow", info.overflow.to_string()),
+    ];
+    if let Some(delivery) = info.delivery.clone() {
+        let ordered = if delivery.ordered { "yes" } else { "no" };
+        lines.extend([
+            ("ordered", ordered.to_owned()),
+            ("ack timeout", delivery.ack_timeout),
+            ("max attempts", delivery.max_attempts.to_string()),
+            ("backoff", delivery.backoff),
+            ("max backoff", delivery.max_backoff),
+            ("alarm age", delivery.alarm_age),
+        ]);
+    }
+    lines
+}
+
+fn statistics_lines(stats: &ObjectStatistics) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("messages", stats.messages.to_string())];
+    if let Some((first, next)) = stats.first_offset.zip(stats.next_offset) {
+        lines.push(("first offset", first.to_string()));
+        lines.push(("next offset", next.to_string()));
+    } else {
+        lines.push(("dead letters", stats.dead_letters.to_string()));
+    }
+    lines.extend([
+        ("size", HumanBytes(stats.bytes).to_string()),
+        ("oldest", oldest_age(stats)),
+        ("appended", stats.appended.to_string()),
+        ("dropped", stats.dropped.to_string()),
+        ("expired", stats.expired.to_string()),
+    ]);
+    lines
+}

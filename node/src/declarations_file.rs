@@ -1,0 +1,40 @@
+//! The file that declares streams and queues (`cluster.declarations`). Applying it deletes nothing.
+
+use std::path::Path;
+
+use quorate_admin::api::Problem;
+use quorate_conf::Config;
+use quorate_model::ids::ClusterId;
+
+use crate::admin::{DeclaredObjects, LocalNode, apply_declarations_file};
+use crate::data_dir::APPLIED_DECLARATIONS_FILE;
+use crate::watched_file::WatchedFile;
+
+pub(crate) struct DeclarationsFile(DeclaredObjects);
+
+impl WatchedFile for DeclarationsFile {
+    const NAME: &str = "declarations file";
+    const KEY: &str = "cluster.declarations";
+    const CONTENT: &str = "streams and queues";
+    const HINT: &str = "correct the file; `quorate apply --dry-run FILE` checks it";
+    const RECORD: &str = APPLIED_DECLARATIONS_FILE;
+
+    fn path(config: &Config) -> Option<&Path> {
+        config.cluster.declarations.as_deref()
+    }
+
+    fn parse(text: &str) -> Result<Self, Problem> {
+        DeclaredObjects::parse(text).map(Self)
+    }
+
+    async fn apply(self, node: &LocalNode, _: ClusterId) -> Result<(), Problem> {
+        let plan = apply_declarations_file(node, &self.0).await?;
+        tracing::info!(
+            changed = plan.changes.len(),
+            unchanged = plan.unchanged,
+            undeclared = plan.undeclared,
+            "applied the declarations file"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! Applies the files in a core's configuration that declare a part of the cluster's state.
+//!
+//! A core applies its file whenever it has changed, also while the core was down, but never because
+//! the cluster's state has. Cores with different files therefore do not fight: the last change wins.
+//! A restart alone applies nothing, because an outdated file would undo later changes.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem, decode_access_text};
+use quorate_conf::Config;
+use quorate_model::ids::ClusterId;
+use ring::digest::{SHA256, digest};
+use tokio::time::sleep;
+
+use crate::admin::{LocalNode, blocking};
+
+/// How long new content must stay the same to count as completely written. A file that ends early
+/// can be valid, and would remove the users, rules or settings that it lacks.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The validated content of such a file.
+pub(crate) trait WatchedFile: Sized + Send + 'static {
+    /// What the log calls the file.
+    const NAME: &str;
+    /// The configuration key of its path.
+    const KEY: &str;
+    /// What it declares.
+    const CONTENT: &str;
+    /// What to do if it is invalid.
+    const HINT: &str;
+    /// The file in the data directory that identifies the content applied last.
+    const RECORD: &str;
+
+    fn path(config: &Config) -> Option<&Path>;
+
+    fn parse(text: &str) -> Result<Self, Problem>;
+
+    /// Must be idempotent, because it is repeated after a failure.
+    fn apply(
+        self,
+        node: &LocalNode,
+        cluster: ClusterId,
+    ) -> impl Future<Output = Result<(), Problem>> + Send;
+}
+
+/// Validates the file, if this node is to read one.
+pub(crate) fn check<F: WatchedFile>(config: &Config) -> Result<(), Problem> {
+    match configured_path::<F>(config) {
+        Some(path) => parse::<F>(path, &read::<F>(path)?).map(drop),
+        None => Ok(()),
+    }
+}
+
+/// Polls the file and applies its changes. Returns only if this node reads no such file.
+pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
+    let Some(path) = configured_path::<F>(&node.config) else {
+        return;
+    };
+    let interval = node.config.cluster.timeouts().file_reload;
+    // The content is compared, because a modification time can survive a swap of symbolic links.
+    // The cluster is too, because a core that joins another one starts with that cluster's state.
+    let mut handled = None;
+    let record = node.config.node.data_dir.join(F::RECORD);
+    let mut applied_before_start = fs::read(&record).ok();
+    let mut retry_delay = MIN_RETRY_DELAY;
+    loop {
+        let cluster = wait_for_cluster(&node).await;
+        let seen = (cluster, read_in_background::<F>(path).await);
+        if handled.as_ref() == Some(&seen) {
+            sleep(interval).await;
+            continue;
+        }
+        sleep(SETTLE_TIME.min(interval)).await;
+        if read_in_background::<F>(path).await != seen.1 {
+            continue;
+        }
+        let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
+        if applied_before_start.take().as_ref() == Some(&fingerprint) {
+            tracing::info!("{} has not changed since this core applied it", F::NAME);
+            handled = Some(seen);
+            continue;
+        }
+        match parse_in_background::<F>(path, seen.1.clone()).await {
+            Ok(file) => {
+                if let Err(error) = file.apply(&node, cluster).await {
+                    tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
+                    sleep(retry_delay).await;
+                    retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
+                    continue;
+                }
+                if let Err(error) = fs::write(&record, fingerprint) {
+                    tracing::warn!(%error, "the {} will be applied again after a restart", F::NAME);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "{} is invalid; keeping the old {}", F::NAME, F::CONTENT);
+            }
+        }
+        handled = Some(seen);
+        retry_delay = MIN_RETRY_DELAY;
+    }
+}
+
+fn fingerprint(cluster: ClusterId, content: &str) -> Vec<u8> {
+    let text = format!("{cluster} {content}");
+    digest(&SHA256, text.as_bytes()).as_ref().to_vec()
+}
+
+fn configured_path<F: WatchedFile>(config: &Config) -> Option<&Path> {
+    let path = F::path(config);
+    path.filter(|_| config.node.roles.is_core())
+}
+
+async fn wait_for_cluster(node: &LocalNode) -> ClusterId {
+    loop {
+        let mut id = None;
+        node.cluster
+            .view(|view| id = view.cluster().map(|cluster| cluster.id));
+        if let Some(id) = id {
+            return id;
+        }
+        sleep(CLUSTER_POLL_INTERVAL).await;
+    }
+}
+
+async fn read_in_background<F: WatchedFile>(path: &Path) -> Result<String, Problem> {
+    let path = path.to_owned();
+    blocking(move || read::<F>(&path)).await
+}
+
+async fn parse_in_background<F: WatchedFile>(
+    path: &Path,
+    content: Result<String, Problem>,
+) -> Result<F, Problem> {
+    let path = path.to_owned();
+    let text = content?;
+    // A shell redirection leaves an empty file until its command writes, or for good if that fails.
+    if text.is_empty() {
+        let error = "the file is empty; to declare nothing, leave a comment in it";
+        return Err(invalid::<F>(&path, error));
+    }
+    blocking(move || parse::<F>(&path, &text)).await
+}
+
+fn read<F: WatchedFile>(path: &Path) -> Result<String, Problem> {
+    let bytes = File::open(path).and_then(read_bounded).map_err(|error| {
+        let hint = format!("set {} to a file that this user can read", F::KEY);
+        invalid::<F>(path, error).with_hint(hint)
+    })?;
+    decode_access_text(bytes).map_err(|problem| invalid::<F>(path, problem))
+}
+
+/// Stops one byte past the size limit, which `decode_access_text` then reports.
+pub(crate) fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let limit = MAX_ACCESS_TEXT_BYTES as u64 + 1;
+    input.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn parse<F: WatchedFile>(path: &Path, text: &str) -> Result<F, Problem> {
+    F::parse(text).map_err(|error| invalid::<F>(path, error))
+}
+
+fn invalid<F: WatchedFile>(path: &Path, error: impl Display) -> Problem {
+    let error = format!("{} {}: {error}", F::KEY, path.display());
+    Problem::new(Code::Configuration, error).with_hint(F::HINT)
+}

@@ -1,0 +1,222 @@
+//! Tests the commands and the API for streams, queues and delayed messages on a real node.
+
+use std::fmt::Write;
+use std::fs;
+
+use quorate_admin::api::PublishRequest;
+use quorate_model::retained::QoS;
+use serde_json::{Value, json};
+
+use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
+use crate::support::client::{connect_v5, message};
+use crate::support::command::{CommandOutput, run, words};
+use crate::support::node::Node;
+use crate::support::wait::{wait_for_text, wait_for_value};
+
+#[track_caller]
+fn stdout(node: &Node, line: &str) -> String {
+    node.cli(line).expect_success().to_owned()
+}
+
+#[track_caller]
+fn query(node: &Node, line: &str) -> Value {
+    serde_json::from_str(&stdout(node, &format!("{line} --json"))).unwrap()
+}
+
+#[track_caller]
+fn assert_fails(node: &Node, line: &str, error: &str) {
+    assert_contains(node.cli(line).expect_failure(EXIT_USAGE), error);
+}
+
+fn mqtt(node: &Node, line: &str) -> CommandOutput {
+    run(&words(&format!("{line} -p {}", node.mqtt_address().port())))
+}
+
+#[track_caller]
+fn offsets(node: &Node, options: &str) -> Vec<u64> {
+    let text = stdout(node, &format!("stream read {options}"));
+    let offset = |line: &str| line.split(' ').next().unwrap().parse().unwrap();
+    text.lines().map(offset).collect()
+}
+
+#[test]
+fn objects_are_managed_audited_and_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "old", Vec::new());
+    read_a_stream(&node);
+    resolve_dead_letters(&node);
+    cancel_a_delayed_message(&node);
+    check_errors(&node);
+    let audit = stdout(&node, "audit list");
+    for action in words("stream.create queue.update queue.retry queue.purge delayed.cancel") {
+        assert_contains(&audit, action);
+    }
+
+    let declarations = stdout(&node, "export");
+    let file = dir.path().join("backup");
+    stdout(&node, &format!("backup create {}", file.display()));
+    drop(node);
+    let restore = format!("backup restore {}", file.display());
+    stdout(&Node::new(dir.path(), "new"), &restore);
+    let node = Node::start_serving(dir.path(), "new", Vec::new());
+    assert_eq!(stdout(&node, "export"), declarations);
+    assert_eq!(offsets(&node, "plant"), [0, 1, 2, 3]);
+    assert_eq!(query(&node, "delayed cancel --all --yes")["count"], 1);
+    assert_eq!(query(&node, "queue dead-letters jobs --purge")["count"], 1);
+
+    assert_fails(&node, "stream delete plant", "holds 4 messages");
+    stdout(&node, "stream delete plant --yes");
+    stdout(&node, "queue delete jobs");
+    assert_eq!(stdout(&node, "stream list"), "no streams\n");
+}
+
+fn read_a_stream(node: &Node) {
+    let created = query(node, "stream create plant --topic plant/# --max-age off");
+    assert_eq!(created["id"], 1);
+    let mut sensor = connect_v5(node.mqtt_address(), "sensor");
+    // The second message fills a page.
+    for (topic, size) in [("plant/a", 1), ("plant/b", 300_000), ("plant/a", 1)] {
+        sensor.publish(&message(topic, QoS::AtLeastOnce, &vec![b'x'; size]));
+    }
+    let follower = node.spawn_cli("stream read plant --from 3 --follow --limit 1");
+    assert_eq!(offsets(node, "plant"), [0, 1, 2]);
+    assert_eq!(offsets(node, "plant --from 15m --topic +/a"), [0, 2]);
+    assert!(offsets(node, "plant --from latest").is_empty());
+    assert_eq!(
+        query(node, "stream read plant --from 2")["client"],
+        "sensor"
+    );
+    let replay = mqtt(node, "sub -t $stream/plant@2 -C 1 -W 30");
+    assert_eq!(replay.expect_success(), "x\n");
+    sensor.publish(&message("plant/c", QoS::AtLeastOnce, b"live"));
+    assert_contains(follower.join().unwrap().expect_success(), "plant/c live\n");
+    let series = "quorate_object_messages{kind=\"stream\",name=\"plant\"}";
+    assert_eq!(node.metric(series), 4);
+}
+
+/// Leaves one dead letter.
+fn resolve_dead_letters(node: &Node) {
+    stdout(
+        node,
+        "queue create jobs -t jobs --ack-timeout 100ms --max-attempts 1",
+    );
+    for job in ["a", "b", "c"] {
+        mqtt(node, &format!("pub -q 1 jobs {job}")).expect_success();
+    }
+    let page = query(node, "queue messages jobs --limit 1");
+    assert_eq!(page["total"], 3);
+    let first = page["messages"][0]["id"].as_str().unwrap();
+    let second = page["next"].as_str().unwrap();
+
+    let mut stuck = connect_v5(node.mqtt_address(), "stuck");
+    stuck.subscribe_to("$queue/jobs", QoS::AtLeastOnce);
+    assert_contains(&stdout(node, "queue show jobs"), "1 connected");
+    let stats = || query(node, "queue show jobs")["stats"].take();
+    wait_for_value("the dead letters", json!(3), || {
+        stats()["dead_letters"].take()
+    });
+    drop(stuck);
+    assert_contains(&stdout(node, "queue dead-letters jobs"), "not acknowledged");
+    let alarms = || Ok(node.cli("cluster alarms").stdout);
+    wait_for_text(&["\"jobs\" has dead letters"], alarms);
+
+    let updated = query(node, "queue update jobs --ack-timeout 1m");
+    assert_eq!(updated["delivery"]["max_attempts"], 1);
+    let purge = format!("queue dead-letters jobs --purge --id {first}");
+    assert_eq!(stdout(node, &purge), "purged 1 dead letter\n");
+    assert_fails(node, &purge, "has no dead letter");
+    stdout(
+        node,
+        &format!("queue dead-letters jobs --retry --id {second}"),
+    );
+    let worker = mqtt(node, "sub -t $queue/jobs -C 1 -W 30");
+    assert_eq!(worker.expect_success(), "b\n");
+    wait_for_value("the lag", json!(0), || stats()["messages"].take());
+}
+
+/// Leaves one delayed message.
+fn cancel_a_delayed_message(node: &Node) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let publish = |topic: &str| {
+        let request = PublishRequest {
+            topic: topic.to_owned(),
+            qos: 1,
+            ..PublishRequest::default()
+        };
+        runtime.block_on(node.admin_client().publish(&request))
+    };
+    publish("$delayed/3600/later").unwrap();
+    for topic in words("$delayed/x/a $delayed/9/$SYS/a $delayed/9/$delayed/9/a $queue/jobs") {
+        assert!(publish(topic).is_err(), "{topic}");
+    }
+    mqtt(node, "pub -q 1 $delayed/3600/other x").expect_success();
+    let page = query(node, "delayed list");
+    assert_eq!(page["total"], 2);
+    let first = &page["messages"][0];
+    assert_eq!(first["topic"], "later");
+    assert!(first["due"].as_str() > first["time"].as_str());
+    let cancel = format!("delayed cancel {}", first["id"].as_str().unwrap());
+    stdout(node, &cancel);
+    assert_fails(node, &cancel, "unknown, cancelled or already due");
+}
+
+fn check_errors(node: &Node) {
+    for (line, error) in [
+        ("stream show jobs", "no stream named `jobs`"),
+        ("stream create plant -t a", "exists already"),
+        ("stream create a/b -t a", "invalid name"),
+        ("stream create a", "--topic"),
+        ("stream read plant --from 9", "its next offset is 4"),
+        ("stream read plant --from soon", "cannot read from \"soon\""),
+        ("stream read plant -t #/a", "invalid topic filter"),
+        ("queue update jobs --backoff 1y", "invalid backoff"),
+        ("delayed cancel 18446744073709551615", "not a message ID"),
+    ] {
+        assert_fails(node, line, error);
+    }
+    let refused = mqtt(node, "sub -t $queue/jobs/a -E");
+    assert_contains(&refused.stderr, "subscribe to a queue as");
+}
+
+#[test]
+fn declarations_are_applied_from_the_configuration_and_by_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let configured = dir.path().join("configured.toml");
+    let setting = format!("cluster.declarations={}", configured.display());
+    fs::write(&configured, "[[queue]]").unwrap();
+    let check = run(&["config", "check", "--set", &setting]);
+    assert_contains(check.expect_failure(EXIT_CONFIG), "needs a `name`");
+    fs::write(&configured, "[[queue]]\nname = 'a'\ntopics = ['a']").unwrap();
+    let node = Node::start_serving(dir.path(), "solo", vec![setting]);
+    let total = |kind: &str| query(&node, &format!("{kind} list"))["total"].take();
+    wait_for_value("the queues", json!(1), || total("queue"));
+    fs::write(&configured, "[[queue]]\nname = 'b'\ntopics = ['b']").unwrap();
+    wait_for_value("the queues", json!(2), || total("queue"));
+
+    let mut text = String::new();
+    for number in 0..1_000 {
+        writeln!(
+            text,
+            "[[stream]]\nname = 's{number}'\ntopics = ['{number}']"
+        )
+        .unwrap();
+    }
+    let file = dir.path().join("streams.toml");
+    let apply = format!("apply {}", file.display());
+    fs::write(&file, format!("{text}max_age = 'never'")).unwrap();
+    assert_fails(&node, &apply, "line 2998: invalid max_age");
+    fs::write(&file, text).unwrap();
+    assert_contains(
+        &stdout(&node, &format!("{apply} --dry-run")),
+        "create stream s7:",
+    );
+    assert_fails(&node, &format!("{apply} --prune"), "delete queue a");
+    assert_eq!(total("stream"), 0);
+
+    assert_contains(&stdout(&node, &apply), "made 1000 changes");
+    mqtt(&node, "pub -q 1 999 x").expect_success();
+    assert_eq!(offsets(&node, "s999"), [0]);
+    assert_eq!(stdout(&node, &apply), "made 0 changes; 1000 unchanged\n");
+    stdout(&node, &format!("{apply} --prune --yes"));
+    assert_eq!(total("queue"), 0);
+}
