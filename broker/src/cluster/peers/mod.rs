@@ -237,6 +237,8 @@ impl Peers {
                 broker.log.mark_used();
             }
         });
+        // The view may already make this node the publisher of the delayed messages.
+        broker.mailboxes.broadcast(|| ReactorEvent::CatalogChanged);
         broker.lease.set(*self.inner.lease.lock());
     }
 
