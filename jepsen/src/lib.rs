@@ -16,7 +16,8 @@
 //! - `cli`, `console`, `summary`: command line and terminal output.
 //! - `plan`, `workload`, `nemesis`: generate the client scripts and the faults.
 //! - `binary`, `tier`, `cluster`: the executable under test and the environment it runs in.
-//! - `run`, `client`, `operator`, `monitor`, `recorder`: execute a plan and record its history.
+//! - `run`, `client`, `operator`, `objects`, `monitor`, `recorder`: execute a plan and record its
+//!   history.
 //! - `verdict`, `report`, `results`: analyse a history and store the outcome.
 //! - `mutants`: self-test that checks that deliberately injected bugs are detected.
 
@@ -28,6 +29,7 @@ mod console;
 mod monitor;
 mod mutants;
 mod nemesis;
+mod objects;
 mod operator;
 mod plan;
 mod recorder;

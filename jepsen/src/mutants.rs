@@ -99,6 +99,28 @@ const CASES: &[Case] = &[
         "none",
         "40",
     ),
+    case(
+        "stream continuity",
+        "ResumeOffByOne",
+        "stream",
+        "none",
+        "15",
+    ),
+    case(
+        "stream offsets",
+        "RestoreWithoutJump",
+        "stream",
+        "restore",
+        "60",
+    ),
+    case(
+        "queue delivery",
+        "CheckpointOmitsUnacked",
+        "queue",
+        "none",
+        "15",
+    ),
+    case("queue order", "IgnorePredecessor", "queue", "none", "20"),
     case("will delivery", "WillTwice", "will", "none", "15"),
     case("will delivery", "WillNever", "will", "none", "15"),
     case(

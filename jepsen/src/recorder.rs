@@ -71,7 +71,9 @@ impl Recorder {
         match &event {
             Event::Ok { .. } => counters.ok.fetch_add(1, Relaxed),
             Event::Fail { .. } | Event::Info { .. } => counters.failed.fetch_add(1, Relaxed),
-            Event::Received(_) => counters.received.fetch_add(1, Relaxed),
+            Event::Received(_) | Event::ReceivedFromObject { .. } => {
+                counters.received.fetch_add(1, Relaxed)
+            }
             _ => 0,
         };
         let mut writer = self.0.writer.lock();

@@ -21,6 +21,7 @@ use crate::cluster::{Cluster, Node};
 use crate::console;
 use crate::monitor::Monitor;
 use crate::nemesis::{ActiveFault, PlannedFault};
+use crate::objects;
 use crate::operator::{ABUSER, Operator, SUPERUSER};
 use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
@@ -59,6 +60,11 @@ pub(crate) async fn run(
     cluster.form().await?;
     let operator = Arc::new(Operator::new(cluster, recorder));
     let rights = operator.set_up(plan).await?;
+    for object in workload::objects(&plan.settings) {
+        let created = objects::create(&cluster.first_core().admin_client(), &object).await;
+        created.with_context(|| format!("cannot create the object {}", object.name))?;
+        recorder.record(Event::ObjectCreated(object));
+    }
     let endpoints = Arc::new(cluster.mqtt_endpoints());
     let (phase_tx, phase_rx) = watch::channel(Phase::Load);
     recorder.record(Event::Phase(Phase::Load));
@@ -100,6 +106,7 @@ pub(crate) async fn run(
         run.enter_phase(&phase_tx, Phase::FinalPublish);
         // Ignore a timeout here: the checkers report any operation that is still incomplete.
         run.await_convergence().await?;
+        run.record_queue_dumps().await?;
         run.await_quiet().await?;
     }
     run.monitor.read_views(run.cluster);
@@ -294,6 +301,27 @@ impl Run<'_> {
             });
             futures::future::join_all(reads).await;
         }
+    }
+
+    /// Gives the workers time to empty each queue, and records what is left.
+    async fn record_queue_dumps(&mut self) -> anyhow::Result<()> {
+        let client = self.cluster.first_core().admin_client();
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        let all = workload::objects(&self.plan.settings);
+        for queue in all.iter().filter(|object| object.is_queue()) {
+            while !objects::is_drained(&client, &queue.name).await && Instant::now() < deadline {
+                self.supervise_until(Instant::now() + POLL_INTERVAL).await?;
+            }
+            let dump = objects::dump(&client, &queue.name).await;
+            self.recorder.record(Event::AdminCommand {
+                description: format!("listing the queue {}", queue.name),
+                error: dump.as_ref().err().map(ToString::to_string),
+            });
+            if let Ok(dump) = dump {
+                self.recorder.record(Event::QueueDump(dump));
+            }
+        }
+        Ok(())
     }
 
     /// Records the routes and the clients that each member lists through its admin API.

@@ -180,6 +180,13 @@ fn inconclusive_reasons(
     if workload::log_limit(&plan.settings).is_some() {
         required.extend([DROP_PROPERTY, "acknowledged delivery", "shared delivery"]);
     }
+    for object in &history.objects {
+        required.extend(if object.is_queue() {
+            ["queue delivery", "queue order", "delayed delivery"]
+        } else {
+            ["stream offsets", "stream continuity", "stream capture"]
+        });
+    }
     // The default workload must exercise every property that the default configuration can.
     let requires_all = plan.settings.workload == workload::ALL;
     for PropertyResult { name, result, .. } in properties {

@@ -6,15 +6,19 @@
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_checkers::history::Access;
+use quorate_checkers::objects::Object;
 use quorate_checkers::rng::Rng;
 
-use crate::plan::{Op, ScriptBuilder, Settings, Step, Subscription};
+use crate::plan::{Op, Script, ScriptBuilder, Settings, Step, Subscription};
 
 struct Workload {
     name: &'static str,
     help: &'static str,
     generate: fn(&mut ScriptBuilder<'_>),
 }
+
+const STREAM: &str = "stream";
+const QUEUE: &str = "queue";
 
 const WORKLOADS: &[Workload] = &[
     Workload {
@@ -71,6 +75,16 @@ const WORKLOADS: &[Workload] = &[
         name: "ghost",
         help: "clients with several subscriptions repeatedly disconnect and reconnect",
         generate: ghost,
+    },
+    Workload {
+        name: STREAM,
+        help: "readers replay, follow and resume streams",
+        generate: stream,
+    },
+    Workload {
+        name: QUEUE,
+        help: "workers of queues come and go, and fail some messages; delayed messages",
+        generate: queue,
     },
 ];
 
@@ -166,6 +180,19 @@ pub(crate) fn ramp_up_ms(settings: &Settings) -> u64 {
 /// The value of `sessions.max_log_bytes`, if the workload is meant to fill the message log.
 pub(crate) fn log_limit(settings: &Settings) -> Option<u64> {
     (settings.workload == BACKLOG.name).then_some(BACKLOG_LOG_BYTES)
+}
+
+/// The streams and queues that must exist before the load.
+pub(crate) fn objects(settings: &Settings) -> Vec<Object> {
+    let mut objects = Vec::new();
+    for workload in select(settings) {
+        match workload.name {
+            STREAM => objects.extend(Object::streams()),
+            QUEUE => objects.extend(Object::queues()),
+            _ => {}
+        }
+    }
+    objects
 }
 
 /// Generates the scripts of the selected workloads, which share the clients and the rate equally.
@@ -477,6 +504,101 @@ fn ghost(builder: &mut ScriptBuilder<'_>) {
     }
 }
 
+/// Makes the objects drop or consume more than they keep.
+const OBJECT_PADDING: u32 = 1_000;
+/// Each failed attempt holds up a publisher of an ordered queue, which limits its throughput.
+const MAX_ORDERED_RATE: f64 = 10.0;
+/// How often a clean reader replays its stream in a run. A fixed rate would make the size of the
+/// history quadratic in the duration.
+const REPLAYS: f64 = 5.0;
+
+/// Tests that all readers see the same messages at the same offsets, without gaps.
+fn stream(builder: &mut ScriptBuilder<'_>) {
+    let rate = f64::from(builder.rate);
+    add_object_publishers(builder, "events", rate * 0.7, 0);
+    add_object_publishers(builder, "recent", rate * 0.3, OBJECT_PADDING);
+    let replay_rate = REPLAYS / builder.settings.time as f64;
+    for (filter, is_persistent, reconnect_rate) in [
+        ("$stream/events@earliest", true, 0.3),
+        ("$stream/events@0/+/0", false, replay_rate),
+        ("$stream/events@latest", false, 0.3),
+        ("$stream/recent@earliest", true, 0.2),
+    ] {
+        builder
+            .add_client("reader")
+            .subscribe(filter, 1)
+            .is_persistent = is_persistent;
+        add_reconnects(builder, reconnect_rate, 2_000);
+    }
+    let nodes = u64::from(builder.settings.serving_nodes());
+    builder
+        .add_client("reader")
+        .subscribe("$stream/events/events/1", 1)
+        .is_persistent = true;
+    builder.add_steps(0.3, |rng| Op::Takeover {
+        replicant: rng.below(nodes) as u32,
+    });
+    // These show what the stream holds after the faults, on each node.
+    let end_ms = builder.settings.time * 1_000;
+    for node in 0..builder.settings.serving_nodes() {
+        let reader = builder
+            .add_client("replay")
+            .subscribe("$stream/events@earliest", (node % 2) as u8);
+        reader.replicant = node;
+        stay_offline(reader, end_ms);
+    }
+}
+
+/// Tests that queues deliver each message until it is acknowledged or a dead letter, and that
+/// delayed messages are published when they are due.
+fn queue(builder: &mut ScriptBuilder<'_>) {
+    let rate = f64::from(builder.rate);
+    add_object_publishers(builder, "tasks", rate * 0.6, OBJECT_PADDING);
+    add_object_publishers(builder, "steps", MAX_ORDERED_RATE.min(rate * 0.3), 0);
+    add_object_publishers(builder, "$delayed/2/due", rate * 0.1, 0);
+    builder
+        .add_client("sub")
+        .subscribe("due/#", 1)
+        .is_persistent = true;
+    for filter in ["$queue/tasks", "$queue/steps"] {
+        for index in 0..builder.client_share(20, 2) {
+            builder
+                .add_client("worker")
+                .subscribe(filter, 1)
+                .is_persistent = index % 2 == 1;
+            // A reconnect also frees the send quota that ignored messages use up.
+            add_reconnects(builder, 0.15, 3_000);
+        }
+    }
+}
+
+/// Adds one with a clean session, and one that reconnects and retransmits. They share `rate`.
+fn add_object_publishers(builder: &mut ScriptBuilder<'_>, prefix: &str, rate: f64, padding: u32) {
+    for is_persistent in [false, true] {
+        let publisher = builder.add_client("pub");
+        publisher.is_persistent = is_persistent;
+        publisher.padding = padding;
+        builder.add_steps(rate / 2.0, |rng| Op::Publish {
+            topic: format!("{prefix}/{}", rng.below(2)),
+            qos: rng.below(3) as u8,
+            retain: false,
+        });
+        if is_persistent {
+            add_reconnects(builder, 0.2, 500);
+        }
+    }
+}
+
+/// Makes the most recently added client go offline, and return on any node.
+fn add_reconnects(builder: &mut ScriptBuilder<'_>, per_second: f64, max_offline_ms: u64) {
+    let nodes = u64::from(builder.settings.serving_nodes());
+    builder.add_steps(per_second, |rng| Op::Disconnect {
+        graceful: rng.percent(50),
+        offline_ms: rng.below(max_offline_ms),
+        next_replicant: Some(rng.below(nodes) as u32),
+    });
+}
+
 /// Tests that thousands of persistent sessions fail over without loss. Each device subscribes to
 /// its own topic and publishes, at least once, to that of the next device. The size of the history
 /// therefore depends on the rate and the number of devices, but not on their product.
@@ -558,6 +680,10 @@ fn add_offline_subscriber(builder: &mut ScriptBuilder<'_>, role: &str, filter: &
     let end_ms = builder.settings.time * 1_000;
     let subscriber = builder.add_client(role).subscribe(filter, 1);
     subscriber.is_persistent = true;
+    stay_offline(subscriber, end_ms);
+}
+
+fn stay_offline(subscriber: &mut Script, end_ms: u64) {
     // A client skips the steps that are due while it has no connection, so only one takes effect.
     for at_ms in (OFFLINE_FROM_MS..end_ms / 2).step_by(1_000) {
         let op = Op::Disconnect {
@@ -732,8 +858,8 @@ fn add_workers(builder: &mut ScriptBuilder<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::Plan;
     use crate::plan::tests::settings;
-    use crate::plan::{Plan, Script};
 
     #[test]
     fn mixed_workload_has_no_rights() {

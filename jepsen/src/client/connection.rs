@@ -40,6 +40,8 @@ pub(super) struct ConnectOptions {
     /// `None` for plain TCP.
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) is_mqtt3: bool,
+    /// Whether the client subscribes to a stream or queue. rumqttc cannot reject a message.
+    pub(super) uses_object: bool,
     pub(super) keep_alive_s: u16,
     pub(super) will: Option<Message>,
     /// Client-side state of a persistent session; `None` for a clean session.
@@ -101,7 +103,8 @@ impl Connection {
         };
         // The `raw` driver needs session state even if that lasts for only one connection.
         let session = options.session.clone();
-        let session = session.or_else(|| options.is_mqtt3.then(Arc::default));
+        let needs_raw = options.is_mqtt3 || options.uses_object;
+        let session = session.or_else(|| needs_raw.then(Arc::default));
         let connect_timeout = options.connect_timeout;
         let (sender, driver) = match session.clone() {
             None => {

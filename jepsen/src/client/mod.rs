@@ -7,13 +7,13 @@
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
 //! - `rumqttc_driver`: the driver for clean MQTT 5 sessions, built on rumqttc's event loop.
-//! - `raw`: the hand-written driver for persistent sessions and for MQTT 3.1.1.
+//! - `raw`: the hand-written driver for persistent sessions, streams, queues and MQTT 3.1.1.
 //! - `v3`: the MQTT 3.1.1 encoding of that driver's packets.
 //! - `tracker`: matches acknowledgements to pending operations.
 //! - `payload`: checksummed message payloads.
 
 mod connection;
-mod payload;
+pub(crate) mod payload;
 mod raw;
 mod rumqttc_driver;
 mod tracker;
@@ -251,6 +251,7 @@ impl Client {
             address: tls_address.unwrap_or(endpoint.address),
             tls,
             is_mqtt3: self.script.is_mqtt3,
+            uses_object: self.script.uses_object(),
             keep_alive_s: self.script.keep_alive_s,
             will,
             session: self.session.clone(),
@@ -396,6 +397,7 @@ pub(crate) async fn read_retained(
         address: endpoint.address,
         tls: None,
         is_mqtt3: false,
+        uses_object: false,
         keep_alive_s: default_keep_alive_s(),
         will: None,
         session: None,

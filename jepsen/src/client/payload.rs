@@ -18,7 +18,7 @@ pub(super) fn encode(id: &str, padding: u32) -> Vec<u8> {
 
 /// Returns the message ID. For a corrupt payload, returns its first characters prefixed with
 /// `corrupt: `, which matches no published ID.
-pub(super) fn decode(payload: &[u8]) -> String {
+pub(crate) fn decode(payload: &[u8]) -> String {
     let mut lines = payload.splitn(2, |byte| *byte == b'\n');
     let text = String::from_utf8_lossy(lines.next().unwrap_or_default());
     let padding = lines.next().map_or(0, <[u8]>::len) as u32;

@@ -1,4 +1,5 @@
-//! Hand-written driver for persistent sessions and for MQTT 3.1.1. It uses only rumqttc's codecs.
+//! Hand-written driver for persistent sessions, streams, queues and MQTT 3.1.1. It uses only
+//! rumqttc's codecs.
 //!
 //! Unlike rumqttc's event loop, it carries session state from one broker node to another,
 //! retransmits unacknowledged publishes, and can keep a connection open after a takeover.
@@ -15,10 +16,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use quorate_checkers::history::{Event, Message, Response};
+use quorate_checkers::objects::Reaction;
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter, Login,
-    Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, PublishProperties, Subscribe,
-    Unsubscribe,
+    Packet, PingReq, PubAck, PubAckReason, PubComp, PubRec, PubRel, Publish, PublishProperties,
+    Subscribe, Unsubscribe,
 };
 use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
 use rustls::pki_types::ServerName;
@@ -30,7 +32,7 @@ use tokio::time::{Instant, interval_at};
 use tokio_rustls::TlsConnector;
 
 use super::connection::{ConnectOptions, ConnectionState, to_last_will, to_qos};
-use super::tracker::{PendingRequest, RequestTracker, is_accepted};
+use super::tracker::{PendingRequest, RequestTracker, is_accepted, source};
 use super::{PASSWORD, payload, v3};
 
 /// The connection is considered dead if nothing is received for this many ping intervals.
@@ -184,7 +186,7 @@ struct Driver {
 impl Driver {
     async fn handshake(&mut self, options: &ConnectOptions) -> io::Result<()> {
         let mut properties = ConnectProperties::new();
-        properties.session_expiry_interval = Some(SESSION_EXPIRY_S);
+        properties.session_expiry_interval = options.session.is_some().then_some(SESSION_EXPIRY_S);
         let connect = Connect {
             keep_alive: options.keep_alive_s,
             client_id: options.client_id.clone(),
@@ -352,7 +354,7 @@ impl Driver {
                 let is_new = match publish.qos {
                     QoS::AtMostOnce => true,
                     QoS::AtLeastOnce => {
-                        self.write_packet(&Packet::PubAck(PubAck::new(packet_id, None)))?;
+                        self.respond_to(publish)?;
                         true
                     }
                     QoS::ExactlyOnce => {
@@ -407,6 +409,17 @@ impl Driver {
             self.send_request(Request::Unsubscribe { filter })?;
         }
         Ok(())
+    }
+
+    /// Sends the PUBACK for a QoS 1 message, unless a worker is to ignore that message.
+    fn respond_to(&mut self, publish: &Publish) -> io::Result<()> {
+        let mut ack = PubAck::new(publish.pkid, None);
+        ack.reason = match Reaction::to(source(publish)) {
+            Reaction::Acknowledge => PubAckReason::Success,
+            Reaction::Reject => PubAckReason::UnspecifiedError,
+            Reaction::Ignore => return Ok(()),
+        };
+        self.write_packet(&Packet::PubAck(ack))
     }
 
     /// Records the outcome of a publish: `ok` if the node accepted it, otherwise unknown, because

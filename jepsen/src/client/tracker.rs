@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_checkers::history::{Event, ReceivedMessage, Response};
+use quorate_checkers::objects::Source;
 use rumqttc::v5::mqttbytes::v5::{
     Packet, PubAckReason, PubRecReason, Publish, SubscribeReasonCode, UnsubAckReason,
 };
@@ -76,6 +77,12 @@ pub(super) fn is_accepted(ack: &Packet) -> bool {
         ),
         _ => false,
     }
+}
+
+/// `None` unless the message comes from a stream or queue.
+pub(super) fn source(publish: &Publish) -> Option<Source> {
+    let properties = publish.properties.as_ref()?.user_properties.iter();
+    Source::parse(properties.map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
 impl RequestTracker {
@@ -218,14 +225,16 @@ impl RequestTracker {
     fn handle_publish(&mut self, publish: &Publish) -> Option<String> {
         let topic = String::from_utf8_lossy(&publish.topic).into_owned();
         let message_id = payload::decode(&publish.payload);
-        self.recorder.record(Event::Received(ReceivedMessage {
+        let message = ReceivedMessage {
             connection: self.connection_id,
             id: message_id.clone(),
             topic: topic.clone(),
             qos: publish.qos as u8,
             retain: publish.retain,
             duplicate: publish.dup,
-        }));
+        };
+        self.recorder
+            .record(Event::received(message, source(publish)));
         let operation = self.reads.remove(&topic)?;
         if publish.retain {
             self.recorder

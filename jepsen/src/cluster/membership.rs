@@ -184,7 +184,7 @@ impl Cluster {
         Some(status.nodes.iter().any(|node| node.name == name))
     }
 
-    pub(super) fn first_core(&self) -> &Node {
+    pub(crate) fn first_core(&self) -> &Node {
         &self.nodes[self.members_with_role(Role::Core)[0]]
     }
 }

@@ -2,6 +2,7 @@
 //! randomness derives from the run's seed.
 
 use quorate_checkers::history::{Access, Right};
+use quorate_checkers::objects::ObjectFilter;
 use quorate_checkers::rng::Rng;
 
 use super::{Op, PlannedRight, Script, Settings, Step, Subscription, default_keep_alive_s};
@@ -157,6 +158,8 @@ impl<'a> ScriptBuilder<'a> {
             script.steps.sort_by_key(|step| step.at_ms);
             // MQTT 3.1.1 acknowledges a denied publish, which the checkers would take for accepted.
             script.is_mqtt3 = self.rng.percent(50) && self.settings.mqtt3 && script.user.is_none();
+            // MQTT 3.1.1 also lacks the properties that carry offsets and IDs.
+            script.is_mqtt3 &= !script.uses_object();
             script.uses_tls = self.rng.percent(50) && self.settings.tls;
         }
         (self.scripts, self.rights)
@@ -164,6 +167,12 @@ impl<'a> ScriptBuilder<'a> {
 }
 
 impl Script {
+    /// Whether the client reads a stream or consumes a queue.
+    pub(crate) fn uses_object(&self) -> bool {
+        let mut subscriptions = self.subscriptions.iter();
+        subscriptions.any(|subscription| ObjectFilter::parse(&subscription.filter).is_some())
+    }
+
     /// Adds a subscription that the client makes at the start of every session.
     pub(crate) fn subscribe(&mut self, filter: impl Into<String>, qos: u8) -> &mut Self {
         let filter = filter.into();

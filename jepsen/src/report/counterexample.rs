@@ -256,7 +256,10 @@ impl EventSelector<'_> {
         let is_relevant_node =
             |node: &str| self.violation.subjects.is_empty() || self.is_subject(node);
         match event {
-            Event::Received(received) => {
+            Event::Received(received)
+            | Event::ReceivedFromObject {
+                message: received, ..
+            } => {
                 let ReceivedMessage {
                     connection,
                     id,

@@ -10,6 +10,8 @@ use std::io::{self, BufRead};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::objects::{Object, QueueDump, Source};
+
 /// Microseconds since the start of the run, measured by one monotonic clock.
 pub type Micros = u64;
 
@@ -39,6 +41,15 @@ pub enum Event {
     Retransmitted { operation: u64, connection: u32 },
     /// A client received a PUBLISH.
     Received(ReceivedMessage),
+    /// A client received a PUBLISH from the stream or queue to which it has subscribed.
+    ReceivedFromObject {
+        message: ReceivedMessage,
+        source: Source,
+    },
+    /// A stream or queue exists from the start of the load.
+    ObjectCreated(Object),
+    /// What a queue held once its workers had had time to empty it.
+    QueueDump(QueueDump),
     /// The node or the network closed a connection.
     ConnectionLost { connection: u32, reason: String },
     /// A node's process started.

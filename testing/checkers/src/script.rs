@@ -10,6 +10,7 @@ use crate::history::{
     Response, Right, RightChange, StateDump,
 };
 use crate::indexed::IndexedHistory;
+use crate::objects::{Object, QueueDump, Source, split_delayed};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Script {
@@ -266,16 +267,35 @@ impl Script {
     }
 
     pub(crate) fn receive(self, connection: u32, id: &str) -> Self {
-        self.record_received(connection, id, false)
+        self.record_received(connection, id, false, None)
     }
 
     /// Receives the message `id` with the DUP flag set.
     pub(crate) fn receive_duplicate(self, connection: u32, id: &str) -> Self {
-        self.record_received(connection, id, true)
+        self.record_received(connection, id, true, None)
+    }
+
+    pub(crate) fn receive_from(self, connection: u32, id: &str, source: Source) -> Self {
+        self.record_received(connection, id, false, Some(source))
+    }
+
+    pub(crate) fn create(self, objects: [Object; 2]) -> Self {
+        let events = objects.into_iter().map(Event::ObjectCreated);
+        events.fold(self, Self::record)
+    }
+
+    pub(crate) fn queue_dump(self, dump: QueueDump) -> Self {
+        self.record(Event::QueueDump(dump))
     }
 
     /// Copies topic and QoS from the published message or will; an unknown `id` gets defaults.
-    fn record_received(self, connection: u32, id: &str, duplicate: bool) -> Self {
+    fn record_received(
+        self,
+        connection: u32,
+        id: &str,
+        duplicate: bool,
+        source: Option<Source>,
+    ) -> Self {
         let published = self.entries.iter().find_map(|entry| match &entry.event {
             Event::Invoke {
                 action:
@@ -289,14 +309,17 @@ impl Script {
             _ => None,
         });
         let published = published.unwrap_or_else(|| message(id, "t", 1, false));
-        self.record(Event::Received(ReceivedMessage {
+        let delayed = split_delayed(&published.topic);
+        let topic = delayed.map_or(published.topic.as_str(), |(_, topic)| topic);
+        let message = ReceivedMessage {
             connection,
             id: published.id,
-            topic: published.topic,
+            topic: topic.to_owned(),
             qos: published.qos,
             retain: false,
             duplicate,
-        }))
+        };
+        self.record(Event::received(message, source))
     }
 
     pub(crate) fn disconnect(self, connection: u32) -> Self {

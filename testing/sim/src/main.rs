@@ -40,6 +40,12 @@ struct Arguments {
     /// With --full-cluster: flood offline subscribers with more than the message log's limit.
     #[arg(long, requires = "full_cluster")]
     backlog: bool,
+    /// With --full-cluster: run only the clients of streams, also across shard moves and restores.
+    #[arg(long, requires = "full_cluster", conflicts_with = "backlog")]
+    stream: bool,
+    /// With --full-cluster: the same for queues and delayed messages.
+    #[arg(long, requires = "full_cluster", conflicts_with_all = ["backlog", "stream"])]
+    queue: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -110,6 +116,10 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, MembershipPlan::new)
     } else if arguments.backlog {
         report::run_seeds(&options, FullClusterPlan::backlog)
+    } else if arguments.stream {
+        report::run_seeds(&options, FullClusterPlan::stream)
+    } else if arguments.queue {
+        report::run_seeds(&options, FullClusterPlan::queue)
     } else if arguments.full_cluster {
         report::run_seeds(&options, FullClusterPlan::new)
     } else {

@@ -13,14 +13,15 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::by_topic::MessagesByTopic;
 pub use self::records::{
-    CloseReason, Connection, Fault, RequestedFilter, RetainedRead, SentMessage, Session,
-    SubscribeRequest, Subscription, View,
+    CloseReason, Connection, Fault, ObjectDelivery, RequestedFilter, RetainedRead, SentMessage,
+    Session, SubscribeRequest, Subscription, View,
 };
 pub use self::rights::Rights;
 use crate::history::{
     Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, RightChange,
     StateDump,
 };
+use crate::objects::{Object, QueueDump, split_delayed};
 
 /// The history of a run, grouped by subject.
 #[derive(Debug, Default)]
@@ -35,6 +36,8 @@ pub struct IndexedHistory {
     pub rights: Rights,
     /// The value of `sessions.max_log_bytes`, if the run is meant to reach it.
     pub log_limit: Option<u64>,
+    pub objects: Vec<Object>,
+    pub queue_dumps: Vec<QueueDump>,
     pub faults: Vec<Fault>,
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
@@ -136,10 +139,26 @@ impl IndexedHistory {
                 }
             }
             Event::Received(received) => {
-                if let Some(session) = self.session_mut(received.connection) {
-                    session.received.push((at, received.clone()));
+                let sent = self.messages.get(&received.id);
+                let delay = sent.and_then(|sent| split_delayed(&sent.message.topic));
+                let is_delayed = delay.is_some();
+                match self.session_mut(received.connection) {
+                    Some(session) if is_delayed => session.delayed.push((at, received.clone())),
+                    Some(session) => session.received.push((at, received.clone())),
+                    None => {}
                 }
             }
+            Event::ReceivedFromObject { message, source } => {
+                if let Some(session) = self.session_mut(message.connection) {
+                    session.from_object.push(ObjectDelivery {
+                        at,
+                        message: message.clone(),
+                        source: *source,
+                    });
+                }
+            }
+            Event::ObjectCreated(object) => self.objects.push(object.clone()),
+            Event::QueueDump(dump) => self.queue_dumps.push(dump.clone()),
             Event::ConnectionLost { connection, .. } => {
                 self.close_connection(at, *connection, CloseReason::Lost);
             }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::history::{FaultEffect, Message, Micros, ReceivedMessage};
+use crate::objects::Source;
 use crate::topics;
 
 /// One connection attempt of a client, whether or not it succeeded.
@@ -54,11 +55,22 @@ pub struct Session {
     pub subscriptions: Vec<Subscription>,
     /// Every filter that the client subscribed to, whether or not a SUBACK arrived.
     pub requested_filters: Vec<RequestedFilter>,
+    /// Excludes the messages in the next two fields, which have properties of their own.
     pub received: Vec<(Micros, ReceivedMessage)>,
+    pub from_object: Vec<ObjectDelivery>,
+    pub delayed: Vec<(Micros, ReceivedMessage)>,
     /// When the client discarded this session or replaced it with a new one.
     pub ended_at: Option<Micros>,
     /// When the cluster was restored from a backup that had begun before this session was created.
     pub rolled_back_at: Option<Micros>,
+}
+
+/// A message from a stream or queue.
+#[derive(Debug)]
+pub struct ObjectDelivery {
+    pub at: Micros,
+    pub message: ReceivedMessage,
+    pub source: Source,
 }
 
 /// The period in which a subscription was definitely active, so messages must arrive.

@@ -22,6 +22,7 @@ mod missing_deliveries;
 mod no_crash;
 mod no_duplicates;
 mod no_stale_entries;
+mod objects;
 mod one_owner;
 mod recovery;
 mod requests;
@@ -189,6 +190,41 @@ pub const ALL: &[Property] = &[
         description: "A due will is published at least once, and exactly once if no node fails. \
                       A DISCONNECT never publishes it.",
         checker: will_delivery::check,
+    },
+    Property {
+        name: "stream offsets",
+        description: "Every reader of a stream sees the same message at the same offset, also \
+                      across a restore.",
+        checker: objects::streams::check_offsets,
+    },
+    Property {
+        name: "stream continuity",
+        description: "A reader gets every matching message from its start on, in order, and a \
+                      persistent session resumes where it stopped.",
+        checker: objects::streams::check_continuity,
+    },
+    Property {
+        name: "stream capture",
+        description: "A stream has every acknowledged message in its publisher's order, and a \
+                      QoS 2 message once.",
+        checker: objects::streams::check_capture,
+    },
+    Property {
+        name: "queue delivery",
+        description: "A queue delivers every acknowledged message with a stable ID, until a worker \
+                      acknowledges it or all its attempts have failed.",
+        checker: objects::queues::check_delivery,
+    },
+    Property {
+        name: "queue order",
+        description: "An ordered queue first delivers a message once its publisher's previous one \
+                      is acknowledged or a dead letter.",
+        checker: objects::queues::check_order,
+    },
+    Property {
+        name: "delayed delivery",
+        description: "An acknowledged delayed message is published at least once, and never early.",
+        checker: objects::delayed::check,
     },
     Property {
         name: "revocation",

@@ -181,7 +181,7 @@ fn publishes(history: &IndexedHistory) -> Vec<(u32, Request<'_>)> {
 }
 
 /// The topics that, at any time in the run, have a QoS 1 or 2 subscriber with a persistent session
-/// or a QoS 1 or 2 group with members on several nodes.
+/// or a QoS 1 or 2 group with members on several nodes, and those of objects and delayed messages.
 fn stored_topics(history: &IndexedHistory) -> BTreeSet<&str> {
     // The nodes with subscribers, whether one is persistent, and the highest QoS.
     let mut filters = BTreeMap::<&str, (BTreeSet<&str>, bool, u8)>::new();
@@ -200,6 +200,10 @@ fn stored_topics(history: &IndexedHistory) -> BTreeSet<&str> {
         if is_persistent || spans_nodes && qos > 0 {
             stored.extend(messages.matching(filter).iter().map(|(topic, _)| *topic));
         }
+    }
+    let captured = history.objects.iter().map(|object| object.filter.as_str());
+    for filter in captured.chain(["$delayed/#"]) {
+        stored.extend(messages.matching(filter).iter().map(|(topic, _)| *topic));
     }
     stored
 }

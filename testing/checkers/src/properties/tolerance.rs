@@ -42,7 +42,7 @@ pub struct Tolerance {
     /// Ordered by start.
     pub(super) outages: Vec<Outage>,
     /// The periods that a restore has undone, each from the start of its backup.
-    rollbacks: Vec<Range<Micros>>,
+    pub(super) rollbacks: Vec<Range<Micros>>,
 }
 
 impl Tolerance {

@@ -12,6 +12,7 @@ use quorate_core::CoreNode;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_wiring::ClusterHandle;
+use tokio::runtime::Handle;
 
 use crate::cluster::storage::MachineStorage;
 use crate::engine::clock::SimClock;
@@ -40,6 +41,7 @@ pub struct Machine {
     max_sync_ms: AtomicU64,
     boot_count: AtomicU64,
     node: Mutex<Option<ClusterHandle>>,
+    runtime: Mutex<Option<Handle>>,
     /// Whether the broker holds a lease. The process reports this itself because expiry depends on
     /// its own clock.
     is_serving: AtomicBool,
@@ -65,6 +67,7 @@ impl Machine {
             max_sync_ms: AtomicU64::default(),
             boot_count: AtomicU64::default(),
             node: Mutex::default(),
+            runtime: Mutex::default(),
             is_serving: AtomicBool::default(),
             is_stopping: AtomicBool::default(),
             accept_queue: Mutex::default(),
@@ -114,6 +117,12 @@ impl Machine {
 
     pub fn set_node(&self, node: ClusterHandle) {
         lock(&self.node).replace(node);
+        lock(&self.runtime).replace(Handle::current());
+    }
+
+    /// That of the running node, on which a script can make the calls of an operator.
+    pub fn runtime(&self) -> Option<Handle> {
+        lock(&self.runtime).clone()
     }
 
     /// The running node, if it is a core.
@@ -198,6 +207,7 @@ impl Host for Machine {
 
     fn forget_process(&self) {
         lock(&self.node).take();
+        lock(&self.runtime).take();
         lock(&self.accept_queue).take();
         self.set_serving(false);
         self.is_stopping.store(false, Ordering::Relaxed);

@@ -174,6 +174,14 @@ impl<S: Scenario> Process<S> {
         started.map_err(|error| error.to_string())
     }
 
+    /// Writes a backup to the machine's empty storage.
+    pub fn restore(self: &Arc<Self>, mut backup: &[u8]) -> Result<(), String> {
+        let platform = SimPlatform(Arc::clone(self));
+        let now = self.machine.clock.now();
+        quorate_core::restore_backup(&platform, &mut backup, &self.machine.name(), now)
+            .map_err(|error| error.to_string())
+    }
+
     pub fn start_replicant(
         self: &Arc<Self>,
         settings: ReplicantSettings,

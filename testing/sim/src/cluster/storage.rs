@@ -57,6 +57,11 @@ impl MachineStorage {
         lock(&self.stores).retain(|(owner, _), _| Some(*owner) == node);
     }
 
+    pub fn wipe(&self) {
+        lock(&self.identity).take();
+        self.discard_stores_except(None);
+    }
+
     pub fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
     }

@@ -127,6 +127,16 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("ShardByTopic", FullCluster, &[ACKED]),
     ("NoRedispatch", FullCluster, &["shared delivery"]),
     ("EvictWrongConsumer", FullCluster, &["largest holder pays"]),
+    ("AckBeforeCaptured", FullCluster, &["stream capture"]),
+    ("JoinTailWithGap", FullCluster, &["stream continuity"]),
+    (
+        "ResumeOffByOne",
+        FullCluster,
+        &["stream continuity", "stream offsets"],
+    ),
+    ("RestoreWithoutJump", FullCluster, &["stream offsets"]),
+    ("CheckpointOmitsUnacked", FullCluster, &["queue delivery"]),
+    ("IgnorePredecessor", FullCluster, &["queue order"]),
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -204,7 +214,13 @@ fn rival_founders_plan(seed: u64) -> MembershipPlan {
 /// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
 /// pause or outage, a node that dies while partitioned, or a full message log.
 fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
-    let mut plan = FullClusterPlan::new(seed);
+    let mut plan = match mutant {
+        "AckBeforeCaptured" | "JoinTailWithGap" | "ResumeOffByOne" | "RestoreWithoutJump" => {
+            FullClusterPlan::stream(seed)
+        }
+        "CheckpointOmitsUnacked" | "IgnorePredecessor" => FullClusterPlan::queue(seed),
+        _ => FullClusterPlan::new(seed),
+    };
     // Node IDs start at 1, cores first.
     let replicant = plan.cores + 1 + seed % plan.replicants;
     let fault = |from_ms, to_ms, kind| Fault {
@@ -241,7 +257,8 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             ];
         }
         // Messages acknowledged while the cores are down are lost when their replicant dies.
-        "AckBeforeLogged" => {
+        "AckBeforeLogged" | "AckBeforeCaptured" => {
+            plan.backup_ms = None;
             plan.load_ms = 6_000;
             let replicants = plan.cores + 1..=plan.cores + plan.replicants;
             plan.faults = vec![

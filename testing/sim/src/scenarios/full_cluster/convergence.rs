@@ -138,6 +138,8 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     let (readers, _) = sessions.search("", "", usize::MAX);
     let nodes = machines.iter().filter_map(|machine| machine.core_node());
     let replicas = nodes.flat_map(|node| node.shards());
+    // Streams and dead letters keep their messages.
+    let replicas = replicas.filter(|replica| !replica.stores_objects);
     let untrimmed = replicas.filter_map(|replica| {
         let stored = replica.offsets;
         let shard = replica.shard;

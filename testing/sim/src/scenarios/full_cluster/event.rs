@@ -33,6 +33,9 @@ pub enum Observation {
         client: u32,
         event: history::Event,
     },
+    Operator(history::Event),
+    /// Every machine has lost its data. The nodes that start next form a new cluster.
+    Wiped,
     /// The broker closed a connection, with this reason code if it sent one.
     ClosedByBroker {
         connection: u32,
@@ -61,7 +64,11 @@ impl Observation {
             Self::Applied(state) if !state.members.is_empty() => {
                 format!("applies revision {}: {:?}", state.revision, state.members)
             }
-            Self::Phase(_) | Self::ClosedByBroker { .. } | Self::ServedOnOldConnection { .. } => {
+            Self::Phase(_)
+            | Self::Operator(_)
+            | Self::Wiped
+            | Self::ClosedByBroker { .. }
+            | Self::ServedOnOldConnection { .. } => {
                 format!("{self:?}")
             }
             Self::Applied(_) | Self::ReplicantView { .. } | Self::RouteOwners { .. } => {

@@ -5,6 +5,7 @@
 //!   `convergence` to decide when the cluster has settled.
 //! - `process` starts a node and its broker, configured by `settings`.
 //! - `client` speaks real MQTT to a broker over a Unix socket pair.
+//! - `operator` creates streams and queues, and restores a backup.
 //! - Clients and each core's `observer` report an `event` stream. `record` turns it into the same
 //!   kind of history as the fault-injection harness records, for the `invariants`.
 //! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
@@ -19,6 +20,7 @@ pub mod event;
 pub mod feed_lag;
 pub mod invariants;
 pub mod observer;
+mod operator;
 pub mod plan;
 mod process;
 pub mod puback_latency;
@@ -47,6 +49,7 @@ pub struct State {
     pub is_measuring: AtomicBool,
     /// Lets the late cores join.
     pub has_load_started: AtomicBool,
+    inbox: operator::Inbox,
 }
 
 impl Scenario for FullClusterPlan {

@@ -3,10 +3,12 @@
 //!
 //! Topics under `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared
 //! subscription, `w/` wills, `b/` the messages that make a shard busy, and `h/` the flood of a backlog plan.
+//! Each stream or queue captures the topics under its name, and delayed messages go to `d/`.
 
 use std::fmt;
 use std::time::Duration;
 
+use quorate_checkers::objects::Object;
 use quorate_checkers::rng::Rng;
 use quorate_conf::SharedStrategy;
 use quorate_model::retained::QoS;
@@ -35,6 +37,12 @@ const FLOOD_PUBLISHERS: u64 = 2;
 const FLOOD_INTERVAL_MS: u64 = 200;
 const FLOOD_PADDING: u32 = 40_000;
 
+/// The messages that objects drop or consume outweigh those that they keep, so that the object
+/// shard is compacted.
+const OBJECT_PADDING: u32 = 1_000;
+/// Planned faults keep this distance from the start of a backup.
+const BACKUP_MARGIN_MS: u64 = 3_000;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FullClusterPlan {
     pub seed: u64,
@@ -42,6 +50,9 @@ pub struct FullClusterPlan {
     pub cores: u64,
     /// How many of the last cores join only when the load starts, which makes shards move.
     pub late_cores: u64,
+    /// A core that leaves once the late ones have joined. Joins alone do not move the object shard,
+    /// because the first shards suffice to even out the load.
+    pub leaving_core: Option<u64>,
     pub replicants: u64,
     pub shards: u8,
     /// The value of `sessions.max_log_bytes`, if the plan lowers it in order to fill the log.
@@ -65,6 +76,10 @@ pub struct FullClusterPlan {
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
+    /// The streams and queues that are created before the load.
+    pub objects: Vec<Object>,
+    /// When a backup starts, from which the whole cluster is then restored. Needs `objects`.
+    pub backup_ms: Option<u64>,
     /// Set only for benchmarks: the number of routes added per second. Each
     /// node then runs on its own simulated CPU.
     pub benchmark_rate: Option<u64>,
@@ -82,6 +97,8 @@ pub struct ClientPlan {
     /// Incompressible bytes in each payload. A client with padding never publishes at QoS 0.
     pub padding: u32,
     pub is_persistent: bool,
+    /// Whether the client subscribes on every connection, even if its session is present.
+    pub repeats_subscribe: bool,
     pub has_will: bool,
     pub behaviour: Option<Behaviour>,
 }
@@ -125,6 +142,7 @@ impl ClientPlan {
             publish_qos: None,
             padding: 0,
             is_persistent: false,
+            repeats_subscribe: false,
             has_will: false,
             behaviour: None,
         }
@@ -155,14 +173,69 @@ impl FullClusterPlan {
     pub fn new(seed: u64) -> Self {
         let mut plan = Self::ordinary(seed);
         plan.plan_busy_publishers(&mut Rng::derive(seed, &[208]));
+        if matches!(seed % 9, 1 | 7) {
+            plan.plan_streams();
+            plan.plan_queues();
+        }
+        plan
+    }
+
+    pub fn stream(seed: u64) -> Self {
+        let mut plan = Self::for_objects(seed);
+        plan.plan_streams();
+        plan
+    }
+
+    pub fn queue(seed: u64) -> Self {
+        let mut plan = Self::for_objects(seed);
+        plan.plan_queues();
+        plan
+    }
+
+    /// The seed's usual faults without its clients, and with low snapshot thresholds. Shards move
+    /// in a third of the plans, and another third has a restore before or after its faults.
+    fn for_objects(seed: u64) -> Self {
+        // Six cores tolerate as many failures as the five that remain, which the checkers assume.
+        let mut plan = Self::with_late_cores(seed, if seed % 3 == 2 { 3 } else { 0 });
+        let rng = &mut Rng::derive(seed, &[209]);
+        plan.clients.clear();
+        plan.snapshots = SnapshotPolicy {
+            min_log_bytes: *rng.pick(&[4_000, 20_000]),
+            tail_entries: *rng.pick(&[0, 4, 50]),
+        };
+        if plan.late_cores > 0 {
+            plan.shards = 1;
+            plan.leaving_core = Some(rng.between(2, 3));
+        }
+        if !seed.is_multiple_of(3) {
+            return plan;
+        }
+        // A restore takes its time from the clock of a single machine.
+        plan.faults
+            .retain(|fault| !matches!(fault.kind, FaultKind::ClockJump { .. }));
+        if rng.percent(50) {
+            plan.backup_ms = Some(plan.load_ms + BACKUP_MARGIN_MS);
+        } else {
+            plan.backup_ms = Some(BACKUP_MARGIN_MS);
+            // The new cluster tolerates faults only once its shards have their replicas.
+            let delay_ms = 3 * BACKUP_MARGIN_MS;
+            plan.load_ms += delay_ms;
+            for fault in &mut plan.faults {
+                fault.from_ms += delay_ms;
+                fault.to_ms += delay_ms;
+            }
+        }
         plan
     }
 
     fn ordinary(seed: u64) -> Self {
+        Self::with_late_cores(seed, if seed % 16 == 7 { 2 } else { 0 })
+    }
+
+    fn with_late_cores(seed: u64, late_cores: u64) -> Self {
         // The numbers passed to `derive` are arbitrary labels of independent random streams, so
         // that changing one part of the plan does not alter the others.
         let mut rng = Rng::derive(seed, &[200]);
-        let late_cores = if seed % 16 == 7 { 2 } else { 0 };
         let cores = 3 + late_cores;
         let replicants = rng.between(2, 4);
         let cores_serve = rng.percent(25) && late_cores == 0;
@@ -237,6 +310,7 @@ impl FullClusterPlan {
             seed: 1,
             cores,
             late_cores: 0,
+            leaving_core: None,
             replicants,
             shards: 1,
             max_log_bytes: None,
@@ -251,6 +325,8 @@ impl FullClusterPlan {
             load_ms: 0,
             clients: Vec::new(),
             faults: Vec::new(),
+            objects: Vec::new(),
+            backup_ms: None,
             benchmark_rate: None,
         }
     }
@@ -412,6 +488,88 @@ impl FullClusterPlan {
         }
     }
 
+    fn plan_streams(&mut self) {
+        let rng = &mut Rng::derive(self.seed, &[210]);
+        self.objects.extend(Object::streams());
+        self.add_publishers(rng, &["events/0", "events/1"], 80, 0);
+        self.add_publishers(rng, &["recent/0"], 150, OBJECT_PADDING);
+        let reconnect = Some(Behaviour::Reconnect { interval_ms: 1_500 });
+        let takeover = Some(Behaviour::Takeover { interval_ms: 1_500 });
+        let replay_at_end = Some(Behaviour::StayOffline { interval_ms: 100 });
+        for (filter, is_persistent, behaviour) in [
+            ("$stream/events@earliest", false, replay_at_end),
+            ("$stream/events@earliest", true, reconnect),
+            ("$stream/events@earliest/events/1", true, takeover),
+            ("$stream/events@earliest/+/0", false, reconnect),
+            ("$stream/events@0", false, reconnect),
+            ("$stream/events@latest", false, reconnect),
+            ("$stream/events", true, None),
+            ("$stream/recent@earliest", true, None),
+            ("$stream/recent@earliest", rng.percent(50), reconnect),
+            // These messages go to a session shard as well.
+            ("events/0", true, None),
+        ] {
+            let reader = self.add_subscriber(rng, filter, is_persistent);
+            reader.behaviour = behaviour;
+            if !is_persistent {
+                reader.subscriptions = vec![random_subscription(rng, filter)];
+            }
+        }
+    }
+
+    fn plan_queues(&mut self) {
+        let rng = &mut Rng::derive(self.seed, &[211]);
+        self.objects.extend(Object::queues());
+        self.add_publishers(rng, &["tasks/0", "tasks/1"], 100, OBJECT_PADDING);
+        self.add_publishers(rng, &["steps/0", "steps/1"], 200, 0);
+        self.add_publishers(rng, &["$delayed/1/d/0", "$delayed/2/d/1"], 600, 0);
+        self.add_subscriber(rng, "d/#", true);
+        let behaviours = [
+            None,
+            Some(Behaviour::Reconnect { interval_ms: 1_000 }),
+            Some(Behaviour::Reconnect { interval_ms: 3_000 }),
+            Some(Behaviour::Resubscribe { interval_ms: 1_500 }),
+            Some(Behaviour::StayOffline { interval_ms: 3_000 }),
+        ];
+        for filter in ["$queue/tasks", "$queue/steps"] {
+            for index in 0..rng.between(2, 3) {
+                let worker = self.add_subscriber(rng, filter, index == 1);
+                worker.behaviour = *rng.pick(&behaviours);
+            }
+        }
+    }
+
+    /// Adds one with a clean session, and one that reconnects and retransmits.
+    fn add_publishers(&mut self, rng: &mut Rng, names: &[&str], interval_ms: u64, padding: u32) {
+        for behaviour in [None, Some(Behaviour::Reconnect { interval_ms: 1_500 })] {
+            let client = self.add_client(*rng.pick(&self.serving_machines()));
+            client.publishing = Some(PublishPlan {
+                topics: topics(names),
+                interval_ms,
+                is_retained: false,
+            });
+            client.padding = padding;
+            client.is_persistent = behaviour.is_some();
+            client.behaviour = behaviour;
+        }
+    }
+
+    fn add_subscriber(
+        &mut self,
+        rng: &mut Rng,
+        filter: &str,
+        is_persistent: bool,
+    ) -> &mut ClientPlan {
+        let client = self.add_client(*rng.pick(&self.serving_machines()));
+        client.subscriptions = vec![SubscriptionPlan {
+            filter: filter.to_owned(),
+            qos: QoS::AtLeastOnce,
+        }];
+        client.is_persistent = is_persistent;
+        client.repeats_subscribe = rng.percent(50);
+        client
+    }
+
     fn add_client(&mut self, machine: u64) -> &mut ClientPlan {
         let id = self.clients.len() as u32 + 1;
         self.clients.push(ClientPlan::new(id, machine));
@@ -538,6 +696,15 @@ impl fmt::Display for FullClusterPlan {
         )?;
         if let Some(bytes) = self.max_log_bytes {
             writeln!(formatter, "  variation: message log of {bytes} bytes")?;
+        }
+        if let Some(core) = self.leaving_core {
+            writeln!(formatter, "  core {core} leaves")?;
+        }
+        if let Some(backup_ms) = self.backup_ms {
+            writeln!(formatter, "  backup at {backup_ms} ms, then a restore")?;
+        }
+        for object in &self.objects {
+            writeln!(formatter, "  {object:?}")?;
         }
         for client in &self.clients {
             writeln!(formatter, "  {client:?}")?;

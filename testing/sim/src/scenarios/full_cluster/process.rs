@@ -19,11 +19,13 @@ use crate::cluster::machine::initial_endpoint;
 use crate::engine::driver::Host;
 use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::observer::Observer;
-use crate::scenarios::full_cluster::{Process, feed_lag, settings};
+use crate::scenarios::full_cluster::{Process, feed_lag, operator, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
 const MAX_TURN_DELAY_MS: u64 = 6;
+/// A leaving core lets the objects fill first, so that their shard has something to move.
+const OBJECT_FILL_TIME: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for its broker to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -81,10 +83,15 @@ async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, S
         let node = process.start_replicant(settings::replicant(process, peers))?;
         return Ok(ClusterHandle::Replicant(node));
     }
+    operator::restore_if_requested(process)?;
     let settings = settings::core(process, peers);
     let observer = Arc::new(Observer::new(Arc::clone(process), peers.clone()));
     let node = process.start_core(settings, observer).await?;
     quorate_core::spawn(join(node.clone(), Arc::clone(process)));
+    if process.world.plan.leaving_core == Some(process.machine.id) {
+        quorate_core::spawn(leave(node.clone(), process.world.plan.cores));
+    }
+    operator::serve_jobs(node.clone(), process);
     Ok(ClusterHandle::Core(node))
 }
 
@@ -144,6 +151,22 @@ async fn join(node: CoreNode, process: Arc<Process>) {
             };
             // The loop retries on failure.
             let _ = node.join(options).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Makes the core leave once the cluster has grown to `cores` voters.
+async fn leave(node: CoreNode, cores: u64) {
+    let voters = || node.core().map_or(0, |core| core.metrics().voters.len());
+    while (voters() as u64) < cores {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    tokio::time::sleep(OBJECT_FILL_TIME).await;
+    while node.phase() != Phase::Removed {
+        if node.phase() == Phase::Member {
+            // The loop retries on failure.
+            let _ = node.leave().await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -35,6 +35,11 @@ impl Record {
             Observation::Host(HostEvent::Crashed) => return self.failures.add(event.machine, at),
             Observation::Applied(state) => return self.failures.update(&state.members, at),
             Observation::Phase(phase) => history::Event::Phase(*phase),
+            Observation::Operator(event) => event.clone(),
+            Observation::Wiped => {
+                coverage.count("restores");
+                return self.failures.incarnations.clear();
+            }
             Observation::Client { event, .. } => {
                 count(event, coverage);
                 event.clone()
@@ -72,6 +77,7 @@ fn count(event: &history::Event, coverage: &mut Coverage) {
         } => "published",
         history::Event::Fail { .. } => "refused",
         history::Event::Received(_) => "received",
+        history::Event::ReceivedFromObject { .. } => "received from objects",
         _ => return,
     });
 }

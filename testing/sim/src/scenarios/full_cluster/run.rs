@@ -17,7 +17,7 @@ use quorate_model::retained::QoS;
 
 use crate::cluster::machine::Machine;
 use crate::engine::clock::START_TIME;
-use crate::engine::driver::{Driver, Host, Stepper, TICK};
+use crate::engine::driver::{Driver, Host, Stepper, TICK, UNTIL_ENDED_MS};
 use crate::engine::event::NO_MACHINE;
 use crate::engine::fault::FaultKind;
 use crate::engine::oracle::Outcome;
@@ -27,7 +27,7 @@ use crate::scenarios::full_cluster::event::Observation;
 use crate::scenarios::full_cluster::invariants::RunSummary;
 use crate::scenarios::full_cluster::plan::{ClientPlan, FullClusterPlan, SubscriptionPlan};
 use crate::scenarios::full_cluster::process::run_node;
-use crate::scenarios::full_cluster::{Process, World, convergence};
+use crate::scenarios::full_cluster::{Process, World, convergence, operator};
 
 /// Allows for several delays in a row: a failed node is marked down only after a suspension, which a
 /// new leader times anew, and a client is blocked for as long as its broker waits for another node.
@@ -41,6 +41,8 @@ const DELIVERY_WAIT: Duration = Duration::from_millis(500);
 const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
 /// Time for the message log's shards to add their voters, which `convergence` does not observe.
 const WARM_UP: Duration = Duration::from_secs(2);
+/// The load lasts at least this long after a restore.
+const LOAD_AFTER_RESTORE: Duration = Duration::from_secs(5);
 /// How often the cluster deletes consumed messages from the message log.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -113,6 +115,9 @@ impl Cluster {
 
     /// Runs all stages and returns how long the cluster took to settle after the faults.
     fn run(&mut self) -> Option<Duration> {
+        if let Some(backup_ms) = self.world.plan.backup_ms {
+            return self.run_with_restore(backup_ms);
+        }
         self.start_load(self.world.plan.load_ms)?;
         while self.driver.is_load_phase() {
             self.step()?;
@@ -120,9 +125,20 @@ impl Cluster {
         self.settle()
     }
 
+    fn run_with_restore(&mut self, backup_ms: u64) -> Option<Duration> {
+        self.start_load(UNTIL_ENDED_MS)?;
+        let load_end = self.elapsed() + Duration::from_millis(self.world.plan.load_ms);
+        self.run_for(Duration::from_millis(backup_ms))?;
+        operator::back_up_and_restore(self)?;
+        let remaining = load_end.saturating_sub(self.elapsed());
+        self.run_for(remaining.max(LOAD_AFTER_RESTORE))?;
+        self.settle()
+    }
+
     /// Waits until all nodes serve, then starts the planned clients and faults.
     pub fn start_load(&mut self, duration_ms: u64) -> Option<()> {
         self.wait_for_nodes()?;
+        operator::create_objects(self)?;
         if self.world.plan.cores > 1 {
             self.run_for(WARM_UP)?;
         }
@@ -141,6 +157,7 @@ impl Cluster {
         self.wait(|cluster| cluster.clients.iter().all(Client::is_final_publish_done))?;
         self.stage = Some(Stage::Idle);
         self.run_for(DELIVERY_WAIT)?;
+        operator::dump_queues(self)?;
         self.add_retained_readers();
         self.wait(|cluster| cluster.pending_problems().is_empty())?;
         self.run_for(RETAINED_DELIVERY_WAIT)?;
@@ -179,7 +196,24 @@ impl Cluster {
             ..convergence::final_state(&self.machines, self.next_client_id() - 1)
         };
         summary.complete_history();
+        self.count_object_coverage();
         lock(&self.world.oracle).finish(&summary, settle_time, &problems)
+    }
+
+    fn count_object_coverage(&self) {
+        for machine in &self.machines {
+            let shards = machine.core_node().map(|node| node.shards());
+            for shard in shards.unwrap_or_default() {
+                if shard.stores_objects && shard.messages > 0 {
+                    let is_moved = self.world.plan.is_late_core(machine.id);
+                    let is_freed = shard.messages < shard.offsets.end.get()
+                        && self.world.plan.backup_ms.is_none();
+                    let coverage = &mut lock(&self.world.oracle).coverage;
+                    coverage.add("object replicas moved", is_moved.into());
+                    coverage.add("object replicas collected", is_freed.into());
+                }
+            }
+        }
     }
 
     /// What the planned clients have sent and received so far.
@@ -238,7 +272,9 @@ impl Cluster {
 
     /// Describes every node and client that has not settled yet.
     fn pending_problems(&self) -> Vec<String> {
-        let mut problems = convergence::pending_problems(&self.machines);
+        let mut members = self.machines.clone();
+        members.retain(|machine| Some(machine.id) != self.world.plan.leaving_core);
+        let mut problems = convergence::pending_problems(&members);
         let clients = self.clients.iter().filter(|client| !client.is_settled());
         problems.extend(clients.map(Client::describe));
         // Hints count only once `add_retained_readers` has run, so that those clients can subscribe

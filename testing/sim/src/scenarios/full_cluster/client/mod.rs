@@ -5,7 +5,7 @@
 //! - `session` tracks packet IDs and unacknowledged packets across connections.
 //! - `socket` encodes and decodes packets on a non-blocking socket.
 
-mod payload;
+pub(super) mod payload;
 mod session;
 mod socket;
 
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_checkers::history::{Action, Event, Message, ReceivedMessage, Response};
+use quorate_checkers::objects::{Reaction, Source};
 use quorate_checkers::rng::Rng;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, Publish, PublishProperties};
@@ -433,13 +434,16 @@ impl Client {
             return;
         };
         connection.is_established = true;
-        let (retransmitted, subscriptions) = if session_present {
+        let (retransmitted, mut subscriptions) = if session_present {
             self.session.resume(&mut connection.socket)
         } else {
             self.session = ClientSession::default();
             (Vec::new(), self.plan.subscriptions.clone())
         };
         let connection = connection.id;
+        if self.plan.repeats_subscribe {
+            subscriptions.clone_from(&self.plan.subscriptions);
+        }
         self.complete(connection.into(), Response::Connected { session_present });
         for operation in retransmitted.into_iter().map(u64::from) {
             self.record(Event::Retransmitted {
@@ -509,7 +513,11 @@ impl Client {
         let Some(connection) = &mut self.connection else {
             return;
         };
-        if !self.session.on_publish(&mut connection.socket, publish) {
+        let source = Source::parse(publish.properties.user_properties.iter());
+        if !self
+            .session
+            .on_publish(&mut connection.socket, publish, Reaction::to(source))
+        {
             return;
         }
         let received = ReceivedMessage {
@@ -520,7 +528,21 @@ impl Client {
             retain: publish.retain,
             duplicate: publish.duplicate,
         };
-        self.record(Event::Received(received));
+        self.record(Event::received(received, source));
+        if let Some(Source::Stream { offset }) = source {
+            self.advance_start(offset + 1);
+        }
+    }
+
+    /// A reader that starts at an offset tracks its own position, for its next session.
+    fn advance_start(&mut self, next_offset: u64) {
+        for subscription in &mut self.plan.subscriptions {
+            if let Some((stream, start)) = subscription.filter.split_once('@')
+                && start.parse::<u64>().is_ok()
+            {
+                subscription.filter = format!("{stream}@{next_offset}");
+            }
+        }
     }
 
     fn generate_load(&mut self, now_ms: u64) {

@@ -14,7 +14,7 @@ pub(super) fn encode(message_id: u32, padding: u32) -> Vec<u8> {
 }
 
 /// Returns the message ID. For a corrupt payload, returns a text that matches no published ID.
-pub(super) fn decode(payload: &[u8]) -> String {
+pub(crate) fn decode(payload: &[u8]) -> String {
     let mut parts = payload.splitn(2, |byte| *byte == b' ');
     let id = String::from_utf8_lossy(parts.next().unwrap_or_default());
     let padding = parts.next().map_or(0, <[u8]>::len) as u32;

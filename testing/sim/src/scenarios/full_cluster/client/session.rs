@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
+use quorate_checkers::objects::Reaction;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{
     Acknowledgement, FilterRequest, Packet, Publish, PublishProperties, Subscribe,
@@ -171,13 +172,23 @@ impl ClientSession {
         Some(entry.publication.message_id)
     }
 
-    /// Acknowledges an incoming message. Returns `false` if it is a QoS 2 retransmission.
-    pub(super) fn on_publish(&mut self, socket: &mut PacketSocket, publish: &Publish<'_>) -> bool {
+    /// Responds to an incoming message. Returns `false` if it is a QoS 2 retransmission.
+    pub(super) fn on_publish(
+        &mut self,
+        socket: &mut PacketSocket,
+        publish: &Publish<'_>,
+        reaction: Reaction,
+    ) -> bool {
         let Some(id) = publish.packet_id else {
             return true;
         };
         if publish.qos == QoS::AtLeastOnce {
-            socket.send(&Packet::PubAck(success_ack(id)));
+            let reason = match reaction {
+                Reaction::Acknowledge => ReasonCode::Success,
+                Reaction::Reject => ReasonCode::UnspecifiedError,
+                Reaction::Ignore => return true,
+            };
+            socket.send(&Packet::PubAck(Acknowledgement::new(id, reason)));
             return true;
         }
         socket.send(&Packet::PubRec(success_ack(id)));

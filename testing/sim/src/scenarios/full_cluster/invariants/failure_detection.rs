@@ -40,6 +40,11 @@ impl Invariant<FullClusterPlan> for FailureDetection {
                 let key = (event.machine, incarnation.unwrap_or_default());
                 self.crashed_at.entry(key).or_insert(event.at);
             }
+            // The nodes of the new cluster count their incarnations from the start.
+            Observation::Wiped => {
+                self.incarnations.clear();
+                self.crashed_at.clear();
+            }
             Observation::RouteOwners { incarnations } => {
                 for owner in incarnations {
                     if let Some(crashed_at) = self.crashed_at.get(owner) {

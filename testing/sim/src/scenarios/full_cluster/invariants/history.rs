@@ -14,7 +14,8 @@ use crate::scenarios::full_cluster::event::node_name;
 
 impl RunSummary {
     pub fn complete_history(&mut self) {
-        self.history.faults = self.injected_faults();
+        let faults = self.injected_faults();
+        self.history.faults.extend(faults);
         let mut reads = self.reads_during_load();
         reads.extend(self.final_reads());
         self.history.reads = reads;

@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use quorate_checkers::history::{Event as ClientEvent, Micros, Phase, Response};
 use quorate_checkers::indexed::{IndexedHistory, Session};
+use quorate_checkers::objects::ObjectFilter;
 use quorate_checkers::properties::{self, Property, Tolerance};
 use quorate_model::ids::Timestamp;
 
@@ -23,7 +24,7 @@ use crate::scenarios::full_cluster::record::Failures;
 
 /// The shared properties that apply. `SingleOwner`, `ViewConsistency`, `route_consistency` and
 /// the engine check stricter forms of most others.
-const PROPERTIES: [&str; 12] = [
+const PROPERTIES: [&str; 18] = [
     "no duplicates",
     "in order",
     "acknowledgement order",
@@ -37,6 +38,12 @@ const PROPERTIES: [&str; 12] = [
     "retained convergence",
     "retained linearizability",
     "session persistence",
+    "stream offsets",
+    "stream continuity",
+    "stream capture",
+    "queue delivery",
+    "queue order",
+    "delayed delivery",
 ];
 /// Checked last, because most other violations also delay some client.
 pub const AVAILABILITY: &str = "availability";
@@ -336,7 +343,8 @@ fn route_consistency(summary: &RunSummary) -> Result<(), String> {
         };
         for subscription in session.active_subscriptions() {
             let filter = subscription.filter.as_str();
-            let uses_log = session.is_persistent && subscription.qos > 0;
+            let is_object = ObjectFilter::parse(filter).is_some();
+            let uses_log = session.is_persistent && subscription.qos > 0 && !is_object;
             match (uses_log, subscription.group()) {
                 (false, _) => expect(RouteTarget::Clients, filter),
                 (true, None) => {
@@ -404,6 +412,9 @@ struct MonotonicCursors {
 
 impl Invariant<FullClusterPlan> for MonotonicCursors {
     fn observe(&mut self, event: &Event) -> Result<(), String> {
+        if event.observation == Observation::Wiped {
+            self.offsets.clear();
+        }
         let Observation::Applied(state) = &event.observation else {
             return Ok(());
         };

@@ -1,0 +1,189 @@
+//! Streams and queues (*objects*) as a history records them, and what the `stream` and `queue`
+//! workloads of the harness and the simulator have in common.
+//!
+//! Objects are created before the load. A session subscribes to at most one, which identifies the
+//! object of each delivery.
+
+use serde::{Deserialize, Serialize};
+
+use crate::history::{Event, Micros, ReceivedMessage};
+use crate::properties::SECOND;
+use crate::rng::Rng;
+
+/// The settings of every queue.
+pub const MAX_ATTEMPTS: u32 = 3;
+pub const ACK_TIMEOUT_MS: u64 = 1_000;
+pub const BACKOFF_MS: u64 = 50;
+
+/// Workers reject a *poison* message at every attempt.
+const POISON_PERCENT: u64 = 2;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Object {
+    pub name: String,
+    pub filter: String,
+    pub kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// Has `max_bytes` only if the run is meant to reach that limit.
+    Stream {
+        max_bytes: Option<u64>,
+    },
+    Queue {
+        is_ordered: bool,
+    },
+}
+
+/// What a stream or queue adds to a delivery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    Stream { offset: u64 },
+    Queue(Attempt),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The `message-id` property.
+    pub stable_id: u64,
+    /// Starts at 1.
+    pub number: u64,
+    pub reaction: Reaction,
+}
+
+/// How a client responds to a delivery. It does so at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reaction {
+    Acknowledge,
+    /// Sends a PUBACK with an error code.
+    Reject,
+    Ignore,
+}
+
+/// What a queue holds at the end of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct QueueDump {
+    pub queue: String,
+    /// The number of messages other than dead letters.
+    pub waiting: u64,
+    /// The message IDs in their payloads.
+    pub dead_letters: Vec<String>,
+}
+
+/// The parts of `$stream/NAME[@START][/FILTER]` or `$queue/NAME`.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectFilter<'a> {
+    pub name: &'a str,
+    /// The offset at which a reader starts. `None` stands for `latest`.
+    pub start: Option<u64>,
+    pub topics: &'a str,
+}
+
+impl Object {
+    /// `events` keeps every message, and `recent` only the latest few.
+    pub fn streams() -> [Self; 2] {
+        let stream = |name, max_bytes| Self::new(name, Kind::Stream { max_bytes });
+        [stream("events", None), stream("recent", Some(30_000))]
+    }
+
+    pub fn queues() -> [Self; 2] {
+        let queue = |name, is_ordered| Self::new(name, Kind::Queue { is_ordered });
+        [queue("tasks", false), queue("steps", true)]
+    }
+
+    fn new(name: &str, kind: Kind) -> Self {
+        Self {
+            name: name.to_owned(),
+            filter: format!("{name}/#"),
+            kind,
+        }
+    }
+
+    pub const fn is_queue(&self) -> bool {
+        matches!(self.kind, Kind::Queue { .. })
+    }
+}
+
+impl Source {
+    /// Reads the user properties of a PUBLISH. Returns `None` if it does not come from an object.
+    pub fn parse<'a>(properties: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+        let mut stable_id = None;
+        let mut number = None;
+        for (name, value) in properties {
+            match name {
+                "stream-offset" => return value.parse().ok().map(|offset| Self::Stream { offset }),
+                "message-id" => stable_id = value.parse().ok(),
+                "attempt" => number = value.parse().ok(),
+                _ => {}
+            }
+        }
+        Some(Self::Queue(Attempt::new(stable_id?, number?)))
+    }
+}
+
+impl Attempt {
+    fn new(stable_id: u64, number: u64) -> Self {
+        let is_poison = Rng::new(stable_id).percent(POISON_PERCENT);
+        let reaction = match Rng::derive(stable_id, &[number]).below(100) {
+            _ if is_poison => Reaction::Reject,
+            0 => Reaction::Ignore,
+            1..=6 => Reaction::Reject,
+            _ => Reaction::Acknowledge,
+        };
+        Self {
+            stable_id,
+            number,
+            reaction,
+        }
+    }
+}
+
+impl Reaction {
+    pub const fn to(source: Option<Source>) -> Self {
+        match source {
+            Some(Source::Queue(attempt)) => attempt.reaction,
+            _ => Self::Acknowledge,
+        }
+    }
+}
+
+impl Event {
+    pub const fn received(message: ReceivedMessage, source: Option<Source>) -> Self {
+        match source {
+            Some(source) => Self::ReceivedFromObject { message, source },
+            None => Self::Received(message),
+        }
+    }
+}
+
+impl<'a> ObjectFilter<'a> {
+    /// Returns `None` for an ordinary filter.
+    pub fn parse(filter: &'a str) -> Option<Self> {
+        let (prefix, rest) = filter.split_once('/')?;
+        if !matches!(prefix, "$stream" | "$queue") {
+            return None;
+        }
+        let (level, topics) = rest.split_once('/').unwrap_or((rest, "#"));
+        let (name, start) = match level.split_once('@') {
+            Some((name, "earliest")) => (name, Some(0)),
+            Some((name, start)) => (name, start.parse().ok()),
+            None => (level, None),
+        };
+        Some(Self {
+            name,
+            start,
+            topics,
+        })
+    }
+}
+
+/// Splits `$delayed/SECONDS/TOPIC` into the delay and the topic.
+pub(crate) fn split_delayed(topic: &str) -> Option<(Micros, &str)> {
+    let (seconds, topic) = topic.strip_prefix("$delayed/")?.split_once('/')?;
+    let seconds: Micros = seconds.parse().ok()?;
+    Some((seconds * SECOND, topic))
+}

@@ -1,0 +1,233 @@
+//! What an operator does in a run with streams or queues: it creates them, backs the cluster up and
+//! restores it, and lists what the queues hold at the end.
+//!
+//! Requests need a node's runtime, so the run passes each as a *job* to the process of the first
+//! core, and steps the cluster until the job is done. No fault is active meanwhile.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_checkers::history::{Event, FaultEffect, FaultStage};
+use quorate_checkers::objects::{
+    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, QueueDump,
+};
+use quorate_core::CoreNode;
+use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::Record;
+use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
+use quorate_model::object::{
+    CatalogCommand, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec,
+};
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+use tokio::time::{Instant, sleep};
+
+use crate::engine::driver::{Stepper, TICK};
+use crate::engine::event::NO_MACHINE;
+use crate::engine::fault::FaultKind;
+use crate::engine::runtime::lock;
+use crate::scenarios::full_cluster::Process;
+use crate::scenarios::full_cluster::client::payload;
+use crate::scenarios::full_cluster::event::{Observation, node_name};
+use crate::scenarios::full_cluster::run::Cluster;
+
+const MACHINE: u64 = 1;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the workers may take to empty the queues of a healthy cluster.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+const JOB_TIMEOUT: Duration = Duration::from_secs(40);
+/// The load continues for this long after a backup, so that readers see messages that it lacks.
+const BACKUP_AGE: Duration = Duration::from_millis(700);
+
+type Job = Box<dyn FnOnce(CoreNode) -> BoxFuture<'static, ()> + Send>;
+
+/// What the run has for the first core.
+#[derive(Default)]
+pub(super) struct Inbox {
+    job: Mutex<Option<Job>>,
+    /// The backup that its next process restores before it starts.
+    backup: Mutex<Option<Vec<u8>>>,
+}
+
+impl fmt::Debug for Inbox {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Inbox").finish_non_exhaustive()
+    }
+}
+
+pub(super) fn restore_if_requested(process: &Arc<Process>) -> Result<(), String> {
+    if process.machine.id != MACHINE {
+        return Ok(());
+    }
+    let backup = lock(&process.world.state.inbox.backup).take();
+    backup.map_or(Ok(()), |backup| process.restore(&backup))
+}
+
+pub(super) fn serve_jobs(node: CoreNode, process: &Process) {
+    if process.machine.id != MACHINE || process.world.plan.objects.is_empty() {
+        return;
+    }
+    let world = Arc::clone(&process.world);
+    quorate_core::spawn(async move {
+        loop {
+            let job = lock(&world.state.inbox.job).take();
+            match job {
+                Some(job) => job(node.clone()).await,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    });
+}
+
+/// A job that returns `None` fails the run.
+fn run_job<T: Send + 'static, F: Future<Output = Option<T>> + Send + 'static>(
+    cluster: &mut Cluster,
+    description: &str,
+    job: impl FnOnce(CoreNode) -> F + Send + 'static,
+) -> Option<T> {
+    let slot = Arc::new(Mutex::new(None));
+    let job_slot = Arc::clone(&slot);
+    let store = move |output| *lock(&job_slot) = output;
+    let job: Job = Box::new(|node| job(node).map(store).boxed());
+    lock(&cluster.world.state.inbox.job).replace(job);
+    if cluster
+        .wait_until(JOB_TIMEOUT, TICK, |_| lock(&slot).is_some())
+        .is_none()
+    {
+        cluster
+            .world
+            .fail("admin commands", format!("cannot {description}"));
+    }
+    lock(&slot).take()
+}
+
+fn record(cluster: &Cluster, event: Event) {
+    cluster
+        .world
+        .observe(NO_MACHINE, Observation::Operator(event));
+}
+
+/// The caller must leave time for the objects to become visible.
+pub(super) fn create_objects(cluster: &mut Cluster) -> Option<()> {
+    for object in cluster.world.plan.objects.clone() {
+        record(cluster, Event::ObjectCreated(object.clone()));
+        run_job(cluster, "create an object", |node| create(node, object))?;
+    }
+    Some(())
+}
+
+async fn create(node: CoreNode, object: Object) -> Option<()> {
+    let name = ObjectName::new(object.name).ok()?;
+    let topics = vec![TopicFilter::new(object.filter).ok()?];
+    let spec = match object.kind {
+        Kind::Stream { max_bytes } => {
+            let mut spec = ObjectSpec::new(ObjectKind::Stream, topics);
+            spec.max_bytes = max_bytes.unwrap_or(spec.max_bytes);
+            spec
+        }
+        Kind::Queue { is_ordered } => ObjectSpec {
+            mode: Mode::Queue(DeliveryPolicy {
+                is_ordered,
+                ack_timeout_ms: ACK_TIMEOUT_MS,
+                max_attempts: MAX_ATTEMPTS,
+                backoff_ms: BACKOFF_MS,
+                ..DeliveryPolicy::DEFAULT
+            }),
+            ..ObjectSpec::new(ObjectKind::Queue, topics)
+        },
+    };
+    let command = Command::Catalog(Box::new(CatalogCommand::Create { name, spec }));
+    node.core()?.propose(command).await.ok().map(drop)
+}
+
+/// Takes a backup under load, destroys every node, and restores the backup on the first core.
+pub(super) fn back_up_and_restore(cluster: &mut Cluster) -> Option<()> {
+    let machines = cluster.world.plan.machines();
+    let fault = |stage| Event::Fault { fault_id: 0, stage };
+    let injected = FaultStage::Injected {
+        description: String::from("restore"),
+        nodes: machines.iter().copied().map(node_name).collect(),
+        effect: FaultEffect::Rollback,
+    };
+    record(cluster, fault(injected));
+    let backup = run_job(cluster, "take a backup", back_up)?;
+    cluster.run_for(BACKUP_AGE)?;
+    let outage = cluster.driver.start_fault(FaultKind::Kill(machines));
+    cluster.run_for(POLL_INTERVAL)?;
+    for machine in &cluster.machines {
+        machine.storage.wipe();
+    }
+    cluster.world.observe(NO_MACHINE, Observation::Wiped);
+    lock(&cluster.world.state.inbox.backup).replace(backup);
+    cluster.driver.end_fault(outage);
+    record(cluster, fault(FaultStage::Healed));
+    Some(())
+}
+
+async fn back_up(node: CoreNode) -> Option<Vec<u8>> {
+    let mut parts = node.backup().await.ok()?;
+    let mut file = Vec::new();
+    while let Some(part) = parts.recv().await {
+        file.extend_from_slice(&part);
+    }
+    Some(file)
+}
+
+/// Waits until the queues and the delayed messages have drained, and records what is left.
+pub(super) fn dump_queues(cluster: &mut Cluster) -> Option<()> {
+    for object in cluster.world.plan.objects.clone() {
+        if object.is_queue() {
+            let dump = run_job(cluster, "list a queue", |node| dump(node, object.name))?;
+            record(cluster, Event::QueueDump(dump));
+        }
+    }
+    Some(())
+}
+
+async fn dump(node: CoreNode, queue: String) -> Option<QueueDump> {
+    let name = ObjectName::new(queue.as_str()).ok()?;
+    let found = node.core()?.read_stale(|state| {
+        let object = state.view().catalog().find(ObjectKind::Queue, &name);
+        object.map(|object| object.id)
+    });
+    let id = found.value?;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    for object in [ObjectId::DELAYED, id] {
+        while Instant::now() < deadline
+            && !list(&node, object, Selection::Waiting).await?.is_empty()
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    Some(QueueDump {
+        queue,
+        waiting: list(&node, id, Selection::Waiting).await?.len() as u64,
+        dead_letters: list(&node, id, Selection::DeadLetters).await?,
+    })
+}
+
+/// Returns the message IDs in the payloads.
+async fn list(node: &CoreNode, object: ObjectId, selection: Selection) -> Option<Vec<String>> {
+    let mut ids = Vec::new();
+    let mut next = Some(Offset::default());
+    while let Some(from) = next {
+        let request = ObjectRequest::List(ListRequest {
+            object,
+            selection,
+            from,
+            limit: 100,
+        });
+        let Ok(ObjectResponse::List(listing)) = node.read_objects(request).await else {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        for message in listing.batch.messages() {
+            ids.push(payload::decode(Record::decode(message.body)?.payload));
+        }
+        next = listing.next;
+    }
+    Some(ids)
+}
