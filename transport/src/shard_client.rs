@@ -568,8 +568,7 @@ impl ShardClient {
                     refusal = Some(refused);
                 }
                 Ok((reply, pushed)) => {
-                    // A catch-up read can be slow on a core that is well.
-                    if !matches!(request, LogRequest::CatchUp(_)) {
+                    if !may_read_disk(request) {
                         for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
                             routes.suspect(*overtaken, now);
                         }
@@ -619,6 +618,18 @@ fn needs_newest(request: &LogRequest) -> bool {
         | LogRequest::Backlogs(_)
         | LogRequest::Objects { .. } => true,
         LogRequest::CatchUp(read) => read.depth == ReadDepth::Recent,
+        _ => false,
+    }
+}
+
+/// Such a request can be slow on a core that is well.
+const fn may_read_disk(request: &LogRequest) -> bool {
+    match request {
+        LogRequest::Objects {
+            request: ObjectRequest::Read(read),
+            ..
+        } => !read.waits,
+        LogRequest::CatchUp(_) | LogRequest::Objects { .. } => true,
         _ => false,
     }
 }

@@ -20,6 +20,7 @@ use super::scenario::million_filters::MillionFilters;
 use super::scenario::offline_sessions::OfflineSessions;
 use super::scenario::open_suite::OpenSuite;
 use super::scenario::reconnect::Reconnect;
+use super::scenario::replay::Replay;
 use super::scenario::soak::Soak;
 use super::scenario::subscribe::Subscribe;
 use super::scenario::takeover::Takeover;
@@ -67,6 +68,7 @@ enum Scenario {
     OfflineSessions(OfflineSessions),
     #[command(alias = "behind")]
     Backlog(Backlog),
+    Replay(Replay),
 }
 
 impl Cli {
@@ -109,6 +111,7 @@ impl Cli {
             Scenario::Takeover(scenario) => scenario.run(target),
             Scenario::OfflineSessions(scenario) => scenario.run(target),
             Scenario::Backlog(scenario) => scenario.run(target),
+            Scenario::Replay(scenario) => scenario.run(target),
         }
     }
 }

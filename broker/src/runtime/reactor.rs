@@ -1511,7 +1511,7 @@ impl Reactor {
                     offset,
                     shard_offset: fetched.offset,
                 };
-                self.stream_handler().pause_part(read, part.stream, next);
+                self.stream_handler().move_to(read, part.stream, next);
                 part.from = offset;
                 part.messages.drain(..count);
                 return false;
@@ -1635,6 +1635,9 @@ impl Reactor {
         self.restart_wake_ups();
         self.sessions.set_fenced(is_fenced);
         if is_fenced {
+            // QoS 0 publishers must not go on waiting for the object shard.
+            self.unhandled_events
+                .push_back(ReactorEvent::BackpressureChanged);
             let grace = self.shared.config.timing.lease();
             return self.turn.fence(grace.as_millis() as u64);
         }
@@ -1763,6 +1766,7 @@ impl Reactor {
             ..DisconnectReason::new(reason)
         };
         for &session in &sessions {
+            self.object_handler().excuse(session);
             if let Some(key) = self
                 .sessions
                 .resolve(session)

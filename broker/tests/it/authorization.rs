@@ -258,7 +258,8 @@ fn denied_qos_2_retransmission_releases_its_packet_id() {
     let mut publish = message("t", ExactlyOnce, b"x");
     publish.duplicate = true;
     assert_eq!(client.publish_for_reason(&publish), NotAuthorized);
-    wait_until(|| cluster.control_plane.log.released_id_count() == 1);
+    // In the session shard and in the object shard.
+    wait_until(|| cluster.control_plane.log.released_id_count() == 2);
 }
 
 #[test]

@@ -190,7 +190,8 @@ fn downgrading_a_subscription_loses_no_messages() {
 fn retransmitted_qos_2_publish_releases_its_packet_id() {
     let broker = broker_with_log();
     let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
-    for (duplicate, releases) in [(false, 0), (true, 1)] {
+    // Another node may have appended the message to a session shard and to the object shard.
+    for (duplicate, releases) in [(false, 0), (true, 2)] {
         let mut publish = message("t", QoS::ExactlyOnce, b"x");
         publish.duplicate = duplicate;
         publisher.publish(&publish);
@@ -207,8 +208,8 @@ fn pubrel_for_unknown_packet_id_succeeds() {
     let ack = Acknowledgement::new(to_packet_id(9), ReasonCode::Success);
     publisher.send(&Packet::PubRel(ack.clone()));
     assert_eq!(publisher.receive().packet(), Packet::PubComp(ack));
-    // The ID is also released in the log, so that its next use counts as a new message.
-    assert_eq!(broker.control_plane.log.released_id_count(), 1);
+    // The ID is also released in both shards, so that its next use counts as a new message.
+    assert_eq!(broker.control_plane.log.released_id_count(), 2);
 }
 
 /// Otherwise the next node would not know that the client holds the message's packet ID.

@@ -251,11 +251,17 @@ fn drain_stops_waiting_for_commits_once_the_lease_has_expired() {
 }
 
 #[test]
-fn prefixes_of_features_that_other_brokers_have_are_refused() {
+fn misused_reserved_prefixes_are_refused() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "from-elsewhere");
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-    for topic in ["$queue/t", "$stream/t", "$delayed/5/t", "$exclusive/t"] {
+    for topic in [
+        "$queue/t",
+        "$stream/t",
+        "$delayed/t",
+        "$object/1",
+        "$exclusive/t",
+    ] {
         let shared = format!("$share/g/{topic}");
         let reasons = client.subscribe(&[(topic, options), (&shared, options)]);
         assert_eq!(reasons, [ReasonCode::TopicFilterInvalid; 2]);

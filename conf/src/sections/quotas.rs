@@ -125,6 +125,7 @@ mod tests {
             session_bytes: 3_300,
             will_bytes: 1_200,
             retained_bytes: 150,
+            delayed_bytes: 400,
             ..Quotas::DEFAULT
         };
         let memory = SmallestMemory {

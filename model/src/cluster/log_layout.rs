@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn replicas_and_leaders_spread_as_cores_join_and_leave() {
-        let mut layout = LogLayout::new(7, 3, NodeId::new(1));
+        let mut layout = LogLayout::new(6, 3, NodeId::new(1));
         let mut cores = Vec::new();
         for id in 1..=7 {
             cores.push(core(id));

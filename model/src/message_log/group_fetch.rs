@@ -89,11 +89,20 @@ pub struct GroupReport {
     pub acked: Vec<Offset>,
     /// Messages that no member has taken or acknowledged, to be assigned again.
     pub returned: Vec<Offset>,
-    /// Like `returned`, but each counts as an attempt. Only for an object.
-    pub failed: Vec<(Offset, Failure)>,
+    /// Like `returned`, but each counts as an attempt. Only for an object. A registration repeats
+    /// those that may not be committed.
+    pub failed: Vec<FailedAttempt>,
     /// Set to *register* the group in the session: every message that the consumer holds, with its
     /// cost, in ascending order. `acked` then has every ack that may not be committed.
     pub held: Option<Vec<(Offset, u64)>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FailedAttempt {
+    pub offset: Offset,
+    /// Starts at 1, and makes an attempt count once however often it is reported.
+    pub number: u32,
+    pub failure: Failure,
 }
 
 /// The shard leader's response to a poll. The response to a report is empty.
@@ -108,7 +117,7 @@ pub struct Assignment {
     /// Cursors that have been committed: all of the group's messages below the offset are acked.
     /// `None` means that the group has been deleted, which ends its registration.
     pub cursors: Vec<(TopicFilter, Option<Offset>)>,
-    /// In the object shard, in place of committed cursors: the acks in the reports up to this number
+    /// In the object shard, in place of committed cursors: the outcomes in the reports up to this number
     /// have been committed.
     pub committed_report: Option<u64>,
 }

@@ -47,8 +47,8 @@ pub use command::{ShardCommand, ShardOutcome, ShardReply};
 pub use compaction::{Run, RunSource};
 pub use delta::ShardDelta;
 pub use group_fetch::{
-    Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
-    Placement, delivery_cost, delivery_cost_of_size,
+    Assignment, ConsumerReport, FailedAttempt, GroupDelivery, GroupFetch, GroupFetchRequest,
+    GroupReport, Placement, delivery_cost, delivery_cost_of_size,
 };
 pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, TailMessages, Urgency};
 pub use record::{Author, Delay, Record};

@@ -463,6 +463,10 @@ impl Outbound {
 
     /// Counts a message that has turned out to be expired or too large, and marks it as done.
     fn drop_late(&mut self, outbound: &OutboundMessage, reason: DropReason) {
+        if outbound.is_from_object() {
+            // The message returns to its queue, which makes it a dead letter.
+            return;
+        }
         let count = match reason {
             DropReason::TooLarge => &mut self.late_drops.too_large,
             _ => &mut self.late_drops.expired,

@@ -15,6 +15,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{ChunkFiles, StoreError};
 
+pub(crate) const DEFAULT_PART_BYTES: usize = 8 << 10;
+
 /// An ordered key-value store with an explicit sync. Implemented on sled, on append-only segment
 /// files, in memory, and by the cluster simulator.
 ///
@@ -57,6 +59,11 @@ pub trait Engine: Send + Sync + Debug + 'static {
     ) -> Result<Vec<Vec<u8>>, StoreError> {
         let pairs = self.range(tree, from, to, limit)?;
         Ok(pairs.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// The size of the parts into which log entries are split. A multiple of the default.
+    fn part_bytes(&self) -> usize {
+        DEFAULT_PART_BYTES
     }
 
     /// The files that hold snapshot chunks in place of [`Tree::Snapshot`], if this engine has any.

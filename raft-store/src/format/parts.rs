@@ -5,13 +5,14 @@
 //! segment goes to a separate blob file instead, which sled never syncs. Limiting each value to
 //! [`MAX_PART_BYTES`] avoids blob files.
 
+use crate::engine::DEFAULT_PART_BYTES;
 use crate::engine::sled::SEGMENT_BYTES;
 use crate::format::keys;
 use crate::{Engine, StoreError, Tree, Write};
 
-/// Maximum size of a part. 24 parts (a full page of 16, one being inserted, and 7 more while pages
+/// Maximum size of a part in sled. 24 parts (a full page of 16, one being inserted, and 7 more while pages
 /// are merged) stay below a quarter of a sled segment.
-const MAX_PART_BYTES: usize = 8 << 10;
+const MAX_PART_BYTES: usize = DEFAULT_PART_BYTES;
 const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 
 /// Maximum number of parts per value. This allows 64 MiB, far more than any log entry or snapshot
@@ -27,9 +28,24 @@ pub(crate) fn put(
     prefix: &[u8],
     bytes: &[u8],
 ) -> Result<(), StoreError> {
-    let count = u16::try_from(bytes.len().div_ceil(MAX_PART_BYTES)).ok();
-    let Some(count) = count.filter(|count| *count <= MAX_PARTS) else {
-        let max_bytes = usize::from(MAX_PARTS) * MAX_PART_BYTES;
+    put_in_parts_of(MAX_PART_BYTES, writes, tree, prefix, bytes)
+}
+
+/// Like [`put`], for an engine that takes larger parts.
+pub(crate) fn put_in_parts_of(
+    part_bytes: usize,
+    writes: &mut Vec<Write>,
+    tree: Tree,
+    prefix: &[u8],
+    bytes: &[u8],
+) -> Result<(), StoreError> {
+    assert!(
+        part_bytes.is_multiple_of(MAX_PART_BYTES),
+        "`get` would not recognise a full part"
+    );
+    let max_bytes = usize::from(MAX_PARTS) * MAX_PART_BYTES;
+    let count = u16::try_from(bytes.len().div_ceil(part_bytes)).ok();
+    let Some(count) = count.filter(|_| bytes.len() <= max_bytes) else {
         let length = bytes.len();
         let cause = format!("a value of {length} bytes exceeds the limit of {max_bytes} bytes");
         return Err(StoreError::disk(
@@ -38,7 +54,7 @@ pub(crate) fn put(
             cause,
         ));
     };
-    for (part_number, part) in (0..count).zip(bytes.chunks(MAX_PART_BYTES)).rev() {
+    for (part_number, part) in (0..count).zip(bytes.chunks(part_bytes)).rev() {
         writes.push(Write::put(
             tree,
             keys::part(prefix, part_number),
@@ -59,7 +75,7 @@ pub(crate) fn get(
     let Some(mut bytes) = engine.get(tree, &keys::part(prefix, 0))? else {
         return Ok(None);
     };
-    if bytes.len() == MAX_PART_BYTES {
+    if bytes.len().is_multiple_of(MAX_PART_BYTES) {
         let from = keys::part(prefix, 1);
         let to = keys::part(prefix, u16::MAX);
         for (_, part) in engine.range(tree, &from, &to, MAX_PARTS.into())? {

@@ -76,7 +76,8 @@ impl<C: StoreTypes> LogStore<C> {
             }
             let bytes = record::encode_entry(&entry);
             let prefix = keys::log(log_id.index);
-            parts::put(&mut staged.writes, Tree::Log, &prefix, &bytes)?;
+            let part_bytes = self.shared.engine.part_bytes();
+            parts::put_in_parts_of(part_bytes, &mut staged.writes, Tree::Log, &prefix, &bytes)?;
             let first_index = staged.index_range.map_or(log_id.index, |(first, _)| first);
             staged.index_range = Some((first_index, log_id.index));
             let mut log = self.shared.view.lock();

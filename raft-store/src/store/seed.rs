@@ -105,7 +105,7 @@ impl<'a> Seeder<'a> {
 
     fn put(&mut self, tree: Tree, prefix: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let mut writes = Vec::new();
-        parts::put(&mut writes, tree, prefix, value)?;
+        parts::put_in_parts_of(self.engine.part_bytes(), &mut writes, tree, prefix, value)?;
         batches::write(self.engine, writes)?;
         self.unsynced_bytes += value.len();
         if self.unsynced_bytes >= SYNC_BYTES {

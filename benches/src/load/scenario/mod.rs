@@ -4,6 +4,7 @@
 //! - Messages: `throughput`, `latency`, `devices`, `million_filters`, `soak`.
 //! - Connections and subscriptions: `connect`, `login`, `idle`, `subscribe`.
 //! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`, `fleet`.
+//! - Streams: `replay`.
 //! - Across cluster nodes: `takeover`, `visibility`.
 //! - The Open MQTT Benchmark Suite: `open_suite`.
 //! - Isolation: `abuse`, with its well-behaved client in `victim`.
@@ -26,6 +27,7 @@ pub mod offline_sessions;
 pub mod open_suite;
 mod plan;
 pub mod reconnect;
+pub mod replay;
 mod slope;
 pub mod soak;
 pub mod subscribe;

@@ -108,12 +108,19 @@ impl<'a> TrafficPlan<'a> {
 
     /// Adds publishers on a topic each, and one shared subscription to all of those topics.
     pub(super) fn add_shared(&mut self, subscribers: usize, publishers: usize) {
+        let filter = format!("$share/group/{}/#", self.prefix);
+        self.add_workers(&filter, subscribers, publishers);
+    }
+
+    /// Adds publishers on a topic each, and subscribers of `filter` that divide those messages.
+    pub(super) fn add_workers(&mut self, filter: &str, subscribers: usize, publishers: usize) {
         let delivery = DeliveryMode::SharedSubscription {
             first_publisher: self.publishers.len() as u32,
             seen: vec![SequenceSet::default(); publishers],
         };
-        let filter = format!("$share/group/{}/#", self.prefix);
-        self.add_flow(delivery, subscribers, publishers, |_| vec![filter.clone()]);
+        self.add_flow(delivery, subscribers, publishers, |_| {
+            vec![filter.to_owned()]
+        });
         (0..publishers).for_each(|index| self.add_publisher(&format!("device/{index}")));
     }
 

@@ -49,6 +49,9 @@ pub struct Shared {
     /// Number of publishers
     #[arg(long, default_value_t = 50, value_name = "COUNT")]
     pub publishers: usize,
+    /// Consume this queue instead; it must be empty and capture `quorate-bench/+/shared/#`
+    #[arg(long, value_name = "NAME")]
+    pub queue: Option<String>,
     /// Number of subscribers in the shared subscription
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     pub subscribers: usize,
@@ -97,7 +100,14 @@ impl Shared {
         ensure!(self.publishers > 0, "--publishers must be at least 1");
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("shared", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        plan.add_shared(self.subscribers, self.publishers);
+        match &self.queue {
+            Some(queue) => plan.add_workers(
+                &format!("$queue/{queue}"),
+                self.subscribers,
+                self.publishers,
+            ),
+            None => plan.add_shared(self.subscribers, self.publishers),
+        }
         plan.run()
     }
 }

@@ -22,7 +22,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::objects::Failure;
-use quorate_model::message_log::{ConsumerReport, GroupFetch, GroupReport, Placement};
+use quorate_model::message_log::{
+    ConsumerReport, FailedAttempt, GroupFetch, GroupReport, Placement,
+};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::session::{AckLedger, DeliveryLease};
 use quorate_mqtt::time::MonotonicTime;
@@ -99,13 +101,17 @@ struct GroupState {
     /// The messages that members have neither acked nor returned, with their cost.
     held: BTreeMap<Offset, u64>,
     held_bytes: u64,
+    /// For those of `held` that have any.
+    failed_attempts: BTreeMap<Offset, u32>,
     /// Acked messages that the cluster may not have committed yet, each with the number of the
     /// first report after its ack.
     acked: BTreeMap<Offset, u64>,
+    /// The same for failed attempts.
+    uncommitted_failures: Vec<(FailedAttempt, u64)>,
     /// The outcomes since the last report, and the cost of the acked messages among them.
     new_acks: Vec<Offset>,
     returned: Vec<Offset>,
-    failed: Vec<(Offset, Failure)>,
+    failed: Vec<FailedAttempt>,
     freed_bytes: u64,
     /// Halved when members return messages, and raised again as they ack.
     window: u64,
@@ -210,6 +216,9 @@ impl GroupState {
             report.acked.extend(self.acked.keys());
             report.acked.sort_unstable();
             report.acked.dedup();
+            report
+                .failed
+                .extend(self.uncommitted_failures.iter().map(|(attempt, _)| attempt));
             let held = self.held.iter().map(|(offset, cost)| (*offset, *cost));
             report.held = Some(held.collect());
         }
@@ -290,12 +299,18 @@ impl GroupConsumer {
         cost: u64,
         is_redelivery: bool,
     ) -> Option<Arc<DeliveryLease>> {
-        let is_held = self.hold(group, offset, cost);
+        let is_held = self.hold(group, offset, cost, 0);
         is_held.then(|| self.ledger.new_lease(group, offset, is_redelivery))
     }
 
     /// Like [`Self::lease`], for a caller that passes the outcome to [`Self::settle`] itself.
-    pub(crate) fn hold(&mut self, group: &TopicFilter, offset: Offset, cost: u64) -> bool {
+    pub(crate) fn hold(
+        &mut self,
+        group: &TopicFilter,
+        offset: Offset,
+        cost: u64,
+        failed_attempts: u32,
+    ) -> bool {
         let is_node_full = self.is_node_full();
         let Some(state) = self.groups.get_mut(group) else {
             return false;
@@ -314,6 +329,9 @@ impl GroupConsumer {
             state.mark_changed(group, &mut self.changed);
             self.is_report_due = true;
             return false;
+        }
+        if failed_attempts > 0 {
+            state.failed_attempts.insert(offset, failed_attempts);
         }
         // A recalled message may be held already. It gets a second lease, for another member.
         if state.held.insert(offset, cost).is_none() {
@@ -347,6 +365,7 @@ impl GroupConsumer {
             return;
         };
         let cost = state.release(offset);
+        let failed_attempts = state.failed_attempts.remove(&offset).unwrap_or(0);
         self.node_bytes.fetch_sub(cost, Ordering::Relaxed);
         state.mark_changed(group, &mut self.changed);
         match settlement {
@@ -370,7 +389,15 @@ impl GroupConsumer {
                 self.is_report_due = true;
             }
             Settlement::Failed(failure) => {
-                state.failed.push((offset, failure));
+                let attempt = FailedAttempt {
+                    offset,
+                    number: failed_attempts.saturating_add(1),
+                    failure,
+                };
+                state.failed.push(attempt);
+                state
+                    .uncommitted_failures
+                    .push((attempt, self.reports_sent + 1));
                 self.is_report_due = true;
             }
         }
@@ -421,7 +448,8 @@ impl GroupConsumer {
             let is_reported = !state.is_changed
                 && state.registered_in == self.session
                 && state.reported_in <= self.reports_accepted;
-            if state.is_retired && is_reported && state.held.is_empty() && state.acked.is_empty() {
+            let is_committed = state.acked.is_empty() && state.uncommitted_failures.is_empty();
+            if state.is_retired && is_reported && state.held.is_empty() && is_committed {
                 self.groups.remove(&group);
                 if self.groups.is_empty() {
                     // The dispatcher closes a session that stops polling.
@@ -544,6 +572,9 @@ impl GroupConsumer {
     pub(crate) fn on_report_committed(&mut self, number: u64) {
         for state in self.groups.values_mut() {
             state.acked.retain(|_, report| *report > number);
+            state
+                .uncommitted_failures
+                .retain(|(_, report)| *report > number);
         }
     }
 
@@ -554,7 +585,10 @@ impl GroupConsumer {
         };
         match cursor {
             Some(cursor) => state.acked = state.acked.split_off(&cursor),
-            None if state.is_retired => state.acked.clear(),
+            None if state.is_retired => {
+                state.acked.clear();
+                state.uncommitted_failures.clear();
+            }
             // The group has been created again, or this node's view is behind.
             None => {
                 state.registered_in = 0;

@@ -225,7 +225,20 @@ impl ObjectHandler<'_> {
         self.queue_handler().unsubscribe(outlet);
     }
 
+    /// Keeps the disconnect that follows from counting as a failed attempt in the client's queues.
+    pub(crate) fn excuse(&mut self, session: SessionHandle) {
+        if let Some(client) = self.object_subscribers.clients.get(&session.number) {
+            for (_, outlet) in client.served.values() {
+                self.queues.excuse(*outlet);
+            }
+        }
+    }
+
     fn disconnect(&mut self, session: SessionHandle, reason: ReasonCode) {
+        if !self.sessions[session.key].session.is_open() {
+            return;
+        }
+        self.excuse(session);
         self.sessions
             .disconnect(session.key, reason, self.connections, self.turn);
     }

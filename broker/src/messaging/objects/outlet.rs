@@ -21,7 +21,7 @@ pub(super) const TIME_PROPERTY: &str = "ts";
 pub(super) const ID_PROPERTY: &str = "message-id";
 pub(super) const ATTEMPT_PROPERTY: &str = "attempt";
 
-/// Never reused within a reactor. No outlet has the default.
+/// Never reused within a reactor. The first is 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OutletId(pub(super) u64);
 

@@ -45,7 +45,9 @@ use crate::util::handler;
 const MAX_READS: usize = 4;
 /// How often the blocked readers are checked. Their own acks wake them sooner, but the session's
 /// queue may be full of other messages.
-const BLOCKED_CHECK_INTERVAL_MS: u64 = 128;
+const TIMER_INTERVAL_MS: u64 = 128;
+/// Each reader's position takes a command of its own, so thousands of them take turns.
+const CHECKPOINTS_PER_INTERVAL: usize = 64;
 /// A live reader whose filter matches nothing would resume far back. Its position follows the tail
 /// after this many messages, plus `SKIP_MESSAGES_PER_READER` to pay for the checkpoints.
 const MIN_SKIP_MESSAGES: u64 = 4_096;
@@ -65,6 +67,8 @@ pub(crate) struct Streams {
     needs_tail_read: bool,
     /// The readers whose stored position is outdated.
     moved: BTreeSet<OutletId>,
+    /// The readers whose sessions have a position that no checkpoint has been asked for.
+    uncommitted: VecDeque<OutletId>,
     ledger: Arc<AckLedger>,
     is_timer_armed: bool,
     /// As of the latest response.
@@ -85,6 +89,11 @@ struct Reader {
     unacked: BTreeMap<Offset, StreamOffset>,
     /// The next message was too large for the room that was left.
     needs_empty_queue: bool,
+    /// What the persistent session had when the reader last looked. If that has changed, a SUBSCRIBE
+    /// is about to replace the reader.
+    stored: Option<(ObjectId, StreamPosition)>,
+    /// The reader is in `uncommitted`.
+    is_uncommitted: bool,
 }
 
 #[derive(Debug)]
@@ -95,7 +104,7 @@ struct Tail {
     /// The same readers, by whether they have a filter.
     unfiltered: BTreeSet<OutletId>,
     filtered: FilterIndex<BTreeSet<OutletId>>,
-    /// No reader's position is before this one.
+    /// No reader of the tail is positioned before this offset.
     skipped_to: StreamOffset,
 }
 
@@ -111,22 +120,21 @@ impl Reader {
         }
     }
 
-    /// Whether the session's queue is within this part of its limits.
-    fn is_queue_within(&self, divisor: usize, sessions: &Sessions) -> bool {
+    /// Whether the session's queue takes at most this many quarters of its limits.
+    fn is_queue_within(&self, quarters: usize, sessions: &Sessions) -> bool {
         let limits = sessions.limits();
         self.outlet.open_session(sessions).is_some_and(|session| {
-            session.queued_messages() <= limits.max_queue_messages / divisor
-                && session.queued_bytes() <= limits.max_queue_bytes / divisor
+            session.queued_messages() <= limits.max_queue_messages / 4 * quarters
+                && session.queued_bytes() <= limits.max_queue_bytes / 4 * quarters
         })
     }
 
     fn wants_read(&self, sessions: &Sessions) -> bool {
-        let divisor = if self.needs_empty_queue {
-            usize::MAX
+        if self.needs_empty_queue {
+            self.is_queue_within(0, sessions)
         } else {
-            4
-        };
-        self.is_queue_within(divisor, sessions)
+            self.is_queue_within(1, sessions)
+        }
     }
 }
 
@@ -170,6 +178,7 @@ impl Streams {
             last_tail_read: 0,
             needs_tail_read: false,
             moved: BTreeSet::new(),
+            uncommitted: VecDeque::new(),
             // The leases never leave this reactor, which collects their outcomes in each turn.
             ledger: AckLedger::new(|| {}),
             is_timer_armed: false,
@@ -243,6 +252,8 @@ impl StreamHandler<'_> {
             next,
             unacked: BTreeMap::new(),
             needs_empty_queue: false,
+            stored,
+            is_uncommitted: false,
         };
         self.streams.readers.insert(id, reader);
         self.streams.due.push_back(id);
@@ -343,13 +354,8 @@ impl StreamHandler<'_> {
         true
     }
 
-    /// Moves the reader or tail to a message that a later turn is to deliver.
-    pub(crate) fn pause_part(
-        &mut self,
-        read: StreamReadId,
-        stream: ObjectId,
-        next: StreamPosition,
-    ) {
+    /// Moves the reader or tail forwards, once all messages before `next` have been delivered.
+    pub(crate) fn move_to(&mut self, read: StreamReadId, stream: ObjectId, next: StreamPosition) {
         match read {
             StreamReadId::Reader(id) => self.advance(OutletId(id), next),
             StreamReadId::Tails(_) => self.advance_tail(stream, next),
@@ -471,7 +477,7 @@ impl StreamHandler<'_> {
 
     /// Called once all messages of `part` have been delivered.
     pub(crate) fn finish_part(&mut self, read: StreamReadId, part: &StreamPart) {
-        self.pause_part(read, part.stream, part.next);
+        self.move_to(read, part.stream, part.next);
         if let StreamReadId::Reader(id) = read {
             self.try_join_tail(OutletId(id), part.is_at_end);
         }
@@ -546,14 +552,32 @@ impl StreamHandler<'_> {
 
     fn block(&mut self, id: OutletId) {
         self.streams.blocked.insert(id);
-        if !mem::replace(&mut self.streams.is_timer_armed, true) {
-            self.turn
-                .set_timer_in(BLOCKED_CHECK_INTERVAL_MS, Timer::Streams);
+        self.arm_timer();
+    }
+
+    fn arm_timer(&mut self) {
+        let has_work = !self.streams.blocked.is_empty() || !self.streams.uncommitted.is_empty();
+        if has_work && !mem::replace(&mut self.streams.is_timer_armed, true) {
+            self.turn.set_timer_in(TIMER_INTERVAL_MS, Timer::Streams);
         }
     }
 
     pub(crate) fn on_timer(&mut self) {
         self.streams.is_timer_armed = false;
+        let mut scheduled = 0;
+        while scheduled < CHECKPOINTS_PER_INTERVAL
+            && let Some(id) = self.streams.uncommitted.pop_front()
+        {
+            if let Some(reader) = self.streams.readers.get_mut(&id)
+                && self.sessions.contains(reader.outlet.session)
+            {
+                reader.is_uncommitted = false;
+                self.checkpoints
+                    .schedule(reader.outlet.session.key, self.sessions, self.turn);
+                scheduled += 1;
+            }
+        }
+        self.arm_timer();
         for id in mem::take(&mut self.streams.blocked) {
             match self.streams.readers.get(&id) {
                 Some(reader) if reader.wants_read(self.sessions) => self.streams.due.push_back(id),
@@ -578,7 +602,7 @@ impl StreamHandler<'_> {
             }
         }
         while let Some(id) = streams.moved.pop_first() {
-            let Some(reader) = streams.readers.get(&id) else {
+            let Some(reader) = streams.readers.get_mut(&id) else {
                 continue;
             };
             if reader.wants_read(self.sessions) && streams.blocked.remove(&id) {
@@ -593,11 +617,16 @@ impl StreamHandler<'_> {
             if let Some(entry) = self.sessions.resolve_mut(*session)
                 && entry.connection == Some(*connection)
                 && let Some(persistent) = &mut entry.persistent
+                && persistent.stream_position(filter) == reader.stored
             {
-                persistent.set_stream_position(filter, reader.stream, reader.first_unacked());
-                self.checkpoints
-                    .schedule(session.key, self.sessions, self.turn);
+                let position = reader.first_unacked();
+                persistent.set_stream_position(filter, reader.stream, position);
+                reader.stored = Some((reader.stream, position));
+                if !mem::replace(&mut reader.is_uncommitted, true) {
+                    streams.uncommitted.push_back(id);
+                }
             }
         }
+        self.arm_timer();
     }
 }

@@ -334,6 +334,10 @@ impl AppendHandler<'_> {
                 .charge(key, resource, bytes + size_of::<Message>(), now);
         }
 
+        // A fenced node stops capturing QoS 0 messages instead, so that they keep flowing.
+        let is_capture =
+            append.ack_id.is_none() && self.shared.log.object_shard() == Some(source.shard);
+        let may_pause = !is_capture || !self.turn.is_fenced();
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
             self.write_message(topic, filters, &append)
@@ -341,10 +345,14 @@ impl AppendHandler<'_> {
             queue.push(LogEntry::message(topic, filters, append), true);
             queue.is_full()
         };
-        if let Some(session) = source.session.filter(|_| is_full) {
+        if let Some(session) = source.session.filter(|_| is_full && may_pause) {
             self.sessions
                 .pause_publisher(session, self.connections, self.turn);
         }
+    }
+
+    pub(crate) fn is_full(&mut self, shard: u8) -> bool {
+        self.appender.queue(shard).is_full() || self.shared.log.shard(shard).writer.is_full()
     }
 
     /// A shard that is not busy acknowledges so soon that any fast client seems to wait for it, so

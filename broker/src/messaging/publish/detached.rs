@@ -221,6 +221,10 @@ impl PublishHandler<'_> {
             Some(Reply::Rejected(_)) if is_request => {
                 self.fail_with(ack_id, ReasonCode::QuotaExceeded);
             }
+            Some(Reply::Rejected(_)) => {
+                self.count_not_retained();
+                self.confirm(ack_id);
+            }
             Some(_) => self.confirm(ack_id),
             None => self.fail(ack_id),
         }

@@ -141,6 +141,13 @@ impl PublishOrigin {
     }
 }
 
+/// A message's appends to its session shard and to the object shard.
+#[derive(Default)]
+struct Appends {
+    for_sessions: Option<Append>,
+    for_objects: Option<Append>,
+}
+
 pub(crate) struct PublishHandler<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) turn: &'a mut Turn,
@@ -432,7 +439,7 @@ impl PublishHandler<'_> {
         if let Some(detached_ack) = origin.detached_ack {
             self.expect_detached_confirmations(detached_ack, plan, is_matched);
         }
-        let mut append = plan.append.map(|source| Append {
+        let for_sessions = plan.append.map(|source| Append {
             record: self.encode_record(message, origin, will),
             source,
             addressees: plan.addressees().cloned(),
@@ -441,7 +448,7 @@ impl PublishHandler<'_> {
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
             ack_id,
         });
-        let mut object_append = plan.objects.as_ref().map(|objects| Append {
+        let for_objects = plan.objects.as_ref().map(|objects| Append {
             record: self.encode_record(message, origin, will),
             source: objects.source,
             addressees: None,
@@ -451,6 +458,10 @@ impl PublishHandler<'_> {
             is_will_or_event: false,
             ack_id,
         });
+        let mut appends = Appends {
+            for_sessions,
+            for_objects,
+        };
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later may miss the live
             // message, but its subscription then commits after this command, so it finds the
@@ -459,7 +470,7 @@ impl PublishHandler<'_> {
                 message,
                 plan,
                 command,
-                [append.take(), object_append.take()],
+                mem::take(&mut appends),
                 publisher,
                 origin.detached_ack,
             );
@@ -478,7 +489,7 @@ impl PublishHandler<'_> {
             .forward(message, ack_id, origin.session);
         }
         if plan.append.is_some() || plan.objects.is_some() {
-            self.append(message.topic, plan, publisher, [append, object_append]);
+            self.append(message.topic, plan, publisher, appends);
         }
         match plan.retain_action {
             // Sends the ack now, unless it waits for peers or the log.
@@ -491,13 +502,7 @@ impl PublishHandler<'_> {
 
     /// Writes the appends to the session shard and to the object shard, unless they wait for a retain
     /// command.
-    fn append(
-        &mut self,
-        topic: &str,
-        plan: &Plan,
-        publisher: Option<Publisher>,
-        [append, object_append]: [Option<Append>; 2],
-    ) {
+    fn append(&mut self, topic: &str, plan: &Plan, publisher: Option<Publisher>, appends: Appends) {
         let mut handler =
             handler!(self => AppendHandler { shared, turn, connections, sessions, appender });
         let sources = [
@@ -513,10 +518,10 @@ impl PublishHandler<'_> {
         if plan.retain_action != RetainAction::Propose {
             handler.record_pace(sources);
         }
-        if let Some((append, objects)) = object_append.zip(plan.objects.as_ref()) {
+        if let Some((append, objects)) = appends.for_objects.zip(plan.objects.as_ref()) {
             handler.append(topic, objects.keys.get(), append);
         }
-        if let Some(append) = append {
+        if let Some(append) = appends.for_sessions {
             handler.append(topic, self.forwarder.routes().logged_for(), append);
         }
     }
@@ -622,7 +627,7 @@ impl PublishHandler<'_> {
         message: &MessageRef<'_>,
         plan: &Plan,
         command: Command,
-        [append, object_append]: [Option<Append>; 2],
+        appends: Appends,
         publisher: Option<Publisher>,
         detached_ack: Option<PendingAckId>,
     ) {
@@ -641,10 +646,9 @@ impl PublishHandler<'_> {
         let filters = self.forwarder.routes().logged_for();
         let keys = plan.objects.as_ref().map(|objects| objects.keys.get());
         let mut append_slots = Vec::new();
-        for (append, filters) in [append.zip(Some(filters)), object_append.zip(keys)]
-            .into_iter()
-            .flatten()
-        {
+        let for_sessions = appends.for_sessions.map(|append| (append, filters));
+        let for_objects = appends.for_objects.zip(keys);
+        for (append, filters) in for_sessions.into_iter().chain(for_objects) {
             append_slots.push(self.appender.queue_retained(message.topic, filters, append));
         }
         let continuation = Continuation::Retain {

@@ -130,13 +130,20 @@ impl PublishHandler<'_> {
                 refusal = Some(Refusal::ObjectFull);
             }
         }
+        if refusal.is_some() {
+            self.shared.control.view(&mut |view| {
+                if view.is_log_full() {
+                    refusal = Some(Refusal::Temporary);
+                }
+            });
+        }
         let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
         let mut source = self
             .append_handler()
             .object_source(origin.session, ack_token);
         // Without a quorum, waiting for the log would also stop the QoS 0 message's live delivery.
         let may_wait = is_reliable || !self.turn.is_fenced();
-        source.take_if(|source| !may_wait && self.shared.log.shard(source.shard).writer.is_full());
+        source.take_if(|source| !may_wait && self.append_handler().is_full(source.shard));
         if source.is_none() {
             refusal = Some(Refusal::Temporary);
         } else if !fits_into_log(message, keys.get().as_str().len()) {

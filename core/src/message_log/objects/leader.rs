@@ -2,8 +2,9 @@
 //! that no acknowledged message counts against a limit:
 //!
 //! 1. It commits what the consumers have done.
-//! 2. It removes the messages that exceed a limit, and the rows of deleted objects.
+//! 2. It removes the messages that exceed a limit.
 //! 3. It commits the statuses that have changed to the metadata group.
+//! 4. It removes the rows of deleted objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,18 +140,20 @@ impl Leader<'_> {
         let Some(term) = fetch::start_term(self.log.peers.core(), self.shard).await else {
             return Err(RetentionError::NotLeader);
         };
-        self.checkpoint(term).await?;
+        // A part that fails must not keep a full object from refusing messages.
+        let checkpointed = self.checkpoint(term).await;
         let total_bytes = self.shard.total_bytes();
         let is_reviewed = self
             .last_review
             .is_some_and(|(at, bytes)| bytes == total_bytes && at.elapsed() < IDLE_REVIEW_INTERVAL);
         if is_reviewed {
-            return Ok(());
+            return checkpointed;
         }
         self.last_review = Some((Instant::now(), total_bytes));
-        self.remove_excess().await?;
+        let removed = self.remove_excess().await;
+        self.update_statuses().await?;
         self.forget_deleted().await?;
-        self.update_statuses().await
+        checkpointed.and(removed)
     }
 
     async fn checkpoint(&self, term: u64) -> Result<(), RetentionError> {

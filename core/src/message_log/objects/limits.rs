@@ -31,9 +31,9 @@ pub(super) fn removal(object: &Object, tables: &ObjectTables, now: Timestamp) ->
     let expired = by_age(object, tables, progress, now);
     match object.spec.overflow {
         Overflow::Refuse => expired,
-        Overflow::DropOldest => expired
-            .or_else(|| by_size(object, tables, progress))
-            .or_else(|| by_dead_letters(object.id, tables)),
+        Overflow::DropOldest => by_size(object, tables, progress)
+            .or_else(|| by_dead_letters(object.id, tables))
+            .or(expired),
     }
 }
 

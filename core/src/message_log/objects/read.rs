@@ -1,13 +1,14 @@
 //! Serves seeks, reads and listings on any replica of the object shard. A core keeps nothing for a
 //! stream's reader between two reads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
 use quorate_model::message_log::objects::{
-    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, Progress, SeekError,
-    Selection, StreamBatch, StreamPart, StreamPosition, StreamRead,
+    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, ObjectTables,
+    Progress, SeekError, Selection, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatch, MessageBatchWriter};
 use quorate_model::object::{MAX_OBJECTS, StreamStart};
@@ -110,6 +111,8 @@ async fn wait_for_messages(
 ) -> Vec<(ObjectId, StreamPosition)> {
     let deadline = idle_deadline(core);
     let mut applied = shard.replica.watch_applied();
+    let positions: BTreeMap<ObjectId, StreamPosition> = streams.iter().copied().collect();
+    let mut seen: Option<ObjectTables> = None;
     loop {
         applied.borrow_and_update();
         let tables = shard.objects();
@@ -117,8 +120,15 @@ async fn wait_for_messages(
             let progress = tables.progress(*id);
             progress.is_some_and(|progress| progress.next_offset() > position.offset)
         };
-        let ready: Vec<_> = streams.iter().copied().filter(has_message).collect();
-        drop(tables);
+        let ready: Vec<_> = match &seen {
+            None => streams.iter().copied().filter(has_message).collect(),
+            Some(seen) => {
+                let changed = seen.changed_ids(&tables);
+                let changed = changed.filter_map(|id| Some((id, *positions.get(&id)?)));
+                changed.filter(has_message).collect()
+            }
+        };
+        seen = Some(tables);
         if !ready.is_empty() {
             return ready;
         }
@@ -260,6 +270,7 @@ fn read(
         limit
     };
     stream_limit.messages /= request.streams.len() as u64;
+    stream_limit.bytes /= request.streams.len() as u64;
     let mut streams = Vec::with_capacity(request.streams.len());
     let mut offsets = Vec::new();
     for stream in &request.streams {

@@ -44,7 +44,8 @@ pub(crate) async fn monitor(
         let was_low = is_low;
         is_low = free_bytes < min_free_bytes.saturating_add(margin);
         health.set_disk_low(is_low);
-        shards.set_disk_short(free_bytes < min_free_bytes.saturating_mul(2));
+        let quarters = if shards.is_disk_short() { 9 } else { 8 };
+        shards.set_disk_short(free_bytes < (min_free_bytes / 4).saturating_mul(quarters));
         let is_exhausted = free_bytes < min_free_bytes / 2;
         let refuses = is_exhausted || is_low && !is_needed(&peers, &shards).await;
         shards.set_refuses_messages(refuses);

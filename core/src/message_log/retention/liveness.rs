@@ -1,5 +1,5 @@
-//! Decides whether any session, group or object still needs a message, by looking up the
-//! filters that it was logged for.
+//! Decides whether any session, group or object still needs a message, by looking up the readers of
+//! the filters that it was logged for.
 //!
 //! A cursor retains only the messages that match its session's subscriptions. An idle session
 //! therefore need not advance its cursor, and is never examined here.

@@ -34,7 +34,7 @@ pub(super) struct Consumer {
     pub(super) waiting: VecDeque<GroupId>,
     /// What the next poll returns as `Assignment::cursors`.
     pub(super) cursors: BTreeMap<TopicFilter, Option<Offset>>,
-    /// In the object shard: the latest report that had acks, until a checkpoint has covered it, and
+    /// In the object shard: the latest report that had outcomes, until a checkpoint has covered it, and
     /// then what the next poll returns as `Assignment::committed_report`.
     pub(super) uncommitted_report: Option<u64>,
     pub(super) committed_report: Option<u64>,

@@ -239,20 +239,25 @@ impl GroupDeliveryState {
                 self.ack_count += 1;
             }
         }
-        for (offset, failure) in &report.failed {
-            let entry = self.in_flight.get(offset);
-            if entry.is_some_and(|entry| entry.holder == consumer && entry.is_sent)
-                && let Some(schedule) = &mut self.schedule
-            {
-                schedule.on_failed(*offset, *failure, now);
-                self.release(*offset);
+        for attempt in report
+            .failed
+            .iter()
+            .filter(|attempt| attempt.offset < log_end)
+        {
+            let offset = attempt.offset;
+            let Some(schedule) = &mut self.schedule else {
+                break;
+            };
+            if schedule.on_failed(*attempt, self.next, now) {
+                self.release(offset);
+                self.queue.remove(&offset);
+            } else if report.held.is_none() {
+                // A registration may repeat an earlier attempt, and lists what is held anyway.
+                self.on_returned(consumer, offset);
             }
         }
         for offset in &report.returned {
-            let entry = self.in_flight.get(offset);
-            if entry.is_some_and(|entry| entry.holder == consumer && entry.is_sent) {
-                self.requeue(*offset);
-            }
+            self.on_returned(consumer, *offset);
         }
         if let Some(held) = &report.held {
             self.register(consumer, session, held, log_end);
@@ -265,6 +270,13 @@ impl GroupDeliveryState {
                 0 => 0,
                 _ => report.members.max(1),
             };
+        }
+    }
+
+    fn on_returned(&mut self, consumer: ConsumerId, offset: Offset) {
+        let entry = self.in_flight.get(&offset);
+        if entry.is_some_and(|entry| entry.holder == consumer && entry.is_sent) {
+            self.requeue(offset);
         }
     }
 
@@ -474,6 +486,17 @@ impl GroupDeliveryState {
                 });
             }
         }
+    }
+
+    /// False for an object that has nothing to deliver, or no consumer to take it.
+    pub(super) fn needs_refresh(&self, tables: &ObjectTables) -> bool {
+        let Some(schedule) = &self.schedule else {
+            return false;
+        };
+        let has_messages =
+            self.is_paused || !schedule.is_idle() || tables.pending_count(schedule.id) > 0;
+        let has_consumers = self.registrations.iter().any(|entry| entry.limit > 0);
+        self.is_recovering || has_messages && has_consumers
     }
 
     /// Brings the group of an object up to date with the shard, which has just committed `outcomes`.

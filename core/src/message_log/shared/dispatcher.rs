@@ -99,7 +99,7 @@ pub(super) struct Checkpoint {
 #[derive(Default)]
 pub(crate) struct Outcomes {
     pub(crate) objects: Vec<ObjectOutcomes>,
-    /// The latest report with acks of each consumer that this covers.
+    /// The latest report with outcomes of each consumer that this covers.
     reports: Vec<(ConsumerId, u64)>,
 }
 
@@ -201,12 +201,17 @@ impl Dispatcher {
                 state.cursors.remove(&entry.group);
             }
             let is_object = ObjectId::from_key(entry.group.as_str()).is_some();
-            if is_object && !entry.acked.is_empty() {
+            let has_outcomes = !entry.acked.is_empty() || !entry.failed.is_empty();
+            if is_object && has_outcomes {
                 state.uncommitted_report = Some(report.number);
             } else if entry.acked.iter().any(|offset| *offset < committed) {
                 state.send_cursor(&entry.group, Some(committed));
             }
             self.update(id, |group| {
+                // The group has not been refreshed while it had no consumers.
+                if is_object && entry.held.is_some() {
+                    group.refresh_schedule(None, &source.objects(), source.now());
+                }
                 group.apply_report(
                     (consumer, session),
                     entry,
@@ -677,7 +682,13 @@ impl Dispatcher {
             .iter()
             .map(|object| (object.id, object))
             .collect();
-        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
+        let needs_refresh = |group: &GroupDeliveryState| {
+            let schedule = group.schedule.as_ref();
+            schedule.is_some_and(|schedule| by_object.contains_key(&schedule.id))
+                || group.needs_refresh(&tables)
+        };
+        let due = self.groups.iter().filter(|(_, group)| needs_refresh(group));
+        let ids: Vec<GroupId> = due.map(|(id, _)| *id).collect();
         for id in ids {
             self.update(id, |group| {
                 let committed = group

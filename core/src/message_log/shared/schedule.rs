@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{Failure, ObjectTables, Pending, message_size};
-use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
 use quorate_model::object::DeliveryPolicy;
 
 /// No new message is loaded while this many are loaded or have failed since the last checkpoint.
@@ -32,6 +32,8 @@ pub(super) struct Schedule {
     /// The outcomes that have not been committed.
     failed: BTreeMap<Offset, Pending>,
     acked: Vec<Offset>,
+    /// The attempts under the previous leader whose messages the scan has yet to reach.
+    unscanned_failures: BTreeMap<Offset, FailedAttempt>,
     /// The offset after the last message that has had an outcome.
     settled_end: Offset,
     /// These two are as of the latest `refresh`.
@@ -56,6 +58,7 @@ impl Schedule {
             loaded: BTreeMap::new(),
             by_publisher: BTreeSet::new(),
             failed: BTreeMap::new(),
+            unscanned_failures: BTreeMap::new(),
             acked: Vec::new(),
             settled_end: Offset::default(),
             now: Timestamp::default(),
@@ -65,6 +68,10 @@ impl Schedule {
 
     pub(super) fn len(&self) -> usize {
         self.loaded.len()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.loaded.is_empty() && self.pending_count == 0
     }
 
     pub(super) fn get(&self, offset: Offset) -> Option<&Pending> {
@@ -84,6 +91,9 @@ impl Schedule {
         let bytes = message_size(message.topic, message.body);
         let row = Pending::new(message.time, bytes, key, Timestamp::default());
         self.load(message.offset, row);
+        if let Some(attempt) = self.unscanned_failures.remove(&message.offset) {
+            self.on_failed(attempt, message.offset.next(), self.now);
+        }
     }
 
     fn load(&mut self, offset: Offset, row: Pending) {
@@ -122,13 +132,28 @@ impl Schedule {
         self.unload(offset)
     }
 
-    pub(super) fn on_failed(&mut self, offset: Offset, failure: Failure, now: Timestamp) {
-        let Some(row) = self.loaded.get_mut(&offset) else {
-            return;
+    /// Returns false if the attempt has been counted before, or its message is not loaded.
+    pub(super) fn on_failed(
+        &mut self,
+        attempt: FailedAttempt,
+        scanned_to: Offset,
+        now: Timestamp,
+    ) -> bool {
+        let FailedAttempt {
+            offset,
+            number,
+            failure,
+        } = attempt;
+        if offset >= scanned_to {
+            self.unscanned_failures.insert(offset, attempt);
+        }
+        let row = self.loaded.get_mut(&offset);
+        let Some(row) = row.filter(|row| row.failed_attempts < number) else {
+            return false;
         };
-        row.failed_attempts = row.failed_attempts.saturating_add(1);
+        row.failed_attempts = number;
         row.last_failure = Some(failure);
-        row.due = if row.failed_attempts < self.policy.max_attempts {
+        row.due = if row.failed_attempts < self.policy.max_attempts && failure != Failure::Expired {
             now.plus_millis(self.policy.backoff_ms_after(row.failed_attempts))
         } else {
             Timestamp::NEVER
@@ -140,6 +165,7 @@ impl Schedule {
         if !self.policy.is_ordered {
             self.unload(offset);
         }
+        true
     }
 
     /// Returns what to commit, if anything. The scan has offered every message before `scanned_to`.

@@ -22,7 +22,8 @@ use crate::message_log::retention::backpressure;
 use crate::message_log::{EntryRange, Shard};
 use crate::metrics::Role;
 
-const SHARD_COUNT: usize = 2;
+/// Two session shards, and the object shard.
+const SHARD_COUNT: usize = 3;
 
 /// Waits until every node is a voter in every shard, and every shard has a leader.
 async fn wait_until_settled(nodes: &[&Node]) {

@@ -62,6 +62,8 @@ pub enum Failure {
     Disconnected,
     TooLarge,
     NotAuthorized,
+    /// Its Message Expiry Interval has passed, so no further attempt can succeed.
+    Expired,
 }
 
 /// What a message counts towards its object's size limit.
@@ -156,6 +158,7 @@ impl fmt::Display for Failure {
             Self::Rejected(code) => {
                 return write!(formatter, "rejected with reason code 0x{code:02X}");
             }
+            Self::Expired => "its message expiry interval has passed",
             Self::TimedOut => "not acknowledged in time",
             Self::Disconnected => "the consumer disconnected",
             Self::TooLarge => "larger than the consumer's maximum packet size",
@@ -213,6 +216,7 @@ impl Schema for PendingRows {
             Failure::Disconnected => 257,
             Failure::TooLarge => 258,
             Failure::NotAuthorized => 259,
+            Failure::Expired => 260,
         }));
     }
 

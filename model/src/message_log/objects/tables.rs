@@ -443,8 +443,11 @@ impl ObjectTables {
         for object in catalog.iter() {
             let mut progress = self.progress(object.id).cloned().unwrap_or_default();
             let age_ms = time.millis_since(object.created);
-            let jump = age_ms.saturating_mul(MAX_MESSAGES_PER_MS);
-            let base = progress.next_offset().get().max(jump);
+            let earlier_jumps = progress.jumps.len() as u64 * MIN_RESTORE_JUMP;
+            let reachable = age_ms
+                .saturating_mul(MAX_MESSAGES_PER_MS)
+                .saturating_add(earlier_jumps);
+            let base = progress.next_offset().get().max(reachable);
             let next = StreamOffset::new(base.saturating_add(MIN_RESTORE_JUMP));
             progress.jumps.push((progress.appended.messages, next));
             self.progress.insert(object.id, progress);

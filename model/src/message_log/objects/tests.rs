@@ -1,1 +1,125 @@
+//! Tests of the commands that change what objects hold.
 
+use super::*;
+use crate::ids::{ObjectId, Offset, Timestamp};
+use crate::message_log::{Addressees, LoggedFor, StoredMessage};
+use crate::object::{Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectSpec};
+use crate::samples::filter;
+
+const ID: ObjectId = ObjectId::new(1);
+const NOW: Timestamp = Timestamp::new(1_000);
+const UNTRIED: Pending = Pending::new(NOW, 1, 0, NOW);
+const DEAD: Pending = Pending {
+    due: Timestamp::NEVER,
+    failed_attempts: 1,
+    ..UNTRIED
+};
+
+/// Each message has one byte, and its ordinal as its offset.
+fn append(tables: &mut ObjectTables, count: u64) {
+    let message = StoredMessage {
+        id: None,
+        topic: "t",
+        filters: LoggedFor::new("$object/1\0"),
+        addressees: Addressees::default(),
+        body: b"",
+    };
+    let first = tables.stats(ID).appended;
+    let mut appended = Appended::default();
+    for offset in first..first + count {
+        tables.append(&mut appended, &message, Offset::new(offset), NOW);
+    }
+    tables.finish_append(appended);
+}
+
+fn checkpoint(tables: &mut ObjectTables, cursor: u64, unacked: &[(u64, Pending)], acked: &[u64]) {
+    let checkpoint = ObjectCheckpoint {
+        cursor: ObjectCursor {
+            offset: Offset::new(cursor),
+            passed: Amount {
+                messages: cursor,
+                bytes: cursor,
+            },
+            time: NOW,
+        },
+        unacked: unacked
+            .iter()
+            .map(|(offset, row)| (Offset::new(*offset), *row))
+            .collect(),
+        acked: acked.iter().copied().map(Offset::new).collect(),
+    };
+    tables.execute(ID, &ObjectCommand::Checkpoint(checkpoint), NOW);
+    tables.validate();
+}
+
+fn held(tables: &ObjectTables) -> Vec<u64> {
+    let offsets = (0..tables.stats(ID).appended).map(Offset::new);
+    let held = offsets.filter(|offset| tables.holds_any(ID, *offset, *offset));
+    let held: Vec<u64> = held.map(Offset::get).collect();
+    assert_eq!(tables.stats(ID).held.bytes, held.len() as u64);
+    held
+}
+
+#[test]
+fn late_checkpoint_of_a_deposed_leader_loses_and_revives_nothing() {
+    let mut tables = ObjectTables::default();
+    append(&mut tables, 8);
+    checkpoint(&mut tables, 4, &[(1, DEAD), (2, UNTRIED)], &[]);
+    assert_eq!(held(&tables), [1, 2, 4, 5, 6, 7]);
+    checkpoint(&mut tables, 3, &[(0, UNTRIED), (1, UNTRIED)], &[]);
+    assert_eq!(held(&tables), [1, 2, 4, 5, 6, 7]);
+    checkpoint(&mut tables, 6, &[(3, DEAD), (4, UNTRIED)], &[2]);
+    assert_eq!(held(&tables), [1, 4, 6, 7]);
+    assert_eq!(tables.stats(ID).dead_letters, 1);
+}
+
+#[test]
+fn rows_restore_the_derived_indexes_and_each_command_visits_few() {
+    let count = ObjectTables::ROWS_PER_COMMAND as u64 + 1;
+    let mut original = ObjectTables::default();
+    append(&mut original, count);
+    let dead: Vec<_> = (0..count).map(|offset| (offset, DEAD)).collect();
+    checkpoint(&mut original, count, &dead, &[]);
+    let mut tables = ObjectTables::default();
+    original
+        .row_batches()
+        .for_each(|rows| tables.apply_rows(rows));
+    assert_eq!(tables.stats(ID), original.stats(ID));
+
+    let retry =
+        ObjectCommand::Resolve(PendingAction::RetryDeadLetters, Offset::new(0)..Offset::MAX);
+    let (_, next) = tables.execute(ID, &retry, NOW).unwrap();
+    assert!(tables.dead_letters_from(ID, Offset::new(0)).eq([next]));
+    for is_last in [false, true] {
+        tables.execute(ID, &ObjectCommand::Forget, NOW);
+        tables.validate();
+        assert_eq!(tables.is_empty(), is_last);
+    }
+}
+
+#[test]
+fn restore_keeps_the_offsets_of_a_stream_and_reuses_none() {
+    let mut catalog = Catalog::default();
+    let create = CatalogCommand::Create {
+        name: ObjectName::new("s").unwrap(),
+        spec: ObjectSpec::new(ObjectKind::Stream, vec![filter("t")]),
+    };
+    catalog.apply(catalog.decide(create, NOW).unwrap());
+    let mut backup = ObjectTables::default();
+    append(&mut backup, 3);
+    // The backup is of a cluster that has just been restored itself.
+    backup.rebuild(&catalog, NOW);
+    let mut issued = backup.stats(ID).next_offset;
+    for seconds in [10, 11] {
+        let mut tables = backup.clone();
+        tables.rebuild(&catalog, NOW.plus_millis(seconds * 1_000));
+        append(&mut tables, 100);
+        let progress = tables.progress(ID).unwrap();
+        assert_eq!(progress.stream_offset(2).get(), 2);
+        assert!(progress.stream_offset(3) > issued);
+        // A reader of the lost messages continues with the first new one.
+        assert_eq!(progress.ordinal(issued), 3);
+        assert_eq!(progress.ordinal(progress.stream_offset(50)), 50);
+        issued = progress.next_offset();
+    }
+}

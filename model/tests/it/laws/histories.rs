@@ -20,8 +20,9 @@ use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp, TokenId,
 };
+use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus};
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
@@ -281,6 +282,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (0..3_u8).prop_map(|shards| Command::CreateLog { shards, replication: 2 }),
         1 => alarm().prop_map(Command::RaiseAlarm),
         1 => alarm().prop_map(Command::ClearAlarm),
+        2 => catalog_command().prop_map(|command| Command::Catalog(Box::new(command))),
         1 => (1..9_u32).prop_map(|rate| Command::StartRebalance { rate }),
         1 => (-2..2_i64).prop_map(|millis| Command::SetClockOffset { millis }),
         2 => topic().prop_map(|topic| Command::ClearRetained { publisher: None, topic }),
@@ -474,6 +476,26 @@ fn retained_owner() -> impl Strategy<Value = RetainedOwner> {
 }
 
 /// Small enough to cause rejections.
+fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
+    let id = || (0..3_u64).prop_map(ObjectId::new);
+    let create = ("[ab]", filter()).prop_map(|(name, filter)| CatalogCommand::Create {
+        name: ObjectName::new(name).unwrap(),
+        spec: ObjectSpec::new(ObjectKind::Queue, vec![filter]),
+    });
+    let set_status = (id(), any::<bool>()).prop_map(|(id, is_lagging)| {
+        let status = ObjectStatus {
+            is_lagging,
+            ..ObjectStatus::default()
+        };
+        CatalogCommand::SetStatus { id, status }
+    });
+    prop_oneof![
+        create,
+        set_status,
+        id().prop_map(|id| CatalogCommand::Delete { id })
+    ]
+}
+
 fn alarm() -> impl Strategy<Value = LogAlarm> {
     prop_oneof![
         (1..=5_u64).prop_map(|node| LogAlarm::FullDisk(NodeId::new(node))),

@@ -146,6 +146,11 @@ impl SegmentEngine {
 }
 
 impl Engine for SegmentEngine {
+    /// Each part takes about 60 bytes of the index in memory.
+    fn part_bytes(&self) -> usize {
+        256 << 10
+    }
+
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         self.mutate(|state| state.write(&batch))
     }

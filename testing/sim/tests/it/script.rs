@@ -296,6 +296,18 @@ impl Script {
         self.machine(machine).node().expect("the node is down")
     }
 
+    /// Runs `future` in the machine's process, and waits for its result.
+    #[track_caller]
+    pub(crate) fn block_on<T: Send + 'static>(
+        &self,
+        machine: u64,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let task = self.machine(machine).runtime().unwrap().spawn(future);
+        self.wait_until("the call returns", || task.is_finished());
+        futures::FutureExt::now_or_never(task).unwrap().unwrap()
+    }
+
     /// The leader of the metadata group, according to the core `observer`.
     pub(crate) fn leader_seen_by(&self, observer: u64) -> Option<u64> {
         let node = self.machine(observer).node()?;

@@ -23,7 +23,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::set_user_properties;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason, LeaseOutcome, Session};
+use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason, LeaseOutcome};
 use quorate_mqtt::time::MonotonicTime;
 
 use super::outlet::{self, ATTEMPT_PROPERTY, ID_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
@@ -52,6 +52,13 @@ const MAX_BUFFERED_MS: u64 = 1_000;
 const MAX_STALL_MS: u64 = 10_000;
 /// The most delayed messages that are being published at a time.
 const DELAYED_WINDOW: u32 = 1_024;
+/// How many members a retry considers in search of one that is not failing.
+const MAX_RETRY_CANDIDATES: usize = 64;
+/// The holder of the leases of delayed messages. No outlet has this ID.
+const THIS_NODE: OutletId = OutletId(0);
+
+/// The sessions without room, each with its deliveries that are overdue by `MAX_STALL_MS`.
+type LongOverdue = BTreeMap<SessionNumber, (SessionHandle, usize)>;
 
 #[derive(Debug)]
 pub(crate) struct Queues {
@@ -97,6 +104,8 @@ struct Member {
     outlet: Outlet,
     queue: ObjectId,
     is_subscribed: bool,
+    /// This node is closing the connection for reasons of its own.
+    is_excused: bool,
     /// The latest delivery that has ended was a failure. Retries go to other members if possible.
     is_failing: bool,
     deliveries: Deliveries,
@@ -110,9 +119,16 @@ struct Buffered {
 }
 
 impl Member {
-    fn spare_quota(&self, sessions: &Sessions) -> usize {
-        let session = self.outlet.open_session(sessions);
-        session.map_or(0, Session::spare_send_quota)
+    /// How many messages the member can be given now.
+    fn room(&self, sessions: &Sessions) -> usize {
+        let Some(session) = self.outlet.open_session(sessions) else {
+            return 0;
+        };
+        // A replay or a flood may never leave the session's queue empty, so one message waits in it.
+        if session.queued_messages() > 0 && self.deliveries.is_empty() {
+            return 1;
+        }
+        session.spare_send_quota()
     }
 }
 
@@ -146,6 +162,12 @@ impl Queues {
     /// Whether the leader has yet to hear of an ack.
     pub(crate) fn has_unreported(&self) -> bool {
         self.consumer.has_unreported()
+    }
+
+    pub(super) fn excuse(&mut self, id: OutletId) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_excused = true;
+        }
     }
 
     /// Puts the members of a session that may have room back into their queues' rotation.
@@ -254,6 +276,7 @@ impl QueueHandler<'_> {
             outlet,
             queue: queue_id,
             is_subscribed: true,
+            is_excused: false,
             is_failing: false,
             deliveries: Deliveries::default(),
         };
@@ -263,7 +286,7 @@ impl QueueHandler<'_> {
         state.min_revision = revision;
         state.consumer.activate(&queue.key, queue.subscribed_count);
         if queue.subscribed_count == 1 {
-            let room = member.spare_quota(self.sessions) as u32;
+            let room = member.room(self.sessions) as u32;
             state.consumer.set_capacity(&queue.key, room, 1);
         }
         state.members.insert(id, member);
@@ -350,9 +373,10 @@ impl QueueHandler<'_> {
         let state = &mut *self.queues;
         let now = self.turn.now();
         let offset = delivery.offset;
+        let cost = fetched.map_or(0, delivery_cost);
         if !state
             .consumer
-            .hold(key, offset, fetched.map_or(0, delivery_cost))
+            .hold(key, offset, cost, delivery.failed_attempts)
         {
             return;
         }
@@ -365,7 +389,9 @@ impl QueueHandler<'_> {
             let due = DueMessage {
                 topic: fetched.topic.into(),
                 record: fetched.body.into(),
-                lease: state.ledger.new_lease(key, offset, delivery.is_redelivery),
+                lease: state
+                    .ledger
+                    .lease_to(THIS_NODE.0, key, offset, delivery.is_redelivery),
             };
             return self.turn.emit(Effect::PublishDelayed(Box::new(due)));
         }
@@ -413,7 +439,9 @@ impl QueueHandler<'_> {
             self.on_outcome(&outcome);
         }
         while let Some((_, id)) = self.queues.dispatchable.pop_first() {
-            while self.dispatch_one(id).is_some() {}
+            while let Some(member) = self.next_member(id) {
+                self.offer(id, member);
+            }
         }
         self.send_requests();
         let state = &mut *self.queues;
@@ -428,7 +456,7 @@ impl QueueHandler<'_> {
         let now = self.turn.now();
         let settlement = settlement(outcome);
         let id = OutletId(outcome.holder);
-        if id == OutletId::default() {
+        if id == THIS_NODE {
             state
                 .consumer
                 .settle(&outcome.group, outcome.offset, settlement, now);
@@ -440,7 +468,7 @@ impl QueueHandler<'_> {
         };
         if settlement == Settlement::Returned && member.outlet.open_session(self.sessions).is_none()
         {
-            let is_at_fault = !self.turn.is_draining() && !self.turn.is_fenced();
+            let is_at_fault = !member.is_excused && !self.turn.is_fenced();
             state.active.insert(member.queue);
             return state.on_closed(id, is_at_fault, now);
         }
@@ -455,9 +483,9 @@ impl QueueHandler<'_> {
         state.wake(session);
     }
 
-    /// Takes the next member out of the rotation, and sends it a message if it has room. Returns
-    /// `None` if there is no message or no member. A fenced node's messages may have been reassigned.
-    fn dispatch_one(&mut self, queue_id: ObjectId) -> Option<()> {
+    /// Takes the member for the queue's next message out of the rotation. A fenced node sends
+    /// nothing, because its messages may have been reassigned.
+    fn next_member(&mut self, queue_id: ObjectId) -> Option<OutletId> {
         let state = &mut *self.queues;
         let queue = state
             .queues
@@ -473,25 +501,37 @@ impl QueueHandler<'_> {
         let position = queue
             .ready
             .iter()
+            .take(MAX_RETRY_CANDIDATES)
             .position(|id| !is_retry || !is_failing(id));
-        let id = queue.ready.remove(position.unwrap_or(0))?;
+        queue.ready.remove(position.unwrap_or(0))
+    }
+
+    /// Sends the queue's next message to the member, if that has room.
+    fn offer(&mut self, queue_id: ObjectId, id: OutletId) {
+        let state = &mut *self.queues;
+        let Some(queue) = state.queues.get_mut(&queue_id) else {
+            return;
+        };
         let Some(member) = state
             .members
             .get_mut(&id)
             .filter(|member| member.is_subscribed)
         else {
-            return Some(());
+            return;
         };
-        if member.spare_quota(self.sessions) == 0 {
+        if member.room(self.sessions) == 0 {
             state.full.insert((member.outlet.session.number, id));
-            return Some(());
+            return;
         }
         queue.ready.push_back(id);
         state.sent_count += 1;
         queue.served_at = state.sent_count;
-        let Buffered {
+        let Some(Buffered {
             message, delivery, ..
-        } = queue.buffer.pop_front()?;
+        }) = queue.buffer.pop_front()
+        else {
+            return;
+        };
         let message = MessageRef::from_shared(&message);
         let offset = delivery.offset;
         let now = self.turn.now();
@@ -507,20 +547,16 @@ impl QueueHandler<'_> {
         );
         let DeliveryOutcome::Dropped(reason) = outcome else {
             member.deliveries.on_sent(offset, now);
-            return Some(());
+            return;
         };
         let settlement = match reason {
-            DropReason::Expired => {
-                handler.count_dropped(outlet.session.key, outcome);
-                Settlement::Acked
-            }
+            DropReason::Expired => Settlement::Failed(Failure::Expired),
             DropReason::TooLarge => Settlement::Failed(Failure::TooLarge),
             DropReason::NotAuthorized => Settlement::Failed(Failure::NotAuthorized),
             DropReason::Offline | DropReason::QueueFull => Settlement::Returned,
         };
-        member.is_failing = settlement != Settlement::Acked;
+        member.is_failing |= reason != DropReason::Expired;
         state.settle(queue_id, offset, settlement, now);
-        Some(())
     }
 
     fn send_requests(&mut self) {
@@ -550,16 +586,24 @@ impl QueueHandler<'_> {
         for outcome in self.queues.ledger.take_outcomes() {
             self.on_outcome(&outcome);
         }
-        let mut stalled = Vec::new();
+        let mut overdue = LongOverdue::new();
         for id in mem::take(&mut self.queues.active) {
             self.expire(id);
-            self.update_capacity(id, &mut stalled);
+            self.update_capacity(id, &mut overdue);
         }
         let state = &mut *self.queues;
         state
             .consumer
             .review(self.turn.now(), |key| member_status(&state.queues, key));
-        stalled
+        let is_stalled = |(session, count): &(SessionHandle, usize)| {
+            let entry = self.sessions.resolve(*session);
+            entry.is_some_and(|entry| entry.session.inflight_messages() <= *count)
+        };
+        overdue
+            .into_values()
+            .filter(is_stalled)
+            .map(|(session, _)| session)
+            .collect()
     }
 
     /// Ends the deliveries that have timed out and the long waits in the buffer, and forgets the
@@ -610,7 +654,7 @@ impl QueueHandler<'_> {
     }
 
     /// Tells the consumer how many messages the queue's members can take.
-    fn update_capacity(&mut self, id: ObjectId, stalled: &mut Vec<SessionHandle>) {
+    fn update_capacity(&mut self, id: ObjectId, overdue: &mut LongOverdue) {
         let state = &mut *self.queues;
         let Some(queue) = state.queues.get_mut(&id) else {
             return;
@@ -628,22 +672,19 @@ impl QueueHandler<'_> {
                 continue;
             }
             succeeding += u32::from(!member.is_failing);
-            let spare = member.spare_quota(self.sessions);
+            let spare = member.room(self.sessions);
             if spare > 0 {
                 capacity += spare;
                 have_room.push(member.outlet.session.number);
             } else if deliveries.is_empty() {
-                // Other subscriptions fill the session. One message waits for the next free place.
+                // Others use up the send quota. One message waits for the next free place.
                 capacity += 1;
             } else if deliveries.timed_count() == 0 {
                 is_active = true;
-                let session = member.outlet.open_session(self.sessions);
-                let is_stalled =
-                    session.map(Session::inflight_messages) == Some(deliveries.overdue_count());
-                if is_stalled
-                    && deliveries.last_timeout().plus_millis(MAX_STALL_MS) <= self.turn.now()
-                {
-                    stalled.push(member.outlet.session);
+                if deliveries.last_timeout().plus_millis(MAX_STALL_MS) <= self.turn.now() {
+                    let session = member.outlet.session;
+                    let (_, count) = overdue.entry(session.number).or_insert((session, 0));
+                    *count += deliveries.overdue_count();
                 }
             }
         }

@@ -6,6 +6,7 @@ mod core_faults;
 mod exactly_once;
 mod hints;
 mod membership;
+mod objects;
 mod ownership;
 mod partitions;
 mod quiescence;

@@ -17,7 +17,7 @@ const PREFERRED_LEADER_AFTER_MS: u64 = 13_000;
 const WAKE_UP_MS: u64 = 100;
 
 fn shard(sim: &Script, core: u64) -> Option<ShardMetrics> {
-    sim.machine(core).core_node()?.shards().pop()
+    sim.machine(core).core_node()?.shards().into_iter().next()
 }
 
 /// The core that leads the shard, and its term.

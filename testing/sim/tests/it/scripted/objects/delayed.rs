@@ -1,0 +1,81 @@
+//! Delayed publishes.
+
+use quorate_mqtt::packet::Publish;
+
+use super::*;
+use crate::script::{cluster, run};
+use crate::scripted::qos1;
+
+#[test]
+fn delayed_message_is_published_once_when_due_although_every_node_restarts() {
+    run(cluster(1, 2), |sim| {
+        let mut publisher = sim.connect(2, "publisher");
+        let sent_at = sim.now();
+        publisher.publish(&Publish {
+            retain: true,
+            ..qos1("$delayed/8/t", b"late")
+        });
+        publisher.publish(&qos1("$delayed/7/t", b"early"));
+        for topic in ["$delayed/t", "$delayed/-1/t", "$delayed/1/$delayed/1/t"] {
+            let reason = publisher.publish_for_reason(&qos1(topic, b""));
+            assert_eq!(reason, ReasonCode::TopicNameInvalid);
+        }
+        sim.restart(&[1, 2, 3]);
+        let mut subscriber = sim.subscribed(3, "subscriber", "t");
+        subscriber.expect_and_ack("t", b"early");
+        assert!((7_000..7_500).contains(&(sim.now() - sent_at).as_millis()));
+        subscriber.expect_and_ack("t", b"late");
+        expect_silence(sim, &mut subscriber);
+        assert_eq!(status(sim, ObjectId::DELAYED), ObjectStatus::default());
+        sim.subscribed(2, "retained", "t")
+            .expect_message("t", b"late");
+    });
+}
+
+#[test]
+fn delayed_message_can_be_cancelled_and_needs_its_rights_when_due() {
+    run(cluster(1, 1), |sim| {
+        add_rule(sim, Permission::Allow, Action::All, "t/#");
+        let mut client = sim.subscribed(2, "client", "t/#");
+        let reason = client.publish_for_reason(&qos1("$delayed/1/other", b""));
+        assert_eq!(reason, ReasonCode::NotAuthorized);
+        client.publish(&qos1("$delayed/1/t/cancelled", b""));
+        assert_eq!(
+            list(sim, ObjectId::DELAYED, Selection::Waiting)
+                .batch
+                .count(),
+            1
+        );
+        assert_eq!(
+            resolve_all(sim, ObjectId::DELAYED, PendingAction::CancelDelayed),
+            1
+        );
+        client.publish(&qos1("$delayed/1/t/revoked", b""));
+        client.publish(&qos1("$delayed/1/t/allowed", b""));
+        add_rule(sim, Permission::Deny, Action::Publish, "t/revoked");
+        client.expect_and_ack("t/allowed", b"");
+        assert_eq!(stats(sim, ObjectId::DELAYED).held.messages, 0);
+    });
+}
+
+#[test]
+fn delayed_message_waits_for_a_full_queue() {
+    run(cluster(1, 1), |sim| {
+        create(
+            sim,
+            "q",
+            ObjectSpec {
+                max_bytes: 1_000,
+                ..spec(ObjectKind::Queue, "q")
+            },
+        );
+        let mut client = sim.connect(2, "client");
+        client.publish(&qos1("q/a", &[0; 1_000]));
+        client.publish(&qos1("$delayed/1/q/a", b"delayed"));
+        sim.sleep(2_000);
+        assert_eq!(stats(sim, ObjectId::DELAYED).held.messages, 1);
+        client.subscribe_to("$queue/q", QoS::AtLeastOnce);
+        client.receive_and_ack();
+        client.expect_and_ack("q/a", b"delayed");
+    });
+}

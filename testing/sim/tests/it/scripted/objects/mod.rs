@@ -1,0 +1,138 @@
+//! Streams, queues and delayed messages. Machine 1 is a core, and the clients use replicants.
+
+mod delayed;
+mod queues;
+mod streams;
+
+use quorate_core::Role;
+use quorate_model::access::command::{AccessCommand, Edit};
+use quorate_model::access::{Action, Permission, Rule, RuleTopic};
+use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::objects::{
+    ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
+};
+use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus};
+use quorate_model::retained::QoS;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::packet::SubscriptionOptions;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_test_support::client::{Client, ReceivedPacket};
+
+use crate::script::Script;
+
+/// Long enough for a checkpoint, and for every node to learn of a change.
+const SETTLE_MS: u64 = 600;
+
+fn commit(sim: &Script, command: Command) {
+    let node = sim.node(1);
+    let committed = sim.block_on(1, async move { node.propose(vec![command]).await });
+    let replies = committed.unwrap().replies;
+    assert!(!matches!(replies[0], Reply::Rejected(_)), "{replies:?}");
+    sim.sleep(100);
+}
+
+/// An object with the default settings that captures `NAME/#`.
+fn spec(kind: ObjectKind, name: &str) -> ObjectSpec {
+    ObjectSpec::new(kind, vec![TopicFilter::new(format!("{name}/#")).unwrap()])
+}
+
+fn create(sim: &Script, name: &str, spec: ObjectSpec) -> ObjectId {
+    let name = ObjectName::new(name).unwrap();
+    commit(
+        sim,
+        Command::Catalog(Box::new(CatalogCommand::Create { name, spec })),
+    );
+    let mut id = None;
+    sim.node(1)
+        .view(|view| id = view.catalog().iter().last().map(|object| object.id));
+    id.unwrap()
+}
+
+fn delete(sim: &Script, id: ObjectId) {
+    commit(
+        sim,
+        Command::Catalog(Box::new(CatalogCommand::Delete { id })),
+    );
+}
+
+/// A denial precedes all allowing rules.
+fn add_rule(sim: &Script, permission: Permission, action: Action, filter: &str) {
+    let priority = i32::from(permission == Permission::Allow);
+    let rule = Rule::new(permission, action, RuleTopic::filter(filter).unwrap());
+    let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
+    commit(sim, Command::Access(Box::new(edit)));
+}
+
+fn stats(sim: &Script, id: ObjectId) -> ObjectStats {
+    sim.sleep(SETTLE_MS);
+    let core = sim.machine(1).core_node().unwrap();
+    core.object_tables().unwrap().stats(id)
+}
+
+fn status(sim: &Script, id: ObjectId) -> ObjectStatus {
+    let mut status = ObjectStatus::default();
+    sim.node(1)
+        .view(|view| status = view.catalog().status(id).clone());
+    status
+}
+
+fn list(sim: &Script, object: ObjectId, selection: Selection) -> Listing {
+    let request = ObjectRequest::List(ListRequest {
+        object,
+        selection,
+        from: Offset::default(),
+        limit: 100,
+    });
+    let node = sim.node(1);
+    match sim.block_on(1, async move { node.read_objects(request).await }) {
+        Ok(ObjectResponse::List(listing)) => listing,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn resolve_all(sim: &Script, id: ObjectId, action: PendingAction) -> u64 {
+    let core = sim.machine(1).core_node().unwrap();
+    let all = Offset::default()..Offset::MAX;
+    sim.block_on(
+        1,
+        async move { core.resolve_pending(id, action, all).await },
+    )
+    .unwrap()
+}
+
+/// The machine that leads the object shard, among the first three.
+fn shard_leader(sim: &Script) -> u64 {
+    let leads = |machine: &u64| {
+        let shard = sim
+            .machine(*machine)
+            .core_node()
+            .and_then(|core| core.shards().pop());
+        shard.is_some_and(|shard| shard.raft.role == Role::Leader)
+    };
+    (1..=3).find(leads).unwrap()
+}
+
+fn subscribed(sim: &Script, machine: u64, id: &str, filter: &str) -> Client {
+    let mut client = sim.connect(machine, id);
+    client.subscribe_to(filter, QoS::AtLeastOnce);
+    client
+}
+
+fn suback(client: &mut Client, filter: &str) -> ReasonCode {
+    client.subscribe(&[(filter, SubscriptionOptions::from_qos(QoS::AtLeastOnce))])[0]
+}
+
+fn property(received: &ReceivedPacket, name: &str) -> u64 {
+    let properties = received.as_publish().properties.user_properties;
+    let values: Vec<_> = properties.iter().filter(|(key, _)| *key == name).collect();
+    assert_eq!(values.len(), 1, "{name}");
+    values[0].1.parse().unwrap()
+}
+
+#[track_caller]
+fn expect_silence(sim: &Script, client: &mut Client) {
+    sim.sleep(SETTLE_MS);
+    client.expect_nothing_pending();
+}

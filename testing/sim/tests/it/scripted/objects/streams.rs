@@ -1,0 +1,233 @@
+//! Reading streams.
+
+use std::ops::Range;
+
+use quorate_mqtt::codec::UserProperties;
+use quorate_mqtt::packet::{Connect, Publish};
+use quorate_mqtt::version::Version;
+use quorate_test_support::client::{message, to_packet_id};
+
+use super::*;
+use crate::script::{cluster, run};
+use crate::scripted::{PUBCOMP, PUBREC, PUBREL, publish_numbers, qos1};
+
+fn create_stream(sim: &Script) -> ObjectId {
+    create(sim, "s", spec(ObjectKind::Stream, "s"))
+}
+
+#[track_caller]
+fn expect_offsets(reader: &mut Client, offsets: Range<u64>) {
+    for offset in offsets {
+        assert_eq!(property(&reader.receive_and_ack(), "stream-offset"), offset);
+    }
+}
+
+#[test]
+fn stream_is_replayed_from_any_start_and_continues_live() {
+    run(cluster(1, 2), |sim| {
+        create(sim, "other", spec(ObjectKind::Stream, "other"));
+        create_stream(sim);
+        let mut publisher = sim.connect(2, "publisher");
+        let mut forged = message("s/a", QoS::AtMostOnce, b"0");
+        let mut block = Vec::new();
+        forged.properties.user_properties =
+            UserProperties::build([("stream-offset", "9")], &mut block);
+        publisher.publish(&forged);
+        publisher.publish(&qos1("other/a", b""));
+        publisher.publish(&Publish {
+            retain: true,
+            ..qos1("s/b", b"1")
+        });
+        publisher.publish(&message("s/a", QoS::ExactlyOnce, b"2"));
+
+        let mut all = subscribed(sim, 3, "all", "$stream/s@earliest");
+        expect_offsets(&mut all, 0..2);
+        let time = property(&all.expect_and_ack("s/a", b"2"), "ts");
+        let mut by_time = subscribed(sim, 3, "time", &format!("$stream/s@{time}"));
+        let mut by_offset = subscribed(sim, 2, "offset", "$stream/s@1");
+        let mut latest = subscribed(sim, 2, "latest", "$stream/s");
+        let mut narrow = sim.connect_with(3, &Connect::new(Version::V3_1_1, "narrow"));
+        narrow.subscribe_to("$stream/s@0/+/b", QoS::AtMostOnce);
+        publisher.publish(&qos1("s/a", b"3"));
+        publisher.publish(&qos1("s/b", b"4"));
+        expect_offsets(&mut all, 3..5);
+        expect_offsets(&mut by_time, 2..5);
+        expect_offsets(&mut by_offset, 1..5);
+        expect_offsets(&mut latest, 3..5);
+        narrow.expect_message("s/b", b"1");
+        narrow.expect_message("s/b", b"4");
+
+        assert_eq!(
+            suback(&mut all, "$stream/s@6"),
+            ReasonCode::ImplementationSpecificError
+        );
+        for filter in [
+            "$stream/unknown",
+            "$stream/s@soon",
+            "$queue/s",
+            "$share/g/$stream/s",
+        ] {
+            assert_eq!(suback(&mut all, filter), ReasonCode::TopicFilterInvalid);
+        }
+    });
+}
+
+#[test]
+fn reader_that_stalls_leaves_the_tail_and_misses_nothing() {
+    run(cluster(1, 1), |sim| {
+        create_stream(sim);
+        let mut reliable = subscribed(sim, 2, "reliable", "$stream/s");
+        let mut unreliable = sim.connect(2, "unreliable");
+        unreliable.subscribe_to("$stream/s", QoS::AtMostOnce);
+        let mut publisher = sim.connect(2, "publisher");
+        publish_numbers(&mut publisher, "s/a", 40);
+        // The large message fits only into an empty queue.
+        for bytes in [300_000, 300_000, 100_000, 1_000_000, 10] {
+            publisher.publish(&qos1("s/a", &vec![0; bytes]));
+        }
+        expect_offsets(&mut reliable, 0..45);
+        expect_offsets(&mut unreliable, 0..45);
+    });
+}
+
+#[test]
+fn persistent_reader_resumes_at_its_first_unacknowledged_message() {
+    run(cluster(1, 2), |sim| {
+        create_stream(sim);
+        let mut publisher = sim.connect(3, "publisher");
+        publisher.publish(&qos1("s/a", b"before"));
+        let mut reader = sim.connect_persistent(2, "reader");
+        reader.subscribe_to("$stream/s", QoS::AtLeastOnce);
+        // The SUBACK means that the position is stored.
+        sim.restart(&[2]);
+        publish_numbers(&mut publisher, "s/a", 9);
+        for (machine, offsets) in [(3, 1..3), (3, 3..5), (2, 5..7)] {
+            let mut reader = sim.connect_persistent(machine, "reader");
+            expect_offsets(&mut reader, offsets);
+            reader.send_disconnect();
+            sim.sleep(50);
+        }
+        let mut reader = sim.connect_persistent(3, "reader");
+        expect_offsets(&mut reader, 7..10);
+        reader.subscribe_to("$stream/s@earliest", QoS::AtLeastOnce);
+        expect_offsets(&mut reader, 0..10);
+        reader.subscribe_to("$stream/s@earliest", QoS::AtLeastOnce);
+        expect_silence(sim, &mut reader);
+        reader.unsubscribe(&["$stream/s@earliest"]);
+        reader.subscribe_to("$stream/s@earliest", QoS::AtLeastOnce);
+        expect_offsets(&mut reader, 0..10);
+    });
+}
+
+#[test]
+fn qos_2_retransmission_is_stored_once_and_frees_its_packet_id() {
+    run(cluster(1, 2), |sim| {
+        let stream = create_stream(sim);
+        let mut live = sim.subscribed(2, "live", "s/a");
+        let send = |publisher: &mut Client, duplicate| {
+            publisher.send_publish(&Publish {
+                duplicate,
+                packet_id: Some(to_packet_id(7)),
+                ..message("s/a", QoS::ExactlyOnce, b"same")
+            });
+            publisher.expect_response(PUBREC, 7);
+        };
+        for round in 1..=3 {
+            send(&mut sim.connect_persistent(3, "publisher"), false);
+            let mut publisher = sim.connect_persistent(2, "publisher");
+            if round == 1 {
+                send(&mut publisher, true);
+            }
+            publisher.send_bytes(&[PUBREL, 2, 0, 7]);
+            publisher.expect_response(PUBCOMP, 7);
+            live.expect_and_ack("s/a", b"same");
+            assert_eq!(stats(sim, stream).appended, round);
+        }
+    });
+}
+
+#[test]
+fn limits_remove_only_the_oldest_messages_of_their_own_stream() {
+    run(cluster(1, 1), |sim| {
+        let unlimited = create_stream(sim);
+        let defaults = || spec(ObjectKind::Stream, "s");
+        let small = create(
+            sim,
+            "small",
+            ObjectSpec {
+                max_bytes: 3_500,
+                ..defaults()
+            },
+        );
+        let brief = create(
+            sim,
+            "brief",
+            ObjectSpec {
+                max_age_ms: Some(3_000),
+                ..defaults()
+            },
+        );
+        let mut client = sim.connect(2, "client");
+        for _ in 0..10 {
+            client.publish(&qos1("s/a", &[0; 1_000]));
+        }
+        assert_eq!(stats(sim, small).dropped, 7);
+        assert_eq!(stats(sim, brief).expired, 0);
+        sim.sleep(3_000);
+        assert_eq!(stats(sim, brief).expired, 10);
+        assert_eq!(stats(sim, unlimited).held.messages, 10);
+        assert!(status(sim, small).is_dropping && !status(sim, brief).is_dropping);
+
+        sim.restart(&[1, 2]);
+        let mut client = sim.connect(2, "client");
+        assert!(suback(&mut client, "$stream/small@6").is_error());
+        client.subscribe_to("$stream/small@earliest", QoS::AtLeastOnce);
+        expect_offsets(&mut client, 7..10);
+
+        delete(sim, unlimited);
+        delete(sim, small);
+        client.expect_disconnect(ReasonCode::TopicFilterInvalid);
+        let core = sim.machine(1).core_node().unwrap();
+        sim.wait_until("the shard is empty", || core.shards()[1].offsets.is_empty());
+    });
+}
+
+#[test]
+fn streams_and_queues_reveal_no_topic_that_is_denied() {
+    run(cluster(1, 1), |sim| {
+        create_stream(sim);
+        create(sim, "q", spec(ObjectKind::Queue, "s"));
+        add_rule(sim, Permission::Allow, Action::All, "#");
+        add_rule(sim, Permission::Deny, Action::Subscribe, "s/secret");
+        let mut client = sim.connect(2, "client");
+        client.publish(&qos1("s/secret", b""));
+        client.publish(&qos1("s/open", b""));
+        for filter in ["$stream/s", "$stream/unknown"] {
+            assert_eq!(suback(&mut client, filter), ReasonCode::NotAuthorized);
+        }
+        add_rule(sim, Permission::Allow, Action::Subscribe, "$stream/s");
+        add_rule(sim, Permission::Allow, Action::Subscribe, "$queue/q");
+        for filter in ["$queue/q", "$stream/s/s/secret"] {
+            assert_eq!(suback(&mut client, filter), ReasonCode::NotAuthorized);
+        }
+        client.subscribe_to("$stream/s@earliest", QoS::AtLeastOnce);
+        client.expect_and_ack("s/open", b"");
+        add_rule(sim, Permission::Deny, Action::Subscribe, "$stream/#");
+        client.expect_disconnect(ReasonCode::NotAuthorized);
+    });
+}
+
+#[test]
+fn captured_qos_0_messages_flow_without_a_quorum() {
+    run(cluster(1, 1), |sim| {
+        create_stream(sim);
+        let mut client = sim.subscribed(2, "client", "s/live");
+        sim.kill(&[1]);
+        // More than a node keeps for the shard.
+        for _ in 0..20 {
+            client.publish(&message("s/a", QoS::AtMostOnce, &vec![0; 1_000_000]));
+        }
+        client.publish(&message("s/live", QoS::AtMostOnce, b""));
+        client.expect_message("s/live", b"");
+    });
+}
