@@ -1,5 +1,6 @@
 //! Process-wide concerns: the async runtime, signals, the open file limit and glibc's allocator.
 
+use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use quorate_admin::MAX_CONNECTIONS;
@@ -113,6 +114,19 @@ pub(crate) fn raise_open_file_limit() -> Option<u64> {
 /// `None` if it is unlimited.
 pub(crate) fn open_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
+}
+
+/// A new descriptor gets the lowest free number, so this takes no count of the open ones.
+pub(crate) fn is_short_of_descriptors() -> bool {
+    const MAX_MARGIN: u64 = 128;
+    let Some(limit) = open_file_limit() else {
+        return false;
+    };
+    let margin = MAX_MARGIN.min(limit / 8);
+    match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0) {
+        Ok(lowest_free) => lowest_free.as_raw_fd() as u64 + margin >= limit,
+        Err(error) => error == rustix::io::Errno::MFILE,
+    }
 }
 
 /// How many connections each server of the admin API may hold open.

@@ -26,6 +26,7 @@ pub struct Contents {
     pub rules: u64,
     pub retained: u64,
     pub sessions: u64,
+    pub objects: u64,
     pub messages: u64,
 }
 
@@ -61,6 +62,7 @@ impl<'a> Reader<'a> {
             rules: policy.rule_count() as u64,
             retained: view.retained_count() as u64,
             sessions: state.session_count() as u64,
+            objects: view.catalog().len() as u64,
             messages: 0,
         };
         Ok((

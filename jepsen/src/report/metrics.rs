@@ -102,7 +102,7 @@ impl<'a> Metrics<'a> {
                 }
                 Event::Fail { .. } | Event::Info { .. } => metrics.failed[bucket_of(entry.at)] += 1,
                 Event::Received(_) | Event::ReceivedFromObject { .. } => {
-                    metrics.received[bucket_of(entry.at)] += 1
+                    metrics.received[bucket_of(entry.at)] += 1;
                 }
                 Event::Leader { node, term } => {
                     metrics.leader_changes.push((entry.at, node.clone(), *term));

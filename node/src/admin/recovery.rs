@@ -92,6 +92,7 @@ pub(crate) const fn summary(contents: Contents) -> DataSummary {
         rules: contents.rules,
         retained: contents.retained,
         sessions: contents.sessions,
+        objects: contents.objects,
         messages: contents.messages,
     }
 }

@@ -142,11 +142,12 @@ pub(super) fn describe_data(data: &DataSummary) -> String {
         rules,
         retained,
         sessions,
+        objects,
         messages,
     } = data;
     format!(
         "{users} users, {rules} rules, {retained} retained messages, {sessions} sessions, \
-         {messages} queued messages"
+         {objects} streams and queues, {messages} stored messages"
     )
 }
 

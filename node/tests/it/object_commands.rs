@@ -70,6 +70,30 @@ fn objects_are_managed_audited_and_restored() {
     assert_eq!(stdout(&node, "stream list"), "no streams\n");
 }
 
+#[test]
+fn full_delayed_quota_refuses_only_delayed_publishes() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = vec!["quotas.max_delayed_bytes=100000".to_owned()];
+    let node = Node::start_serving(dir.path(), "node", settings);
+    let mut client = connect_v5(node.mqtt_address(), "client");
+    client.publish(&message(
+        "$delayed/600/t",
+        QoS::AtLeastOnce,
+        &vec![0; 100_000],
+    ));
+    let mut wait_for_reason = |topic, reason| {
+        let publish = message(topic, QoS::AtLeastOnce, b"");
+        wait_for_text(&[reason], || {
+            Ok(format!("{:?}", client.publish_for_reason(&publish)))
+        });
+    };
+    wait_for_reason("$delayed/600/t", "QuotaExceeded");
+    stdout(&node, "stream create other --topic other");
+    wait_for_reason("other", "Success");
+    stdout(&node, "delayed cancel --all --yes");
+    wait_for_reason("$delayed/600/t", "Success");
+}
+
 fn read_a_stream(node: &Node) {
     let created = query(node, "stream create plant --topic plant/# --max-age off");
     assert_eq!(created["id"], 1);

@@ -461,7 +461,7 @@ impl StreamHandler<'_> {
                 _ => {
                     _ = reader
                         .unacked
-                        .insert(position.shard_offset, position.offset)
+                        .insert(position.shard_offset, position.offset);
                 }
             }
         }

@@ -157,7 +157,7 @@ impl PublishHandler<'_> {
                     .shared
                     .metrics
                     .not_captured
-                    .fetch_add(1, Ordering::Relaxed)
+                    .fetch_add(1, Ordering::Relaxed);
             }
             None => {}
         }

@@ -45,7 +45,9 @@ pub(crate) async fn monitor(
         is_low = free_bytes < min_free_bytes.saturating_add(margin);
         health.set_disk_low(is_low);
         let quarters = if shards.is_disk_short() { 9 } else { 8 };
-        shards.set_disk_short(free_bytes < (min_free_bytes / 4).saturating_mul(quarters));
+        let is_short = free_bytes < (min_free_bytes / 4).saturating_mul(quarters);
+        // Free space is of no use without descriptors for further segments.
+        shards.set_disk_short(is_short || platform.is_short_of_descriptors());
         let is_exhausted = free_bytes < min_free_bytes / 2;
         let refuses = is_exhausted || is_low && !is_needed(&peers, &shards).await;
         shards.set_refuses_messages(refuses);

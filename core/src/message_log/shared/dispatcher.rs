@@ -286,7 +286,7 @@ impl Dispatcher {
         }
         self.insert(id, group);
         self.update(id, |group| {
-            group.refresh_schedule(None, &tables, source.now())
+            group.refresh_schedule(None, &tables, source.now());
         });
         Some(id)
     }

@@ -424,7 +424,7 @@ impl ObjectTables {
                 ObjectRow::Progress(id, Some(progress)) => _ = self.progress.insert(id, progress),
                 ObjectRow::Progress(id, None) => _ = self.progress.remove(&id),
                 ObjectRow::Pending(id, offset, pending) => {
-                    _ = self.set_pending(id, offset, pending)
+                    _ = self.set_pending(id, offset, pending);
                 }
             }
         }

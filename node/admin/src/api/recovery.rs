@@ -59,6 +59,8 @@ pub struct DataSummary {
     pub retained: u64,
     /// Number of persistent sessions.
     pub sessions: u64,
+    /// Number of streams and queues.
+    pub objects: u64,
     /// Number of messages in the message log.
     pub messages: u64,
 }

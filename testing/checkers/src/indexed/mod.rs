@@ -39,6 +39,8 @@ pub struct IndexedHistory {
     pub objects: Vec<Object>,
     pub queue_dumps: Vec<QueueDump>,
     pub faults: Vec<Fault>,
+    /// When cores first became voters. Any other core has been one from the start.
+    pub promotions: BTreeMap<String, Micros>,
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
     /// Time, node and cause of each unexpected node exit.

@@ -189,6 +189,7 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
         Operation::Publish if has_failed_peer => Operation::StoredPublish,
         operation => operation,
     };
+    let is_seek = column == Operation::Subscribe && request.subject.starts_with("$stream/");
     let mut sum: Micros = 0;
     let mut recovered_at: Option<Micros> = None;
     let mut outages = Vec::new();
@@ -202,6 +203,11 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
             let needs_lease = node
                 .as_deref()
                 .is_some_and(|node| request.needs_lease(node));
+            // A seek needs a majority of the stream's shard, as a stored message does.
+            let column = match row {
+                Row::ShardMajorityLost if is_seek => Operation::StoredPublish,
+                _ => column,
+            };
             match row.limit(column, needs_lease) {
                 Limit::Within(limit) => {
                     let highest = by_node.entry(node).or_default();

@@ -89,13 +89,19 @@ impl Tolerance {
                 });
             }
         }
-        let fatal_count = cores.len().div_ceil(2).max(1);
-        let mut losses = vec![(fatal_count, Row::MajorityLost, "majority of cores down")];
-        if SHARD_MAJORITY < fatal_count {
-            losses.push((SHARD_MAJORITY, Row::ShardMajorityLost, "two cores down"));
+        let fatal_count = |at: Micros| {
+            let promotions = history.promotions.values();
+            let still_to_join = promotions.filter(|promoted_at| at < **promoted_at).count();
+            let voters = cores.len().saturating_sub(still_to_join);
+            voters.div_ceil(2).max(1)
+        };
+        let periods = periods_with_cores_down(&outages, cores, fatal_count);
+        let mut losses = vec![(periods, Row::MajorityLost, "majority of cores down")];
+        if SHARD_MAJORITY < fatal_count(Micros::MAX) {
+            let periods = periods_with_cores_down(&outages, cores, |_| SHARD_MAJORITY);
+            losses.push((periods, Row::ShardMajorityLost, "two cores down"));
         }
-        for (count, row, description) in losses {
-            let periods = periods_with_cores_down(&outages, cores, count);
+        for (periods, row, description) in losses {
             outages.extend(periods.into_iter().map(|span| Outage {
                 description: description.to_owned(),
                 rows: vec![(row, None)],
@@ -239,7 +245,7 @@ fn effective(fault: &Fault, all: &[Fault]) -> FaultEffect {
 fn periods_with_cores_down(
     outages: &[Outage],
     cores: &[String],
-    count: usize,
+    count_at: impl Fn(Micros) -> usize,
 ) -> Vec<Range<Micros>> {
     let bounds = outages
         .iter()
@@ -251,7 +257,7 @@ fn periods_with_cores_down(
             let mut outages = outages.iter();
             outages.any(|outage| outage.overlaps(at, at) && outage.affects(core))
         });
-        if down.count() >= count {
+        if down.count() >= count_at(at) {
             lost_since.get_or_insert(at);
         } else if let Some(since) = lost_since.take() {
             periods.push(since..at);

@@ -17,6 +17,8 @@ const USE_ANOTHER_SERVER: u8 = 0x9c;
 pub struct Record {
     pub entries: Vec<Entry>,
     pub failures: Failures,
+    /// When each core that has joined first became a voter.
+    pub promotions: BTreeMap<String, Micros>,
 }
 
 /// A node *fails* when it crashes, is suspended or marked down, or gets a new incarnation.
@@ -33,6 +35,13 @@ impl Record {
         let at = event.at;
         let event = match &event.observation {
             Observation::Host(HostEvent::Crashed) => return self.failures.add(event.machine, at),
+            Observation::Host(HostEvent::FaultPointReached { point })
+                if point == "JoinPromoted" =>
+            {
+                let core = node_name(event.machine);
+                self.promotions.entry(core).or_insert(at);
+                return;
+            }
             Observation::Applied(state) => return self.failures.update(&state.members, at),
             Observation::Phase(phase) => history::Event::Phase(*phase),
             Observation::Operator(event) => event.clone(),

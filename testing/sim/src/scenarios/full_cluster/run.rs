@@ -195,6 +195,8 @@ impl Cluster {
             true_time: Timestamp::new((START_TIME + self.elapsed()).as_millis() as u64),
             ..convergence::final_state(&self.machines, self.next_client_id() - 1)
         };
+        summary.history.promotions =
+            std::mem::take(&mut lock(&self.world.oracle).record.promotions);
         summary.complete_history();
         self.count_object_coverage();
         lock(&self.world.oracle).finish(&summary, settle_time, &problems)

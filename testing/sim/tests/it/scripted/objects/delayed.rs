@@ -79,3 +79,18 @@ fn delayed_message_waits_for_a_full_queue() {
         client.expect_and_ack("q/a", b"delayed");
     });
 }
+
+#[test]
+fn delayed_message_is_published_after_the_only_serving_node_was_killed() {
+    run(cluster(1, 1), |sim| {
+        let mut publisher = sim.connect(2, "publisher");
+        publisher.publish(&qos1("$delayed/8/t", b"late"));
+        sim.sleep(1_000);
+        let crash = sim.kill(&[2]);
+        sim.sleep(3_000);
+        sim.heal(crash);
+        sim.wait_healthy();
+        let mut subscriber = sim.subscribed(2, "subscriber", "t");
+        subscriber.expect_and_ack("t", b"late");
+    });
+}
