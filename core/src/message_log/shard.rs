@@ -6,10 +6,12 @@
 //!
 //! The newest entries are cached. All other reads leave the async threads, which run Raft.
 
+use std::borrow::Borrow;
 use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, ShardIndex};
@@ -19,6 +21,7 @@ use quorate_model::message_log::{
     ShardSize, ShardState, read_messages,
 };
 use quorate_model::protocol::wire;
+use quorate_model::state::command::Batch;
 use quorate_raft_store::{Engine, Offload, StoreError};
 use quorate_transport::Link;
 use tokio::sync::{Semaphore, watch};
@@ -57,6 +60,9 @@ pub(crate) struct Shard {
     pub(super) machine: Arc<RwLock<ShardMachine>>,
     /// The Raft log is not purged while this has receivers.
     pub(super) purge_holds: watch::Sender<()>,
+    /// The entry that was last read by offset in the object shard. One entry can take a stream's
+    /// reader or a queue several reads.
+    last_read: Arc<Mutex<Option<Arc<DecodedEntry>>>>,
     offload: Offload,
     blocking_tasks: Arc<Semaphore>,
     /// Admits one requested survey at a time. Each can take seconds in a large fleet, so the retries
@@ -84,6 +90,25 @@ struct Location {
     found: EntryRange,
     /// Empty for a gap.
     indexes: Range<ShardIndex>,
+}
+
+/// An applied entry of the Raft log.
+struct DecodedEntry {
+    index: u64,
+    encoded_bytes: usize,
+    batch: Batch<ShardCommand>,
+}
+
+impl DecodedEntry {
+    fn decode((index, payload): &(u64, Bytes)) -> Result<Self, StoreError> {
+        let batch = wire::decode_batch(payload)
+            .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
+        Ok(Self {
+            index: *index,
+            encoded_bytes: payload.len(),
+            batch,
+        })
+    }
 }
 
 impl Shard {
@@ -126,6 +151,7 @@ impl Shard {
             dispatcher: Arc::default(),
             routed: Arc::default(),
             parked_reads: Arc::default(),
+            last_read: Arc::default(),
             offload,
             blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
             surveys: Arc::new(Semaphore::new(1)),
@@ -302,16 +328,18 @@ impl Shard {
                 return Ok(first);
             }
             let location = self.locate(first..first.next());
-            let entries = self.load(location.ok_or(IndexError::Outdated)?, 0)?;
-            let entries = entries.ok_or(IndexError::Outdated)?;
-            for (_, entry) in &entries.entries {
-                bytes += entry.len().max(machine::DISK_BLOCK_BYTES);
+            let Location { found, indexes } = location.ok_or(IndexError::Outdated)?;
+            let entry = self.load_first(indexes)?;
+            if let Some(entry) = &entry {
+                bytes += entry.encoded_bytes.max(machine::DISK_BLOCK_BYTES);
             }
             let mut is_stopped = false;
-            let end = entries.visit(Revision::new(u64::MAX), |_, message| {
-                is_stopped = offsets.binary_search(&message.offset).is_ok() && !visitor(message);
-                !is_stopped
-            })?;
+            let end =
+                found.visit_decoded(entry.map(Ok), Revision::new(u64::MAX), |_, message| {
+                    is_stopped =
+                        offsets.binary_search(&message.offset).is_ok() && !visitor(message);
+                    !is_stopped
+                })?;
             if is_stopped {
                 return Ok(end);
             }
@@ -401,6 +429,28 @@ impl Shard {
         Ok(!location.found.entries.is_empty())
     }
 
+    /// Returns the first of the entries, or `None` for a gap. May wait for the disk.
+    fn load_first(
+        &self,
+        indexes: Range<ShardIndex>,
+    ) -> Result<Option<Arc<DecodedEntry>>, IndexError> {
+        if indexes.is_empty() {
+            return Ok(None);
+        }
+        let first = indexes.start.get();
+        let last_read = self.last_read.lock().clone();
+        if let Some(entry) = last_read.filter(|entry| entry.index == first) {
+            return Ok(Some(entry));
+        }
+        let payloads = self.replica.log()?.payloads(first, indexes.end.get(), 0)?;
+        let payload = payloads.first().ok_or(IndexError::Outdated)?;
+        let entry = Arc::new(DecodedEntry::decode(payload)?);
+        if self.stores_objects {
+            *self.last_read.lock() = Some(Arc::clone(&entry));
+        }
+        Ok(Some(entry))
+    }
+
     /// May wait for the disk. Returns `None` if the entries have been purged since they were
     /// located.
     fn load(&self, location: Location, max_bytes: usize) -> Result<Option<EntryRange>, StoreError> {
@@ -445,12 +495,23 @@ impl EntryRange {
     pub(super) fn visit(
         &self,
         revision: Revision,
+        visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+    ) -> Result<Offset, StoreError> {
+        let entries = self.entries.iter().map(DecodedEntry::decode);
+        self.visit_decoded(entries, revision, visitor)
+    }
+
+    /// Like [`Self::visit`], with the range's entries supplied by the caller.
+    fn visit_decoded<E: Borrow<DecodedEntry>>(
+        &self,
+        entries: impl IntoIterator<Item = Result<E, StoreError>>,
+        revision: Revision,
         mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
         let mut offset = self.first_offset;
-        for (index, payload) in &self.entries {
-            let batch = wire::decode_batch::<ShardCommand>(payload)
-                .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
+        for entry in entries {
+            let entry = entry?;
+            let DecodedEntry { index, batch, .. } = entry.borrow();
             let commands = || {
                 batch.requests.iter().flat_map(|request| {
                     let commands = request.commands.iter();

@@ -175,6 +175,10 @@ impl OutboundMessage {
         self.lease.is_some() && self.group.is_none()
     }
 
+    pub(super) fn job_lease(&self) -> Option<&DeliveryLease> {
+        self.lease.as_deref().filter(|lease| lease.is_job())
+    }
+
     pub(super) fn reject_lease(&self, reason: ReasonCode) {
         if let Some(lease) = &self.lease {
             lease.reject(reason);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_model::ids::Offset;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::reserved::QUEUE_PREFIX;
 
 use crate::reason::ReasonCode;
 
@@ -30,6 +31,8 @@ pub struct LeaseOutcome {
     /// The message was delivered to a member, or is undeliverable: expired or too large, for
     /// example. Otherwise it is due for redelivery.
     pub is_acked: bool,
+    /// See [`DeliveryLease::is_waiting_job`].
+    pub is_waiting_job: bool,
     /// See [`AckLedger::lease_to`].
     pub holder: u64,
     /// The error in the client's PUBACK, or why the message could not be sent.
@@ -43,6 +46,7 @@ pub struct DeliveryLease {
     offset: Offset,
     is_redelivery: bool,
     is_acked: AtomicBool,
+    is_waiting_job: AtomicBool,
     holder: u64,
     rejection: OnceLock<ReasonCode>,
     is_cancelled: bool,
@@ -90,6 +94,7 @@ impl AckLedger {
             offset,
             is_redelivery,
             is_acked: AtomicBool::new(false),
+            is_waiting_job: AtomicBool::new(false),
             hit_full_queue: AtomicBool::new(false),
             ledger: Arc::clone(self),
         })
@@ -122,6 +127,20 @@ impl fmt::Debug for AckLedger {
 impl DeliveryLease {
     pub const fn is_redelivery(&self) -> bool {
         self.is_redelivery
+    }
+
+    /// Whether the message is a *job*: one from a work queue.
+    pub(super) fn is_job(&self) -> bool {
+        self.group.as_str().starts_with(QUEUE_PREFIX)
+    }
+
+    /// Whether the message is a job that the session has queued and not yet sent.
+    pub fn is_waiting_job(&self) -> bool {
+        self.is_waiting_job.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_waiting_job(&self, is_waiting: bool) {
+        self.is_waiting_job.store(is_waiting, Ordering::Relaxed);
     }
 
     pub fn mark_queue_full(&self) {
@@ -160,6 +179,7 @@ impl Drop for DeliveryLease {
             group: self.group.clone(),
             offset: self.offset,
             is_acked: *self.is_acked.get_mut(),
+            is_waiting_job: *self.is_waiting_job.get_mut(),
             holder: self.holder,
             rejection: self.rejection.take(),
         });

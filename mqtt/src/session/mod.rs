@@ -318,6 +318,11 @@ impl Session {
         outbound.map_or_else(Default::default, |outbound| outbound.withdraw(is_denied))
     }
 
+    /// Removes a job that has not been sent yet. Follow with [`Input::Writable`].
+    pub fn recall_job(&mut self, lease: &DeliveryLease) {
+        self.outbound().recall_job(lease);
+    }
+
     /// Frees the packet ID of a QoS 2 log message that the client may have received from another
     /// node, and must not be sent again. Follow with [`Input::Writable`].
     pub fn release_unsent(&mut self, position: LogPosition) {

@@ -21,6 +21,7 @@ use super::delivery::{
     Delivery, DeliveryOutcome, DropReason, LateDrops, OutboundMessage, PendingMessage, Redispatch,
 };
 use super::inflight::{Awaiting, Entry, Inflight};
+use super::lease::DeliveryLease;
 use super::log_progress::{LogPosition, LogProgress};
 use super::output::Outbox;
 use super::queue::{PushOutcome, Queue};
@@ -84,6 +85,10 @@ impl Outbound {
             message: outbound.message.clone(),
         };
         inflight.chain(queued).map(describe).collect()
+    }
+
+    pub(super) fn recall_job(&mut self, lease: &DeliveryLease) {
+        self.queue.remove_job(lease);
     }
 
     pub(super) fn queued_count(&self) -> usize {

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use super::delivery::OutboundMessage;
+use super::lease::DeliveryLease;
 use crate::limits::Limits;
 use crate::time::MonotonicTime;
 
@@ -14,6 +15,9 @@ use crate::time::MonotonicTime;
 /// Unreliable messages wait only for space in the connection's send buffer, whereas reliable ones
 /// also wait for send quota (the client's Receive Maximum). Unreliable messages may therefore
 /// overtake reliable ones, but each class stays in order.
+///
+/// The jobs of work queues take turns with the other reliable messages, so that a replay or a
+/// backlog does not hold them back.
 #[derive(Debug)]
 pub(super) struct Queue {
     /// QoS 0 messages, which may be evicted.
@@ -22,6 +26,8 @@ pub(super) struct Queue {
     reliable: SubQueue,
     /// Lower bound on the expiry times of all queued messages.
     earliest_expiry: MonotonicTime,
+    /// Whether the latest reliable message to be popped was a job.
+    was_job_last: bool,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +51,7 @@ impl Queue {
             unreliable: SubQueue::default(),
             reliable: SubQueue::default(),
             earliest_expiry: MonotonicTime::NEVER,
+            was_job_last: false,
         }
     }
 
@@ -74,12 +81,35 @@ impl Queue {
             dropped += 1;
         }
         self.earliest_expiry = self.earliest_expiry.min(message.expires());
-        if message.is_reliable() {
+        if let Some(lease) = message.job_lease() {
+            lease.set_waiting_job(true);
+            let position = self.next_job_position();
+            self.reliable.bytes += size;
+            self.reliable.messages.insert(position, message);
+        } else if message.is_reliable() {
             self.reliable.push(message);
         } else {
             self.unreliable.push(message);
         }
         PushOutcome::Queued { dropped }
+    }
+
+    /// Behind the jobs that are waiting, and behind one other message if a job was sent last.
+    fn next_job_position(&self) -> usize {
+        let messages = self.reliable().enumerate();
+        let mut others = messages.filter(|(_, message)| message.job_lease().is_none());
+        let successor = others.nth(usize::from(self.was_job_last));
+        successor.map_or(self.reliable.messages.len(), |(position, _)| position)
+    }
+
+    pub(super) fn remove_job(&mut self, lease: &DeliveryLease) {
+        let is_match = |own: &DeliveryLease| std::ptr::eq(own, lease);
+        let position = self
+            .reliable()
+            .position(|message| message.job_lease().is_some_and(is_match));
+        if let Some(job) = position.and_then(|position| self.reliable.messages.remove(position)) {
+            self.reliable.bytes -= job.memory_size();
+        }
     }
 
     fn has_room(&self, size: usize, limits: &Limits) -> bool {
@@ -100,7 +130,13 @@ impl Queue {
     }
 
     pub(super) fn pop_reliable(&mut self) -> Option<OutboundMessage> {
-        self.reliable.pop()
+        let message = self.reliable.pop()?;
+        let job_lease = message.job_lease();
+        self.was_job_last = job_lease.is_some();
+        if let Some(lease) = job_lease {
+            lease.set_waiting_job(false);
+        }
+        Some(message)
     }
 
     /// The message that [`pop_reliable`](Self::pop_reliable) returns next.

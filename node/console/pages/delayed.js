@@ -19,7 +19,7 @@ import { toast } from '../lib/toast.js';
 
 export function delayedPage(signal) {
   return {
-    description: 'Messages that will be published later, in the order in which they arrived.',
+    description: 'Messages that will be published later. They are listed in the order in which they arrived.',
     content: list(signal, {
       label: 'Delayed messages',
       path: 'delayed',

@@ -8,7 +8,7 @@ use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::MessageRef;
-use quorate_mqtt::session::{AckLedger, DeliveryOutcome, Session};
+use quorate_mqtt::session::{AckLedger, DeliveryLease, DeliveryOutcome, Session};
 
 use crate::messaging::delivery::DeliveryHandler;
 use crate::shared::Shared;
@@ -52,18 +52,25 @@ impl Outlet {
         is_open.then_some(&entry.session)
     }
 
-    /// The session must be open. `ledger` gets an outcome unless the message is dropped, or is sent
+    pub(super) fn new_lease(
+        &self,
+        ledger: &Arc<AckLedger>,
+        offset: Offset,
+        is_redelivery: bool,
+    ) -> Arc<DeliveryLease> {
+        ledger.lease_to(self.id.0, &self.filter, offset, is_redelivery)
+    }
+
+    /// The session must be open. The lease has an outcome unless the message is dropped, or is sent
     /// at once with QoS 0.
     pub(super) fn send(
         &self,
         handler: &mut DeliveryHandler<'_>,
         message: &MessageRef<'_>,
-        offset: Offset,
-        is_redelivery: bool,
-        ledger: &Arc<AckLedger>,
+        lease: Arc<DeliveryLease>,
     ) -> DeliveryOutcome {
         let mut target = Target::new(self.session.key, self.qos, false, self.subscription_id);
-        target.lease = Some(ledger.lease_to(self.id.0, &self.filter, offset, is_redelivery));
+        target.lease = Some(lease);
         handler.turn.add_work(1);
         let outcome = handler.deliver_to_session(message, &mut target, None);
         if let Some(lease) = target.lease.and_then(Arc::into_inner) {

@@ -446,8 +446,8 @@ impl StreamHandler<'_> {
         if !is_own {
             let mut handler =
                 handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
-            let ledger = &self.streams.ledger;
-            let outcome = outlet.send(&mut handler, message, position.shard_offset, false, ledger);
+            let lease = outlet.new_lease(&self.streams.ledger, position.shard_offset, false);
+            let outcome = outlet.send(&mut handler, message, lease);
             reader.needs_empty_queue = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
             match outcome {
                 DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => {

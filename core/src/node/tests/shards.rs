@@ -428,7 +428,7 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     })
     .await;
     let error = nodes[0].force_leave(machines[0].name()).await.unwrap_err();
-    assert_contains(error, "shards [0, 1]");
+    assert_contains(error, "shards [0, 1, 2]");
     let members = member_names(&nodes[0]);
     assert!(members.contains(&machines[0].name()), "{members:?}");
     machines

@@ -46,6 +46,12 @@ impl Deliveries {
         self.timed.push_back((offset, now));
     }
 
+    pub(super) fn restart_timeout(&mut self, offset: Offset, now: MonotonicTime) {
+        if let Some((_, started)) = self.timed.iter_mut().rfind(|(sent, _)| *sent == offset) {
+            *started = now;
+        }
+    }
+
     pub(super) fn on_ended(&mut self, offset: Offset, now: MonotonicTime) -> Ended {
         let position = self.timed.iter().position(|(sent, _)| *sent == offset);
         let ended = if let Some(position) = position {

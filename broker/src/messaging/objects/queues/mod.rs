@@ -2,13 +2,13 @@
 //!
 //! The object shard's leader assigns their messages to this reactor's `GroupConsumer`, as it does
 //! those of a logged group. Unlike a group's message, a queue's is given only to a member that can
-//! be sent it at once, so that its timeout measures the client and no job waits behind a slow one.
+//! be sent it soon, and is timed from its sending, so that no job waits or fails behind others.
 
 mod deliveries;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use deliveries::{Deliveries, Ended};
 use quorate_model::cluster::clock::ClockOffset;
@@ -23,7 +23,9 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::set_user_properties;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason, LeaseOutcome};
+use quorate_mqtt::session::{
+    AckLedger, DeliveryLease, DeliveryOutcome, DropReason, Input, LeaseOutcome,
+};
 use quorate_mqtt::time::MonotonicTime;
 
 use super::outlet::{self, ATTEMPT_PROPERTY, ID_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
@@ -109,6 +111,15 @@ struct Member {
     /// The latest delivery that has ended was a failure. Retries go to other members if possible.
     is_failing: bool,
     deliveries: Deliveries,
+    waiting: Option<WaitingJob>,
+}
+
+/// The one delivery of a member that its session has queued instead of sending it.
+#[derive(Debug)]
+struct WaitingJob {
+    lease: Weak<DeliveryLease>,
+    offset: Offset,
+    since: MonotonicTime,
 }
 
 #[derive(Debug)]
@@ -129,6 +140,21 @@ impl Member {
             return 1;
         }
         session.spare_send_quota()
+    }
+
+    /// Keeps the waiting job from timing out. Returns its lease if it has waited for too long.
+    fn review_waiting(&mut self, now: MonotonicTime) -> Option<Arc<DeliveryLease>> {
+        let waiting = self.waiting.take()?;
+        let lease = waiting.lease.upgrade()?;
+        self.deliveries.restart_timeout(waiting.offset, now);
+        if !lease.is_waiting_job() {
+            return None;
+        }
+        if waiting.since.plus_millis(MAX_BUFFERED_MS) <= now {
+            return Some(lease);
+        }
+        self.waiting = Some(waiting);
+        None
     }
 }
 
@@ -279,6 +305,7 @@ impl QueueHandler<'_> {
             is_excused: false,
             is_failing: false,
             deliveries: Deliveries::default(),
+            waiting: None,
         };
         queue.members.insert(id);
         queue.ready.push_back(id);
@@ -468,7 +495,9 @@ impl QueueHandler<'_> {
         };
         if settlement == Settlement::Returned && member.outlet.open_session(self.sessions).is_none()
         {
-            let is_at_fault = !member.is_excused && !self.turn.is_fenced();
+            // A session gives up its sent messages first, so this is its oldest delivery.
+            let is_at_fault =
+                !outcome.is_waiting_job && !member.is_excused && !self.turn.is_fenced();
             state.active.insert(member.queue);
             return state.on_closed(id, is_at_fault, now);
         }
@@ -538,13 +567,16 @@ impl QueueHandler<'_> {
         let mut handler =
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
         let outlet = &member.outlet;
-        let outcome = outlet.send(
-            &mut handler,
-            &message,
+        let lease = outlet.new_lease(&state.ledger, offset, delivery.is_redelivery);
+        let waiting = WaitingJob {
+            lease: Arc::downgrade(&lease),
             offset,
-            delivery.is_redelivery,
-            &state.ledger,
-        );
+            since: now,
+        };
+        let outcome = outlet.send(&mut handler, &message, lease);
+        if outcome == DeliveryOutcome::Queued {
+            member.waiting = Some(waiting);
+        }
         let DeliveryOutcome::Dropped(reason) = outcome else {
             member.deliveries.on_sent(offset, now);
             return;
@@ -633,6 +665,14 @@ impl QueueHandler<'_> {
             let Some(member) = state.members.get_mut(id) else {
                 return false;
             };
+            let session = member.outlet.session;
+            if let Some(lease) = member.review_waiting(now)
+                && let Some(entry) = self.sessions.resolve_mut(session)
+            {
+                entry.session.recall_job(&lease);
+                self.sessions
+                    .notify(session.key, Input::Writable, self.connections, self.turn);
+            }
             while let Some(offset) = member
                 .deliveries
                 .next_timed_out(queue.policy.ack_timeout_ms, now)

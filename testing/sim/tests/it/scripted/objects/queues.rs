@@ -287,3 +287,36 @@ fn attempt_counts_although_the_leader_fails_before_committing_it() {
         assert_eq!(property(&client.receive(), "attempt"), 2);
     });
 }
+
+#[test]
+fn job_neither_fails_nor_starves_behind_other_messages() {
+    run(cluster(1, 1), |sim| {
+        let queue = create_queue(
+            sim,
+            DeliveryPolicy {
+                max_attempts: 1,
+                ..QUICK
+            },
+        );
+        let mut busy = serial_worker(sim, 2, "busy");
+        busy.subscribe_to("other", QoS::AtLeastOnce);
+        let mut publisher = sim.connect(2, "publisher");
+        publish_numbers(&mut publisher, "other", 20);
+        publisher.publish(&qos1("q/a", b"first"));
+        sim.sleep(3_000);
+        assert_eq!(stats(sim, queue).dead_letters, 0);
+        busy.receive_and_ack();
+        busy.expect_and_ack("q/a", b"first");
+
+        publisher.publish(&qos1("q/a", b"second"));
+        sim.sleep(300);
+        let mut idle = worker(sim, 2, "idle");
+        idle.expect_and_ack("q/a", b"second");
+        idle.disconnect();
+
+        publisher.publish(&qos1("q/a", b"third"));
+        sim.sleep(300);
+        drop(busy);
+        assert_eq!(stats(sim, queue).dead_letters, 0);
+    });
+}
