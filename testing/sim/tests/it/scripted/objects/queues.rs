@@ -303,7 +303,8 @@ fn job_neither_fails_nor_starves_behind_other_messages() {
         let mut publisher = sim.connect(2, "publisher");
         publish_numbers(&mut publisher, "other", 20);
         publisher.publish(&qos1("q/a", b"first"));
-        sim.sleep(3_000);
+        // The job returns to its queue after a second, and waits in the session again after a pause.
+        sim.sleep(QUICK.ack_timeout_ms);
         assert_eq!(stats(sim, queue).dead_letters, 0);
         busy.receive_and_ack();
         busy.expect_and_ack("q/a", b"first");
