@@ -134,7 +134,16 @@ pub fn encode<T>(format: Format, value: &T) -> Vec<u8>
 where
     T: for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, Panic>>,
 {
-    let header = vec![0; HEADER_BYTES];
+    encode_with_capacity(format, value, 0)
+}
+
+/// Like [`encode`], with room for `body_bytes` allocated at once. A buffer that grows is copied.
+pub fn encode_with_capacity<T>(format: Format, value: &T, body_bytes: usize) -> Vec<u8>
+where
+    T: for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, Panic>>,
+{
+    let mut header = Vec::with_capacity(HEADER_BYTES + body_bytes);
+    header.resize(HEADER_BYTES, 0);
     let mut bytes = rkyv::api::high::to_bytes_in::<_, Panic>(value, header).always_ok();
     write_header(format, &mut bytes);
     bytes

@@ -143,7 +143,14 @@ impl LogReply {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        frame::encode(RESPONSE_FORMAT, self)
+        let message_bytes = match &self.response {
+            LogResponse::Messages(tail) => tail.batch.bytes(),
+            LogResponse::Objects(ObjectResponse::Read(read)) => read.batch.bytes(),
+            _ => 0,
+        };
+        // A quarter more leaves room for the stream offsets.
+        let capacity = size_of::<Self>() + message_bytes + message_bytes / 4;
+        frame::encode_with_capacity(RESPONSE_FORMAT, self, capacity)
     }
 
     /// Applies no size limit: responses come from a core, which bounds them itself.

@@ -145,6 +145,12 @@ impl MessageBatch {
 }
 
 impl MessageBatchWriter {
+    /// Allocates room for `count` more messages of `bytes` each.
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        self.metadata.reserve(count);
+        self.messages.reserve(count * bytes);
+    }
+
     pub fn add(&mut self, message: &FetchedMessage<'_>) {
         self.metadata
             .push((message.offset, message.view_revision, message.time));

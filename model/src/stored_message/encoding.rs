@@ -97,6 +97,10 @@ impl MessageWriter {
         self.bytes.extend_from_slice(message.body);
     }
 
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// The encoded size so far, in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()

@@ -78,7 +78,9 @@ pub(crate) fn get(
     if bytes.len().is_multiple_of(MAX_PART_BYTES) {
         let from = keys::part(prefix, 1);
         let to = keys::part(prefix, u16::MAX);
-        for (_, part) in engine.range(tree, &from, &to, MAX_PARTS.into())? {
+        let parts = engine.range(tree, &from, &to, MAX_PARTS.into())?;
+        bytes.reserve_exact(parts.iter().map(|(_, part)| part.len()).sum());
+        for (_, part) in parts {
             bytes.extend_from_slice(&part);
         }
     }

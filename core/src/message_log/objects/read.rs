@@ -305,6 +305,12 @@ fn load(
         if is_full && !batch.is_empty() {
             return false;
         }
+        if batch.is_empty() && topics.is_none() {
+            // The messages of one stream tend to be of similar size.
+            let bytes = message.encoded_len();
+            let count = offsets.len().min(limit.bytes as usize / bytes + 1);
+            batch.reserve(count, bytes);
+        }
         examined += 1;
         if topics.is_none_or(|topics| topics.overlaps(message.topic)) {
             let filters = LoggedFor::default();

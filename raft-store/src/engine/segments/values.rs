@@ -11,6 +11,8 @@ use crate::engine::segments::index::ValueLocation;
 /// Values share one read if at most this many bytes lie between them. This spans the padding of a
 /// frame and the header of the next.
 const MAX_GAP_BYTES: usize = 2 * BLOCK_BYTES;
+/// A larger value gets a read of its own, which costs less than copying it out of a shared one.
+const MAX_SHARING_BYTES: usize = 128 << 10;
 
 /// A located value.
 pub(crate) enum ValueRef {
@@ -34,8 +36,7 @@ impl ValueRef {
     }
 }
 
-/// Reads `values`, and returns them in the same order. Neighbours on disk, such as the parts of a
-/// log entry, take a single read.
+/// Reads `values`, and returns them in the same order. Small neighbours on disk take a single read.
 pub(crate) fn read_all(values: Vec<ValueRef>) -> Result<Vec<Vec<u8>>, StoreError> {
     let mut results = vec![Vec::new(); values.len()];
     let mut on_disk = Vec::new();
@@ -51,11 +52,15 @@ pub(crate) fn read_all(values: Vec<ValueRef>) -> Result<Vec<Vec<u8>>, StoreError
         }
     }
     on_disk.sort_unstable_by_key(|value| (value.segment, value.range.start));
-    for run in on_disk.chunk_by(DiskValue::is_close_before) {
+    for run in on_disk.chunk_by(DiskValue::shares_read_with) {
         let first = &run[0];
         let last = &run[run.len() - 1];
         let start = first.range.start;
         let bytes = first.file.read(start, last.range.end - start)?;
+        if run.len() == 1 {
+            results[first.position] = bytes;
+            continue;
+        }
         for value in run {
             let range = value.range.start - start..value.range.end - start;
             results[value.position] = bytes[range].to_vec();
@@ -74,7 +79,10 @@ struct DiskValue {
 }
 
 impl DiskValue {
-    fn is_close_before(&self, next: &Self) -> bool {
-        self.segment == next.segment && next.range.start <= self.range.end + MAX_GAP_BYTES
+    fn shares_read_with(&self, next: &Self) -> bool {
+        let are_small = self.range.len().max(next.range.len()) <= MAX_SHARING_BYTES;
+        let are_close =
+            self.segment == next.segment && next.range.start <= self.range.end + MAX_GAP_BYTES;
+        are_small && are_close
     }
 }
