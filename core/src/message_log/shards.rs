@@ -46,8 +46,8 @@ pub(crate) struct Shards {
     pub(crate) drops: Drops,
     /// Set while the disk has no room for messages.
     refuses_messages: AtomicBool,
-    /// Set while the room that is left is to be kept for sessions.
-    is_disk_short: AtomicBool,
+    /// Set while the disk space or the file descriptors that are left are to be kept for sessions.
+    is_reserved_for_sessions: AtomicBool,
 }
 
 impl Shards {
@@ -123,12 +123,12 @@ impl Shards {
         self.refuses_messages.store(refuses, Relaxed);
     }
 
-    pub(crate) fn set_disk_short(&self, is_short: bool) {
-        self.is_disk_short.store(is_short, Relaxed);
+    pub(crate) fn set_reserved_for_sessions(&self, is_reserved: bool) {
+        self.is_reserved_for_sessions.store(is_reserved, Relaxed);
     }
 
-    pub(crate) fn is_disk_short(&self) -> bool {
-        self.is_disk_short.load(Relaxed)
+    pub(crate) fn is_reserved_for_sessions(&self) -> bool {
+        self.is_reserved_for_sessions.load(Relaxed)
     }
 
     /// Routes a Raft RPC from another core to its shard.

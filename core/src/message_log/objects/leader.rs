@@ -273,7 +273,10 @@ impl Leader<'_> {
         let is_raised = core.read_local(|state| state.view().has_alarm(&alarm));
         let is_cause =
             || self.shard.retained_bytes() > core.config().sessions().min_free_disk.bytes();
-        match (is_raised, self.log.shards.is_disk_short() && is_cause()) {
+        match (
+            is_raised,
+            self.log.shards.is_reserved_for_sessions() && is_cause(),
+        ) {
             (false, true) => Some(Command::RaiseAlarm(alarm)),
             (true, false) => Some(Command::ClearAlarm(alarm)),
             _ => None,

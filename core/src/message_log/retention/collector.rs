@@ -89,7 +89,7 @@ fn stored_bytes(log: &LogServer) -> u64 {
 
 fn is_short_of_space(log: &LogServer, shard: &Shard) -> bool {
     if shard.stores_objects {
-        return log.shards.is_disk_short();
+        return log.shards.is_reserved_for_sessions();
     }
     Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes(log))
 }

@@ -44,10 +44,14 @@ pub(crate) async fn monitor(
         let was_low = is_low;
         is_low = free_bytes < min_free_bytes.saturating_add(margin);
         health.set_disk_low(is_low);
-        let quarters = if shards.is_disk_short() { 9 } else { 8 };
-        let is_short = free_bytes < (min_free_bytes / 4).saturating_mul(quarters);
+        let quarters = if shards.is_reserved_for_sessions() {
+            9
+        } else {
+            8
+        };
+        let is_short_of_space = free_bytes < (min_free_bytes / 4).saturating_mul(quarters);
         // Free space is of no use without descriptors for further segments.
-        shards.set_disk_short(is_short || platform.is_short_of_descriptors());
+        shards.set_reserved_for_sessions(is_short_of_space || platform.is_short_of_descriptors());
         let is_exhausted = free_bytes < min_free_bytes / 2;
         let refuses = is_exhausted || is_low && !is_needed(&peers, &shards).await;
         shards.set_refuses_messages(refuses);
