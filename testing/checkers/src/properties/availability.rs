@@ -297,6 +297,26 @@ mod tests {
     }
 
     #[test]
+    fn two_of_five_cores_excuse_only_a_seek_unless_one_has_yet_to_join() {
+        let violations = |filter: &str, promoted_at: Micros| {
+            let mut history = cluster(&[("core1", Crash), ("core2", Crash)])
+                .subscribe_unanswered(1, filter, 1)
+                .wait(10_000_000)
+                .answer()
+                .finish()
+                .to_history();
+            history.promotions.insert("core5".to_owned(), promoted_at);
+            let cores = ["core1", "core2", "core3", "core4", "core5"].map(String::from);
+            let result = check(&history, &Tolerance::exact(&history, &cores));
+            result.violations.len()
+        };
+        assert_eq!(violations("t", 0), 1);
+        assert_eq!(violations("$queue/q", 0), 1);
+        assert_eq!(violations("$stream/s", 0), 0);
+        assert_eq!(violations("t", 60_000_000), 0);
+    }
+
+    #[test]
     fn retransmission_ends_with_its_first_acknowledgement() {
         let violations = |delay_ms: Micros| {
             cluster(&[("rep2", Unreachable)])
