@@ -53,5 +53,6 @@ pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
 pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};
 pub use telemetry::metrics::Metrics;
+pub use telemetry::reader_lag::ReaderLag;
 pub use telemetry::refusals::{RefusalCause, Refusals, RefusedConnection};
 pub use telemetry::trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};

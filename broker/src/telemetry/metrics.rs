@@ -9,6 +9,7 @@ use quorate_model::session::event::DisconnectCause;
 
 use crate::telemetry::descriptors::Descriptors;
 use crate::telemetry::health::Health;
+use crate::telemetry::reader_lag::ReaderLag;
 use crate::telemetry::refusals::Refusals;
 use crate::util::{Clock, PreciseTime};
 
@@ -48,6 +49,7 @@ pub struct Metrics {
     pub not_captured: AtomicU64,
     /// Messages that a stream had removed before a reader got to them.
     pub missed_in_streams: AtomicU64,
+    pub reader_lag: ReaderLag,
 
     pub packets_received: AtomicU64,
     pub packets_sent: AtomicU64,

@@ -44,6 +44,7 @@ fn objects_are_managed_audited_and_restored() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_serving(dir.path(), "old", Vec::new());
     read_a_stream(&node);
+    watch_a_slow_reader(&node);
     resolve_dead_letters(&node);
     cancel_a_delayed_message(&node);
     check_errors(&node);
@@ -116,6 +117,15 @@ fn read_a_stream(node: &Node) {
     assert_contains(follower.join().unwrap().expect_success(), "plant/c live\n");
     let series = "quorate_object_messages{kind=\"stream\",name=\"plant\"}";
     assert_eq!(node.metric(series), 4);
+}
+
+fn watch_a_slow_reader(node: &Node) {
+    let lag = || node.metric("quorate_stream_reader_lag_seconds{name=\"plant\"}");
+    let mut client = connect_v5(node.mqtt_address(), "reader");
+    client.subscribe_to("$stream/plant@3", QoS::AtLeastOnce);
+    wait_for_value("whether the reader lags", true, || lag() > 0);
+    client.receive_and_ack();
+    wait_for_value("the lag", 0, lag);
 }
 
 /// Leaves one dead letter.

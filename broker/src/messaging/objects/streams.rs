@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::cluster::clock::ClockOffset;
-use quorate_model::ids::{ObjectId, Offset, StreamOffset};
+use quorate_model::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
@@ -39,6 +39,7 @@ use crate::state::connection::Connections;
 use crate::state::mailbox::{ReactorEvent, StreamReadId};
 use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
+use crate::telemetry::reader_lag::LagGauge;
 use crate::util::handler;
 
 /// Limits the reads in flight for single readers, and again those for the tails.
@@ -85,8 +86,8 @@ struct Reader {
     topics: Option<TopicFilter>,
     /// Every earlier message has been passed to the session, or is not for it.
     next: StreamPosition,
-    /// The messages in the session, by their offsets in the shard.
-    unacked: BTreeMap<Offset, StreamOffset>,
+    /// The messages in the session and when they were stored, by their offsets in the shard.
+    unacked: BTreeMap<Offset, (StreamOffset, Timestamp)>,
     /// The next message was too large for the room that was left.
     needs_empty_queue: bool,
     /// What the persistent session had when the reader last looked. If that has changed, a SUBSCRIBE
@@ -94,6 +95,9 @@ struct Reader {
     stored: Option<(ObjectId, StreamPosition)>,
     /// The reader is in `uncommitted`.
     is_uncommitted: bool,
+    /// When the latest message that was offered to the reader had been stored. `None` in a tail.
+    behind_at: Option<Timestamp>,
+    lag: LagGauge,
 }
 
 #[derive(Debug)]
@@ -112,12 +116,18 @@ impl Reader {
     /// Where the session resumes.
     fn first_unacked(&self) -> StreamPosition {
         match self.unacked.first_key_value() {
-            Some((&shard_offset, &offset)) => StreamPosition {
+            Some((&shard_offset, &(offset, _))) => StreamPosition {
                 offset,
                 shard_offset,
             },
             None => self.next,
         }
+    }
+
+    fn update_lag(&self) {
+        let first_unacked = self.unacked.values().next();
+        let oldest = first_unacked.map(|(_, stored_at)| *stored_at);
+        self.lag.set(oldest.or(self.behind_at));
     }
 
     /// Whether the session's queue takes at most this many quarters of its limits.
@@ -254,6 +264,8 @@ impl StreamHandler<'_> {
             needs_empty_queue: false,
             stored,
             is_uncommitted: false,
+            behind_at: None,
+            lag: self.shared.metrics.reader_lag.register(stream.id),
         };
         self.streams.readers.insert(id, reader);
         self.streams.due.push_back(id);
@@ -390,8 +402,13 @@ impl StreamHandler<'_> {
             shard_offset: fetched.offset,
         };
         let continues = match read {
-            StreamReadId::Reader(id) => self.deliver_to(OutletId(id), &message, position),
-            StreamReadId::Tails(_) => self.deliver_to_tail(stream, &message, position),
+            StreamReadId::Reader(id) => {
+                self.mark_behind(OutletId(id), fetched.time);
+                self.deliver_to(OutletId(id), &message, position, fetched.time)
+            }
+            StreamReadId::Tails(_) => {
+                self.deliver_to_tail(stream, &message, position, fetched.time)
+            }
         };
         self.streams.properties = properties;
         continues
@@ -402,6 +419,7 @@ impl StreamHandler<'_> {
         stream: ObjectId,
         message: &MessageRef<'_>,
         position: StreamPosition,
+        stored_at: Timestamp,
     ) -> bool {
         let Some(tail) = self.streams.tails.get(&stream) else {
             return false;
@@ -412,8 +430,9 @@ impl StreamHandler<'_> {
             .for_each_match(message.topic, |readers| recipients.extend(readers));
         self.turn.add_work(1);
         for id in recipients.drain(..) {
-            if !self.deliver_to(id, message, position) {
+            if !self.deliver_to(id, message, position, stored_at) {
                 self.streams.leave_tail(id);
+                self.mark_behind(id, stored_at);
                 self.block(id);
             }
         }
@@ -427,6 +446,7 @@ impl StreamHandler<'_> {
         id: OutletId,
         message: &MessageRef<'_>,
         position: StreamPosition,
+        stored_at: Timestamp,
     ) -> bool {
         let Some(reader) = self.streams.readers.get_mut(&id) else {
             return false;
@@ -459,9 +479,9 @@ impl StreamHandler<'_> {
                 DeliveryOutcome::Dropped(_) => handler.count_dropped(outlet.session.key, outcome),
                 DeliveryOutcome::Sent if outlet.qos == QoS::AtMostOnce => {}
                 _ => {
-                    _ = reader
-                        .unacked
-                        .insert(position.shard_offset, position.offset);
+                    let unacked = (position.offset, stored_at);
+                    reader.unacked.insert(position.shard_offset, unacked);
+                    reader.update_lag();
                 }
             }
         }
@@ -508,7 +528,7 @@ impl StreamHandler<'_> {
 
     fn try_join_tail(&mut self, id: OutletId, is_at_end: bool) {
         let streams = &mut *self.streams;
-        let Some(reader) = streams.readers.get(&id) else {
+        let Some(reader) = streams.readers.get_mut(&id) else {
             return;
         };
         if is_at_end && !streams.tails.contains_key(&reader.stream) {
@@ -526,6 +546,8 @@ impl StreamHandler<'_> {
             && reader.next.offset >= tail.next.offset
         {
             tail.insert(reader);
+            reader.behind_at = None;
+            reader.update_lag();
         }
     }
 
@@ -548,6 +570,13 @@ impl StreamHandler<'_> {
             }
         }
         self.store_positions();
+    }
+
+    fn mark_behind(&mut self, id: OutletId, stored_at: Timestamp) {
+        if let Some(reader) = self.streams.readers.get_mut(&id) {
+            reader.behind_at = Some(stored_at);
+            reader.update_lag();
+        }
     }
 
     fn block(&mut self, id: OutletId) {
@@ -605,6 +634,7 @@ impl StreamHandler<'_> {
             let Some(reader) = streams.readers.get_mut(&id) else {
                 continue;
             };
+            reader.update_lag();
             if reader.wants_read(self.sessions) && streams.blocked.remove(&id) {
                 streams.due.push_back(id);
             }

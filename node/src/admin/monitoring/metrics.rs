@@ -112,6 +112,7 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     }
     if let Some(broker) = node.broker.admin() {
         broker_metrics(scrape, broker);
+        objects::reader_metrics(scrape, node, &broker.metrics().reader_lag);
     }
 }
 

@@ -4,6 +4,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::Severity::{Critical, Warning};
 use quorate_admin::api::{Alarm, Severity};
+use quorate_broker::ReaderLag;
 use quorate_core::CoreNode;
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::LogAlarm;
@@ -260,6 +261,22 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         "quorate_delayed_messages",
         "Number of delayed messages that have not been published yet.",
         tables.stats(ObjectId::DELAYED).held.messages,
+    );
+}
+
+/// A stream without a reader here has no series, or each node would export one for every stream.
+pub(super) fn reader_metrics(scrape: &mut Scrape<'_>, node: &LocalNode, lag: &ReaderLag) {
+    let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
+    let now = node.cluster.clock().now();
+    let series = catalog.iter().filter_map(|object| {
+        let lag_ms = lag.max_ms(object.id, now)?;
+        let labels = [("name", object.name.to_string())];
+        Some((labels, ConstGauge::new(lag_ms / 1_000)))
+    });
+    scrape.family(
+        "quorate_stream_reader_lag_seconds",
+        "Age of the oldest message that a reader on this node has yet to finish, by stream name.",
+        series,
     );
 }
 
