@@ -380,9 +380,9 @@ impl Reactor {
             .min()
     }
 
-    /// Whether the event loop can exit: all connections are closed, persistent sessions have been
-    /// marked offline, published wills have been removed, and the other reactors have stopped
-    /// choosing this one's sessions for shared subscription messages that a peer could take.
+    /// Whether the event loop can exit: all connections are closed, published wills have been
+    /// removed, and the other reactors have stopped choosing this one's sessions for shared
+    /// subscription messages that a peer could take.
     pub(crate) fn is_finished(&self) -> bool {
         if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
             return false;
@@ -391,10 +391,9 @@ impl Reactor {
             && !self.has_unhandled_mail()
             && self.postponed_redispatches.is_empty()
             && !self.releases.has_active_wills()
-            && !self.queues.has_unreported()
-            && !self.sessions.is_any_going_offline();
+            && !self.queues.has_unreported();
         // The timeout is needed because the reactor may never become idle: peers can keep filling
-        // the mailbox, and marking a session offline requires a quorum.
+        // the mailbox, and removing a will requires a quorum.
         is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)
     }
 

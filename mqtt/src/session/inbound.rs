@@ -165,11 +165,6 @@ impl Inbound {
         }
     }
 
-    pub(super) fn has_pending(&self) -> bool {
-        let mut entries = self.unreleased.values();
-        entries.any(|entry| entry.state == Qos2State::Pending)
-    }
-
     /// Number of unreleased messages that count against this connection's Receive Maximum.
     pub(super) const fn quota_used(&self) -> usize {
         self.quota_used

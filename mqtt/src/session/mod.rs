@@ -248,12 +248,6 @@ impl Session {
         outbound.is_some_and(|outbound| outbound.has_announced_in(seq))
     }
 
-    /// Whether the caller has yet to report the result of routing any inbound QoS 2 message.
-    pub fn has_pending_qos2(&self) -> bool {
-        let inbound = self.inbound.as_ref();
-        inbound.is_some_and(|inbound| inbound.has_pending())
-    }
-
     /// Returns the packet IDs for which a persistent session has sent an error PUBREC since the
     /// last call. The client may now reuse them, so the caller must release them in the message
     /// log, which deduplicates by packet ID. The PUBREC may be sent long after the publish was

@@ -58,7 +58,7 @@ pub(crate) struct AppendSource {
     /// retransmit to another node.
     pub(crate) id: Option<PublishId>,
     /// The publisher's session, which is paused if the log cannot keep up.
-    session: Option<SessionKey>,
+    session: Option<SessionHandle>,
 }
 
 /// A message to append, apart from its topic and filters.
@@ -293,6 +293,7 @@ impl AppendHandler<'_> {
         let id = session
             .zip(qos2_token)
             .and_then(|(session, ack_token)| self.publish_id(session, ack_token.packet_id()));
+        let session = session.map(|session| self.sessions.handle(session));
         AppendSource { shard, id, session }
     }
 
@@ -325,7 +326,7 @@ impl AppendHandler<'_> {
         let source = append.source;
         let entry = source
             .session
-            .and_then(|session| self.sessions.get(session));
+            .and_then(|session| self.sessions.resolve(session));
         if let Some(key) = entry.and_then(|entry| entry.connection) {
             let resource = Resource::Log(source.shard);
             let bytes = topic.len() + filters.as_str().len() + append.record.len();
@@ -347,7 +348,7 @@ impl AppendHandler<'_> {
         };
         if let Some(session) = source.session.filter(|_| is_full && may_pause) {
             self.sessions
-                .pause_publisher(session, self.connections, self.turn);
+                .pause_publisher(session.key, self.connections, self.turn);
         }
     }
 
@@ -362,15 +363,15 @@ impl AppendHandler<'_> {
             |source: &AppendSource| self.shared.log.shard(source.shard).writer.is_shard_busy();
         if let Some(source) = sources.into_iter().flatten().find(is_busy)
             && let Some(session) = source.session
-            && let Some(entry) = self.sessions.get_mut(session)
+            && let Some(entry) = self.sessions.resolve_mut(session)
         {
             entry.pace.record_publish(self.turn.now());
         }
     }
 
     /// A write without a session, such as a will or a publish over HTTP, does not linger.
-    fn urgency(&self, session: Option<SessionKey>) -> Urgency {
-        let entry = session.and_then(|session| self.sessions.get(session));
+    fn urgency(&self, session: Option<SessionHandle>) -> Urgency {
+        let entry = session.and_then(|session| self.sessions.resolve(session));
         entry.map_or(Urgency::Immediate, |entry| entry.pace.urgency())
     }
 
@@ -466,17 +467,12 @@ impl AppendHandler<'_> {
 
     /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
     /// The epoch changes if this node took ownership of the session again while the entry was
-    /// queued. Returns `id` unchanged if `session` is `None` or no longer refers to that session.
-    fn with_current_epoch(&self, id: PublishId, session: Option<SessionKey>) -> PublishId {
-        let entry = session.and_then(|session| self.sessions.get(session));
-        let persistent =
-            entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id())));
-        match persistent {
-            Some((epoch, session_id)) if session_id == id.unreleased.session => {
-                PublishId { epoch, ..id }
-            }
-            _ => id,
-        }
+    /// queued. If the session has left this node since, even to return, `id` keeps its outdated
+    /// epoch, because the client may have completed the exchange elsewhere.
+    fn with_current_epoch(&self, id: PublishId, session: Option<SessionHandle>) -> PublishId {
+        let entry = session.and_then(|session| self.sessions.resolve(session));
+        let epoch = entry.map_or(id.epoch, |entry| entry.epoch);
+        PublishId { epoch, ..id }
     }
 
     /// Marks an append as ready once its retain command has completed, and writes all ready entries
@@ -583,8 +579,10 @@ impl AppendHandler<'_> {
         packet_id: PacketId,
     ) -> Vec<(u8, PublishId)> {
         let shards = self.shards_of(session);
-        let id = self.publish_id(session, packet_id);
-        let (Some(id), Some(persistent)) = (id, &mut self.sessions[session].persistent) else {
+        let Some(id) = self.publish_id(session, packet_id) else {
+            return Vec::new();
+        };
+        let Some(persistent) = &mut self.sessions[session].persistent else {
             return Vec::new();
         };
         let marked = shards.filter(|shard| persistent.take_unreleased(packet_id, *shard));
@@ -604,7 +602,7 @@ impl AppendHandler<'_> {
     /// Passes the release to the shard's writer. Returns whether the client should be paused.
     fn write_release(&self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
         let session = waiter.and_then(|waiter| match waiter {
-            LogWaiter::Release { session, .. } => Some(session.key),
+            LogWaiter::Release { session, .. } => Some(session),
             LogWaiter::Message(_) => None,
         });
         let id = self.with_current_epoch(id, session);
@@ -689,7 +687,8 @@ mod tests {
             index: 0,
             generation: 0,
         };
-        let slots = [Some(fixture.session("publisher")), None].map(|session| {
+        let publisher = fixture.session("publisher");
+        let slots = [Some(fixture.sessions.handle(publisher)), None].map(|session| {
             let source = AppendSource {
                 session,
                 ..AppendSource::default()

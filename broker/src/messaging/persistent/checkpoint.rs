@@ -256,34 +256,6 @@ pub(super) fn checkpoint(
     has_unacked
 }
 
-/// Tells the cluster that the session's client has disconnected, if that is still to be done. This
-/// starts the session's expiry interval; this node remains the owner.
-///
-/// Does nothing while a QoS 2 publish from the client has yet to be accepted or rejected, because
-/// the log ignores an append once another node has written under a later epoch.
-pub(super) fn mark_offline_if_settled(
-    session: SessionKey,
-    sessions: &mut Sessions,
-    dispatched: &[Offset],
-    turn: &mut Turn,
-) {
-    let entry = &mut sessions[session];
-    if entry.connection.is_none()
-        && !entry.session.has_pending_qos2()
-        && let Some(persistent) = &mut entry.persistent
-        && persistent.finish_going_offline()
-    {
-        checkpoint(session, sessions, dispatched, turn);
-        let entry = &mut sessions[session];
-        let leave = Command::LeaveSession {
-            client: entry.session.client_id().clone(),
-            epoch: entry.epoch,
-            expiry_s: Some(entry.session.session_expiry_s()),
-        };
-        entry.propose(leave, Continuation::Nothing, turn);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,6 +15,7 @@ use std::mem;
 
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::{CatchUpBatch, FetchedMessage, MessageId, ReadDepth};
+use quorate_model::state::command::Command;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
 
@@ -22,6 +23,7 @@ use super::checkpoint::{self, Checkpoints};
 use super::echoes::{EchoPaths, Echoes};
 use super::record::{self, LoggedMessage};
 use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, MergedReads, TailBatch};
+use crate::internode::proposals::Continuation;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -162,13 +164,24 @@ impl LogReader {
         self.rewind(session, &deferred, sessions);
     }
 
-    /// Marks a persistent session as offline in the cluster, once it has no connection and its
-    /// QoS 2 publishes all have a result.
+    /// Marks a persistent session as offline in the cluster, unless it has a connection. This starts
+    /// the session's expiry interval; this node remains the owner.
+    ///
+    /// The client's unacknowledged publishes need not be waited for. It retransmits them, and a
+    /// shard stores whichever copy of a QoS 2 message arrives first.
     pub(crate) fn go_offline(&self, session: SessionKey, sessions: &mut Sessions, turn: &mut Turn) {
-        if let Some(persistent) = &mut sessions[session].persistent {
-            persistent.begin_going_offline();
-            checkpoint::mark_offline_if_settled(session, sessions, &self.dispatched, turn);
+        let entry = &sessions[session];
+        if entry.persistent.is_none() || entry.connection.is_some() {
+            return;
         }
+        checkpoint::checkpoint(session, sessions, &self.dispatched, turn);
+        let entry = &mut sessions[session];
+        let leave = Command::LeaveSession {
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
+            expiry_s: Some(entry.session.session_expiry_s()),
+        };
+        entry.propose(leave, Continuation::Nothing, turn);
     }
 
     /// Cancels the session's reads. Reading will resume from its read offsets, or
@@ -258,22 +271,9 @@ impl LogReader {
         self.echoes.contains(session)
     }
 
-    /// Continues what waited for the result of a persistent session's publish.
-    pub(crate) fn on_publish_answered(
-        &mut self,
-        session: SessionKey,
-        sessions: &mut Sessions,
-        connections: &mut Connections,
-        shared: &Shared,
-        turn: &mut Turn,
-    ) {
-        checkpoint::mark_offline_if_settled(session, sessions, &self.dispatched, turn);
-        self.wake_if_acked(session, sessions, connections, shared);
-    }
-
     /// Wakes a SUBSCRIBE or UNSUBSCRIBE that waited for the session's publishes to be acknowledged
     /// or to echo back.
-    fn wake_if_acked(
+    pub(crate) fn wake_if_acked(
         &mut self,
         session: SessionKey,
         sessions: &Sessions,
@@ -591,7 +591,6 @@ impl ReadHandler<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::state::command::Command;
     use quorate_mqtt::packet_id::PacketId;
 
     use super::*;

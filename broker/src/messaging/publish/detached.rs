@@ -168,14 +168,14 @@ impl PublishHandler<'_> {
             return;
         }
         let mut message = MessageRef::from_shared(&message);
-        let (topic, delay_ms) = match self.split_delay(message.topic) {
+        let (topic, due) = match self.split_delay(message.topic) {
             Ok(split) => split,
             Err(reason) => {
                 let _ = reply.send(Err(reason));
                 return;
             }
         };
-        if delay_ms.is_some() {
+        if due.is_some() {
             message = MessageRef::new(message.meta, topic, message.properties, message.payload);
         }
         let waiter = Waiter::Request {
@@ -186,7 +186,7 @@ impl PublishHandler<'_> {
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_request: true,
-            delay_ms,
+            due,
             ..PublishOrigin::default()
         };
         self.publish(&message, &origin, None);

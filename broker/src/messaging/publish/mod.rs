@@ -27,7 +27,7 @@ use pending_acks::PendingAcks;
 use plan::{LiveDelivery, Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{Author, Record};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -131,8 +131,8 @@ struct PublishOrigin {
     detached_ack: Option<PendingAckId>,
     /// The message comes from the admin API or has been delayed, and can therefore be refused.
     is_request: bool,
-    /// The message is only stored, and published after this time.
-    delay_ms: Option<u64>,
+    /// The message is only stored, and published at this cluster time.
+    due: Option<Timestamp>,
 }
 
 impl PublishOrigin {
@@ -186,7 +186,7 @@ impl PublishHandler<'_> {
             return self.reject(session, inbound, ReasonCode::NotAuthorized);
         }
         // `inbound.topic()` has any topic alias resolved.
-        let (topic, delay_ms) = match self.split_delay(inbound.topic()) {
+        let (topic, due) = match self.split_delay(inbound.topic()) {
             Ok(split) => split,
             Err(reason) => return self.reject(session, inbound, reason),
         };
@@ -231,7 +231,7 @@ impl PublishHandler<'_> {
             is_persistent: self.sessions[session].persistent.is_some(),
             detached_ack: None,
             is_request: false,
-            delay_ms,
+            due,
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
@@ -277,7 +277,7 @@ impl PublishHandler<'_> {
         let shared = self.shared;
         let now = self.turn.now();
         let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
-        let is_delayed = origin.delay_ms.is_some();
+        let is_delayed = origin.due.is_some();
         self.turn.counters().published +=
             u64::from(!origin.is_delivered && !is_event && !is_delayed);
         let retain = (message.meta.retain && !is_delayed).then(|| {
@@ -347,9 +347,9 @@ impl PublishHandler<'_> {
                 });
             }
             Ok(_) => {
-                if let Some(delay_ms) = origin.delay_ms {
+                if let Some(due) = origin.due {
                     tracer.record(TraceKind::Queued, subject, || {
-                        format!("delayed by {delay_ms} ms")
+                        format!("delayed by {} ms", self.millis_until(due))
                     });
                 }
             }
@@ -363,7 +363,7 @@ impl PublishHandler<'_> {
         retain_action: RetainAction,
         router: &Router,
     ) -> Result<Plan, Refusal> {
-        if origin.delay_ms.is_some() {
+        if origin.due.is_some() {
             return self.plan_delayed(message, origin);
         }
         let shared = self.shared;
@@ -557,12 +557,13 @@ impl PublishHandler<'_> {
         let expires = self
             .shared
             .stored_expiry(message.meta.expires, self.turn.now());
+        let delay_ms = origin.due.map_or(0, |due| self.millis_until(due));
         let record = Record {
             qos: message.meta.qos,
             retain: message.meta.retain,
             publisher: message.meta.publisher,
             // A delayed message's expiry interval starts when it is due.
-            expires: expires.map(|expires| expires.plus_millis(origin.delay_ms.unwrap_or(0))),
+            expires: expires.map(|expires| expires.plus_millis(delay_ms)),
             author: self.author(origin, will),
             delay: self.stored_delay(message, origin),
             properties: message.properties,
@@ -866,12 +867,7 @@ impl PublishHandler<'_> {
         for packet_id in self.sessions[session].session.take_sent_rejections() {
             self.append_handler().release_rejected(session, packet_id);
         }
-        self.log_reader.on_publish_answered(
-            session,
-            self.sessions,
-            self.connections,
-            self.shared,
-            self.turn,
-        );
+        self.log_reader
+            .wake_if_acked(session, self.sessions, self.connections, self.shared);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::access::{UserName, WillAuthor};
-use quorate_model::ids::ObjectId;
+use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::{Delay, LoggedForBuf, Record};
 use quorate_model::object::{DelayedTopic, Fill};
 use quorate_model::retained::QoS;
@@ -26,21 +26,23 @@ use crate::messaging::persistent::fits_into_log;
 use crate::state::turn::DueMessage;
 
 impl PublishHandler<'_> {
-    /// Returns the topic that subscribers will see, and the delay in milliseconds if there is one.
+    /// Returns the topic that subscribers will see, and a delayed message's due time.
     #[inline]
     pub(super) fn split_delay<'t>(
         &self,
         topic: &'t str,
-    ) -> Result<(&'t str, Option<u64>), ReasonCode> {
+    ) -> Result<(&'t str, Option<Timestamp>), ReasonCode> {
         if !topic.starts_with(DELAYED_PREFIX) {
             return Ok((topic, None));
         }
-        let mut now = self.shared.control.cluster_time();
+        // The clock is read once, so that messages for one Unix time get equal due times.
+        let now = self.shared.control.cluster_time();
+        let mut wall_time = now;
         self.shared
             .control
-            .view(&mut |view| now = view.clock_offset().to_wall(now));
-        match DelayedTopic::parse(topic, now) {
-            Ok(delayed) => Ok((delayed.topic, Some(delayed.delay_ms))),
+            .view(&mut |view| wall_time = view.clock_offset().to_wall(now));
+        match DelayedTopic::parse(topic, wall_time) {
+            Ok(delayed) => Ok((delayed.topic, Some(now.plus_millis(delayed.delay_ms)))),
             Err(error) => {
                 if self
                     .shared
@@ -54,14 +56,17 @@ impl PublishHandler<'_> {
         }
     }
 
+    pub(super) fn millis_until(&self, due: Timestamp) -> u64 {
+        due.millis_since(self.shared.control.cluster_time())
+    }
+
     /// The part of the record that makes a message a delayed one.
     pub(super) fn stored_delay(
         &self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
     ) -> Option<Delay> {
-        let delay_ms = origin.delay_ms?;
-        let due = self.shared.control.cluster_time().plus_millis(delay_ms);
+        let due = origin.due?;
         let Some(session) = origin.session else {
             return Some(Delay {
                 due,

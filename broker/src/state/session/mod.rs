@@ -453,15 +453,6 @@ impl Sessions {
         self.reserve_limits = with_reserve(limits);
     }
 
-    /// Whether a client has disconnected and the cluster has not been told yet.
-    pub(crate) fn is_any_going_offline(&self) -> bool {
-        let mut persistent = self
-            .entries
-            .iter()
-            .filter_map(|(_, entry)| entry.persistent.as_ref());
-        persistent.any(|persistent| persistent.is_going_offline())
-    }
-
     /// Feeds an input to a session's state machine, and returns the action that it requests. The
     /// packets that it sends go to its connection, if it has one.
     #[inline]

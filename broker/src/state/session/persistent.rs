@@ -61,8 +61,6 @@ pub(crate) struct PersistentSession {
     streams: Vec<StreamCursor>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     replay: Option<Box<ReplayWindow>>,
-    /// The client has disconnected, but the cluster has not been notified yet.
-    is_going_offline: bool,
     checkpoints: CheckpointState,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
@@ -116,7 +114,6 @@ impl PersistentSession {
             unreleased: BTreeSet::new(),
             streams: checkpoint.streams.clone(),
             replay: None,
-            is_going_offline: false,
             checkpoints: CheckpointState::new(checkpoint),
             deferred_commands: Vec::new(),
         }
@@ -415,22 +412,9 @@ impl PersistentSession {
         }
     }
 
-    pub(crate) const fn begin_going_offline(&mut self) {
-        self.is_going_offline = true;
-    }
-
-    pub(super) const fn is_going_offline(&self) -> bool {
-        self.is_going_offline
-    }
-
-    /// Returns whether the caller must tell the cluster that the client has disconnected.
-    pub(crate) const fn finish_going_offline(&mut self) -> bool {
-        mem::replace(&mut self.is_going_offline, false)
-    }
-
     /// Whether the cluster has all of this state.
     pub(crate) fn is_stored(&self) -> bool {
-        self.checkpoints.is_settled() && !self.is_going_offline
+        self.checkpoints.is_settled()
     }
 
     pub(super) fn defer_command(&mut self, command: Command, continuation: Continuation) {

@@ -407,9 +407,13 @@ impl QueueHandler<'_> {
         {
             return;
         }
-        let record = fetched.and_then(|fetched| Record::decode(fetched.body));
-        let id = ObjectId::from_key(key.as_str());
-        let (Some(fetched), Some(record), Some(id)) = (fetched, record, id) else {
+        let decode = || {
+            let fetched = fetched?;
+            let record = Record::decode(fetched.body)?;
+            let id = ObjectId::from_key(key.as_str())?;
+            Some((id, fetched, record))
+        };
+        let Some((id, fetched, record)) = decode() else {
             return state.consumer.settle(key, offset, Settlement::Acked, now);
         };
         if id == ObjectId::DELAYED {

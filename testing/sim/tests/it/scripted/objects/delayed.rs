@@ -1,6 +1,7 @@
 //! Delayed publishes.
 
 use quorate_mqtt::packet::Publish;
+use quorate_test_support::client::message;
 
 use super::*;
 use crate::script::{cluster, run};
@@ -92,5 +93,18 @@ fn delayed_message_is_published_after_the_only_serving_node_was_killed() {
         sim.wait_healthy();
         let mut subscriber = sim.subscribed(2, "subscriber", "t");
         subscriber.expect_and_ack("t", b"late");
+    });
+}
+
+#[test]
+fn messages_with_the_same_delay_keep_their_order() {
+    run(cluster(1, 1), |sim| {
+        let mut client = sim.subscribed(2, "client", "t");
+        for number in 0..100 {
+            client.send_publish(&message("$delayed/1/t", QoS::AtMostOnce, &[number]));
+        }
+        for number in 0..100 {
+            client.expect_message("t", &[number]);
+        }
     });
 }

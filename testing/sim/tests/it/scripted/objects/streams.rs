@@ -231,3 +231,38 @@ fn captured_qos_0_messages_flow_without_a_quorum() {
         client.expect_message("s/live", b"");
     });
 }
+
+#[test]
+fn qos_2_publisher_moves_while_its_shard_has_no_majority() {
+    run(cluster(5, 2), |sim| {
+        let stream = create_stream(sim);
+        let mut reader = subscribed(sim, 7, "reader", "$stream/s");
+        let mut first = sim.connect_persistent(6, "publisher");
+        let is_replica = |machine: &u64| {
+            let core = sim.machine(*machine).core_node().unwrap();
+            core.object_tables().is_some()
+        };
+        let replicas: Vec<u64> = (1..=5).filter(is_replica).collect();
+        assert_eq!(replicas.len(), 3);
+        let outage = sim.kill(&replicas[1..]);
+        sim.sleep(3_000);
+
+        let mut publish = message("s/a", QoS::ExactlyOnce, b"once");
+        publish.packet_id = Some(to_packet_id(7));
+        first.send_publish(&publish);
+        expect_silence(sim, &mut first);
+        let mut second = sim.within(250, || sim.connect_persistent(7, "publisher"));
+        publish.duplicate = true;
+        second.send_publish(&publish);
+
+        sim.heal(outage);
+        second.expect_response(PUBREC, 7);
+        second.send_bytes(&[PUBREL, 2, 0, 7]);
+        second.expect_response(PUBCOMP, 7);
+        reader.expect_and_ack("s/a", b"once");
+        sim.wait_healthy();
+        sim.sleep(3_000);
+        let replica = sim.machine(replicas[0]).core_node().unwrap();
+        assert_eq!(replica.object_tables().unwrap().stats(stream).appended, 1);
+    });
+}
