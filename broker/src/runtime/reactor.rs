@@ -1453,7 +1453,7 @@ impl Reactor {
     fn on_group_response(&mut self, response: GroupResponse) {
         let shard = response.shard;
         for assignment in self.group_handler().on_response(response) {
-            self.group_handler().on_cursors(shard, &assignment);
+            self.group_handler().start_assignment(shard, &assignment);
             for (deliveries, fetched) in assignment.by_message() {
                 self.group_handler()
                     .deliver(shard, &assignment.groups, deliveries, fetched);
@@ -1465,7 +1465,7 @@ impl Reactor {
 
     fn on_queue_response(&mut self, response: GroupResponse) {
         for assignment in self.queue_handler().on_response(response) {
-            self.queue_handler().on_commits(&assignment);
+            self.queue_handler().start_assignment(&assignment);
             for (deliveries, fetched) in assignment.by_message() {
                 for delivery in deliveries {
                     if let Some(key) = assignment.groups.get(delivery.group as usize) {

@@ -81,6 +81,8 @@ pub(crate) struct GroupConsumer {
     /// The number of reports built so far, and that of the latest accepted one.
     reports_sent: u64,
     reports_accepted: u64,
+    /// `Assignment::applied_report` of the assignment whose messages are being taken.
+    assigned_after: u64,
     groups: BTreeMap<TopicFilter, GroupState>,
     /// The groups from here on may still have to be registered in this session.
     register_from: Option<Bound<TopicFilter>>,
@@ -131,6 +133,8 @@ struct GroupState {
     connected_members: u32,
     /// The session in which the group is registered, or 0.
     registered_in: u64,
+    /// The number of the latest report that registered the group.
+    registered_by: u64,
     /// The number of the latest report that included the group.
     reported_in: u64,
     /// The group has no local members or is no longer logged. It is removed once the dispatcher
@@ -243,6 +247,7 @@ impl GroupConsumer {
             is_reporting: false,
             reports_sent: 0,
             reports_accepted: 0,
+            assigned_after: 0,
             groups: BTreeMap::new(),
             register_from: None,
             changed: VecDeque::new(),
@@ -290,8 +295,13 @@ impl GroupConsumer {
         }
     }
 
+    /// Must precede the calls of [`Self::lease`] and [`Self::hold`] for each assignment.
+    pub(crate) const fn start_assignment(&mut self, applied_report: u64) {
+        self.assigned_after = applied_report;
+    }
+
     /// Creates the lease for an assigned message. Returns `None` if the message is not to be
-    /// delivered now; the next report then says why.
+    /// delivered now, which the dispatcher then learns from a report.
     pub(crate) fn lease(
         &mut self,
         group: &TopicFilter,
@@ -315,6 +325,12 @@ impl GroupConsumer {
         let Some(state) = self.groups.get_mut(group) else {
             return false;
         };
+        // A registration takes back every message that it does not list, for another consumer.
+        let is_taken_back =
+            state.registered_in != self.session || state.registered_by > self.assigned_after;
+        if is_taken_back {
+            return false;
+        }
         let is_acked = state.acked.contains_key(&offset);
         // During a pause, the message would overtake the ones that have just been returned.
         let has_room = !state.is_retired
@@ -518,6 +534,9 @@ impl GroupConsumer {
             {
                 let limit = state.limit(members(&group), is_node_full);
                 state.reported_in = self.reports_sent + 1;
+                if state.registered_in != self.session {
+                    state.registered_by = state.reported_in;
+                }
                 let report = state.report(group, self.session, limit);
                 let held = report.held.as_ref().map_or(0, Vec::len);
                 let words =
@@ -644,7 +663,21 @@ mod tests {
     }
 
     fn lease(consumer: &mut GroupConsumer, offset: u64) -> Option<Arc<DeliveryLease>> {
+        consumer.start_assignment(consumer.reports_sent);
         consumer.lease(&group(), Offset::new(offset), WINDOW / 2, false)
+    }
+
+    #[test]
+    fn message_that_a_registration_has_taken_back_is_not_delivered() {
+        let mut consumer = consumer();
+        let before_retiring = consumer.reports_sent;
+        consumer.retire(&group());
+        assert_eq!(report(&mut consumer, Offline).unwrap().held, Some(vec![]));
+        consumer.activate(&group(), 1);
+        consumer.start_assignment(before_retiring);
+        assert!(!consumer.hold(&group(), Offset::new(0), 1, 0));
+        assert!(report(&mut consumer, Ready).unwrap().returned.is_empty());
+        assert!(lease(&mut consumer, 0).is_some());
     }
 
     #[test]

@@ -224,7 +224,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Handles a response, and returns the assignments to pass to [`Self::on_cursors`] and
+    /// Handles a response, and returns the assignments to pass to [`Self::start_assignment`] and
     /// [`Self::deliver`]. Call [`Self::send_requests`] afterwards.
     pub(crate) fn on_response(&mut self, response: GroupResponse) -> Vec<Assignment> {
         let consumer = &mut self.groups.consumers[usize::from(response.shard)];
@@ -236,7 +236,9 @@ impl GroupHandler<'_> {
         assignments.unwrap_or_default()
     }
 
-    pub(crate) fn on_cursors(&mut self, shard: u8, assignment: &Assignment) {
+    /// Handles all of the assignment but its messages.
+    pub(crate) fn start_assignment(&mut self, shard: u8, assignment: &Assignment) {
+        self.groups.consumers[usize::from(shard)].start_assignment(assignment.applied_report);
         for (group, cursor) in &assignment.cursors {
             if cursor.is_none() && self.logged_at(group).is_none() {
                 self.update_group(group, None);

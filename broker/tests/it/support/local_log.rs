@@ -298,6 +298,8 @@ impl State {
             groups: self.groups.keys().cloned().collect(),
             cursors: Vec::new(),
             committed_report: None,
+            // This log takes no message back while it is in transit.
+            applied_report: u64::MAX,
         }
     }
 

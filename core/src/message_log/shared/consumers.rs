@@ -38,6 +38,8 @@ pub(super) struct Consumer {
     /// then what the next poll returns as `Assignment::committed_report`.
     pub(super) uncommitted_report: Option<u64>,
     pub(super) committed_report: Option<u64>,
+    /// What a poll returns as `Assignment::applied_report`.
+    pub(super) applied_report: u64,
     /// The groups that the consumer has registered in any of its sessions.
     pub(super) groups: BTreeSet<GroupId>,
     /// Wakes the session's poll.
@@ -56,6 +58,7 @@ impl Consumer {
             cursors: BTreeMap::new(),
             uncommitted_report: None,
             committed_report: None,
+            applied_report: 0,
             groups: BTreeSet::new(),
             wake: Arc::default(),
         }

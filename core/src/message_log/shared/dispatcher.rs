@@ -180,7 +180,8 @@ impl Dispatcher {
                 state.open(session);
             }
         }
-        self.session(consumer, session)?;
+        let state = self.session(consumer, session)?;
+        state.applied_report = state.applied_report.max(report.number);
         let log_end = source.end();
         for entry in &report.groups {
             let id = match entry.held {
@@ -400,6 +401,7 @@ impl Dispatcher {
             assignment.cursors.push(entry);
         }
         assignment.committed_report = state.committed_report.take();
+        assignment.applied_report = state.applied_report;
         let wake = Arc::clone(&state.wake);
         self.wake_waiting_groups(consumer, session)?;
         Ok((assignment, wake))

@@ -380,8 +380,10 @@ impl QueueHandler<'_> {
         assignments.unwrap_or_default()
     }
 
-    pub(crate) fn on_commits(&mut self, assignment: &Assignment) {
+    /// Handles all of the assignment but its messages.
+    pub(crate) fn start_assignment(&mut self, assignment: &Assignment) {
         let consumer = &mut self.queues.consumer;
+        consumer.start_assignment(assignment.applied_report);
         for (key, cursor) in &assignment.cursors {
             consumer.on_cursor(key, *cursor);
         }
