@@ -72,4 +72,18 @@ impl LeaseService {
             }
         }
     }
+
+    /// Whether a node has just missed a renewal. One that stays silent without being suspended does
+    /// not count, because the other cores evidently hear it.
+    pub(crate) fn expects_suspension(&self) -> bool {
+        let timing = self.peers.core().config().timing;
+        let min_silence = timing.lease_renewal() + timing.heartbeat_interval / 4;
+        let max_silence = 2 * timing.lease();
+        let supporter = self.supporter.lock();
+        supporter
+            .leases()
+            .filter(|supported| !supported.lease.is_suspended)
+            .filter_map(|supported| supported.heard_at)
+            .any(|heard_at| (min_silence..max_silence).contains(&heard_at.elapsed()))
+    }
 }

@@ -248,6 +248,7 @@ impl ActiveMember {
         let reconciler = Arc::new(Reconciler {
             peers: peers.clone(),
             shards: Arc::clone(&shards),
+            leases: Arc::clone(&leases),
             platform: Arc::clone(platform),
         });
         tasks.spawn(Arc::clone(&reconciler).run(ReconciledGroup::Metadata, peer_sync.subscribe()));

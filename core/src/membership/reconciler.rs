@@ -19,6 +19,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use tokio::sync::watch;
 
+use crate::lease::service::LeaseService;
 use crate::local::platform::{FaultPoint, Platform};
 use crate::message_log::Shard;
 use crate::message_log::shards::Shards;
@@ -108,6 +109,7 @@ enum RoundOutcome {
 pub(crate) struct Reconciler {
     pub(crate) peers: Peers,
     pub(crate) shards: Arc<Shards>,
+    pub(crate) leases: Arc<LeaseService>,
     pub(crate) platform: Arc<dyn Platform>,
 }
 
@@ -220,6 +222,16 @@ impl Reconciler {
                     raft.caught_up.remove(&new_voter);
                     continue;
                 }
+            }
+            // A change of voters renews every promise, which would postpone a suspension.
+            let changes_voters = matches!(
+                step,
+                ReconcileStep::Promote { .. } | ReconcileStep::Demote { .. }
+            );
+            let renews_promises = changes_voters && matches!(target, ReconciledGroup::Metadata);
+            // No lease is renewed until a change that has begun is complete.
+            if renews_promises && !metrics.is_joint && self.leases.expects_suspension() {
+                return RoundOutcome::Blocked;
             }
             return self.execute_step(target, step).await;
         }

@@ -41,6 +41,10 @@ fn seeds_of_past_failures_pass() {
     ] {
         assert_seeds_pass(seed..=seed, FullClusterPlan::new);
     }
+    // A worker subscribes again while a message for it is in transit.
+    assert_seeds_pass(679_696..=679_696, FullClusterPlan::new);
+    // A core leaves just before a failed replicant would be suspended.
+    assert_seeds_pass(679_949..=679_949, FullClusterPlan::queue);
     // A takeover waits for its will just after the will's shard has changed leaders.
     assert_seeds_pass(62..=62, |seed| FullClusterPlan {
         seed,
