@@ -257,9 +257,14 @@ fn denied_qos_2_retransmission_releases_its_packet_id() {
     let mut client = cluster.connect(&persistent_connect(V5, "client"));
     let mut publish = message("t", ExactlyOnce, b"x");
     publish.duplicate = true;
+    // The client must not reuse the ID while a release may have failed.
+    cluster.control_plane.log.lose_next_reply();
+    client.send_publish(&publish);
+    client.expect_disconnect(ReasonCode::ServerBusy);
+    let mut client = cluster.connect(&persistent_connect(V5, "client"));
     assert_eq!(client.publish_for_reason(&publish), NotAuthorized);
-    // In the session shard and in the object shard.
-    wait_until(|| cluster.control_plane.log.released_id_count() == 2);
+    // Each time in the session shard and in the object shard.
+    assert_eq!(cluster.control_plane.log.released_id_count(), 4);
 }
 
 #[test]

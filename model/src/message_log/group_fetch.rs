@@ -120,7 +120,7 @@ pub struct Assignment {
     /// In the object shard, in place of committed cursors: the outcomes in the reports up to this number
     /// have been committed.
     pub committed_report: Option<u64>,
-    /// The number of the latest report that the leader had applied. A registration in a later one
+    /// The latest report that the leader had applied before this poll. A registration in a later one
     /// takes its group's `deliveries` back.
     pub applied_report: u64,
 }

@@ -14,7 +14,7 @@ use crate::protocol::feed::FeedRefusal;
 use crate::stored_message::MessageBatch;
 
 const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
-const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 2);
+const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogRequest {

@@ -317,6 +317,17 @@ impl Session {
         self.send_ack_in_order(token, slot, to_failure_code(reason), outbox)
     }
 
+    /// Whether refusing the publish for `reason` leads to an error PUBREC, after which the client may
+    /// reuse the packet ID. Otherwise the client retransmits the message, or sends a PUBREL.
+    pub fn refusal_frees_packet_id(&self, token: AckToken, reason: ReasonCode) -> bool {
+        let Some(inbound) = &self.inbound else {
+            return false;
+        };
+        let is_awaited = token.qos == QoS::ExactlyOnce && inbound.awaits_pubrec(token.packet_id);
+        let is_closing = self.phase != Phase::Attached || inbound.is_close_pending;
+        is_awaited && !is_closing && !self.closes_connection(to_failure_code(reason))
+    }
+
     /// Whether a publish that failed for `reason` closes the connection instead of getting an ack.
     fn closes_connection(&self, reason: ReasonCode) -> bool {
         reason == ReasonCode::ServerBusy || reason.is_error() && !self.negotiated.version.is_v5()
@@ -369,13 +380,8 @@ impl Session {
         if ack.reason.is_error()
             && let Some(inbound) = &mut self.inbound
         {
-            // After an error PUBREC, the client may reuse the packet ID for a new message, so
-            // forget the ID. The broker drains `sent_rejections` to make the message log forget it
-            // too.
+            // After an error PUBREC, the client may reuse the packet ID for a new message.
             inbound.on_rejection_sent(ack.packet_id);
-            if self.persistence.is_stored() {
-                inbound.sent_rejections.insert(ack.packet_id);
-            }
         }
         if ack.reason.is_error() && self.persistence.is_stored() {
             self.inbound().refused.insert(ack.packet_id);

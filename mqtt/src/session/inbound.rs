@@ -30,9 +30,6 @@ pub(super) struct Inbound {
     pub(super) is_close_pending: bool,
     /// The IDs whose latest PUBLISH on a persistent session's connection got an error PUBREC.
     pub(super) refused: BTreeSet<PacketId>,
-    /// IDs for which a persistent session has sent an error PUBREC. The broker drains them with
-    /// [`super::Session::take_sent_rejections`], so that the cluster also frees them for reuse.
-    pub(super) sent_rejections: BTreeSet<PacketId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,6 +117,13 @@ impl Inbound {
         let previous = self.unreleased.insert(id, entry);
         assert!(previous.is_none(), "{id:?} is already awaiting PUBREL");
         self.quota_used += 1;
+    }
+
+    /// Whether the current connection has sent this PUBLISH, which has no result yet.
+    pub(super) fn awaits_pubrec(&self, id: PacketId) -> bool {
+        self.unreleased
+            .get(&id)
+            .is_some_and(|entry| entry.slot.is_some())
     }
 
     /// Records the publish result. Returns the slot for the PUBREC, or `None` if the PUBLISH

@@ -248,16 +248,6 @@ impl Session {
         outbound.is_some_and(|outbound| outbound.has_announced_in(seq))
     }
 
-    /// Returns the packet IDs for which a persistent session has sent an error PUBREC since the
-    /// last call. The client may now reuse them, so the caller must release them in the message
-    /// log, which deduplicates by packet ID. The PUBREC may be sent long after the publish was
-    /// rejected, because it waits for earlier acks.
-    pub fn take_sent_rejections(&mut self) -> Vec<PacketId> {
-        let inbound = self.inbound.as_mut();
-        let ids = inbound.map(|inbound| std::mem::take(&mut inbound.sent_rejections));
-        ids.into_iter().flatten().collect()
-    }
-
     /// Whether a PUBLISH on this connection still awaits its PUBACK or PUBREC.
     pub const fn has_unsent_acks(&self) -> bool {
         !self.acks.is_empty()

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use quorate_model::message_log::{MessageWriter, PublishId, ShardCommand, StoredMessage, Urgency};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::AckToken;
 
 use quorate_mqtt::time::MonotonicTime;
@@ -46,11 +47,12 @@ const MAX_LINGERING_BYTES: usize = 256 * 1024;
 pub(crate) enum LogWaiter {
     /// A publish that waits for its PUBACK or PUBREC.
     Message(PendingAckId),
-    /// A PUBREL that waits for its PUBCOMP.
+    /// A PUBREL that waits for its PUBCOMP, or a refused publish for its error PUBREC.
     Release {
         session: SessionHandle,
         ack_token: AckToken,
-        /// Set if the PUBCOMP also waits for a release in another shard, which has the same number.
+        refusal: Option<ReasonCode>,
+        /// Set if the response also waits for a release in another shard, which has the same number.
         pair: Option<u32>,
     },
 }
@@ -144,13 +146,12 @@ impl LogWriter {
         queue.is_full()
     }
 
-    /// Queues the release of a packet ID, after which the ID can identify a new message. `waiter`
-    /// is `None` if no PUBCOMP waits for the release, so the client may reuse the ID at once.
+    /// Queues the release of a packet ID, after which the ID can identify a new message.
     /// Returns whether the client should be paused.
     pub(crate) fn release(
         &self,
         id: PublishId,
-        waiter: Option<(ReactorNumber, LogWaiter)>,
+        waiter: (ReactorNumber, LogWaiter),
         urgency: Urgency,
     ) -> bool {
         let mut queue = self.queue.lock();
@@ -158,11 +159,7 @@ impl LogWriter {
         batch.released_ids.push(id);
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
-        // Without a waiter, the client may reuse the ID before this batch is written. Such a
-        // message must go in a later batch, or it would be applied before the release and discarded
-        // as a duplicate.
-        batch.is_closed |= waiter.is_none();
-        batch.waiters.extend(waiter);
+        batch.waiters.push(waiter);
         batch.is_urgent |= !self.may_linger(batch, urgency);
         queue.bytes += RELEASE_BYTES;
         queue.is_full()
@@ -466,15 +463,11 @@ mod tests {
     fn appends_and_releases_share_a_batch_unless_they_conflict() {
         let writer = LogWriter::default();
         append(&writer, publish_id(2, 5));
-        writer.release(publish_id(1, 5), waiter(), Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
         append(&writer, publish_id(3, 5));
         assert_eq!(count_batches(&writer), 1);
-        // Without a waiter the ID can be reused at once, so its next message needs a new batch.
-        writer.release(publish_id(1, 5), None, Immediate);
-        append(&writer, publish_id(1, 5));
-        assert_eq!(count_batches(&writer), 2);
         // In the same batch, the message's newer epoch would invalidate the release.
-        writer.release(publish_id(1, 5), waiter(), Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
         append(&writer, publish_id(2, 6));
         assert_eq!(count_batches(&writer), 2);
     }
@@ -515,13 +508,14 @@ mod tests {
         for _ in 0..3 {
             writer.append(&message, Revision::default(), waiter(), Immediate);
         }
-        writer.release(publish_id(1, 5), None, Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
         let failed = start_write(&writer, 0).unwrap();
         assert!(writer.is_congested(reactor));
         let mut waiters = Vec::new();
         let bytes = writer.discard_messages(&mut waiters);
         writer.finish_write(failed.bytes + bytes);
-        assert!(waiters.len() == 2 && !writer.is_congested(reactor));
+        // The release has a message's waiter here, because only a session can create its own kind.
+        assert!(waiters.len() == 3 && !writer.is_congested(reactor));
         assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
         let commands = start_write(&writer, 0).unwrap().into_commands();
         assert!(matches!(commands[..], [ShardCommand::ReleaseIds { .. }]));

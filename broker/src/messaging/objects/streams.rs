@@ -95,7 +95,8 @@ struct Reader {
     stored: Option<(ObjectId, StreamPosition)>,
     /// The reader is in `uncommitted`.
     is_uncommitted: bool,
-    /// When the latest message that was offered to the reader had been stored. `None` in a tail.
+    /// When the latest message that was offered to the reader had been stored. `None` before the
+    /// first, and in a tail.
     behind_at: Option<Timestamp>,
     lag: LagGauge,
 }

@@ -92,8 +92,8 @@ pub(crate) struct Appender {
     queues: Vec<AppendQueue>,
     /// The addressees of the wills that are being written.
     will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
-    /// The pairs of releases of which one has had its result.
-    half_released: BTreeSet<u32>,
+    /// The pairs of releases of which one has had its result, and whether that one was written.
+    half_released: BTreeMap<u32, bool>,
     last_release_pair: u32,
 }
 
@@ -124,11 +124,12 @@ enum LogEntry {
     },
     Release {
         id: PublishId,
-        /// The PUBREL, if any, whose PUBCOMP waits for this entry to be written.
-        waiter: Option<LogWaiter>,
+        waiter: LogWaiter,
     },
     /// A message that has failed. It stays queued so that the sequence numbers remain valid.
-    Discarded { message_bytes: usize },
+    Discarded {
+        message_bytes: usize,
+    },
 }
 
 impl LogEntry {
@@ -217,6 +218,19 @@ impl Appender {
     /// an addressed will.
     pub(crate) fn take_will_addressees(&mut self, ack_id: PendingAckId) -> BTreeSet<NodeId> {
         self.will_addressees.remove(&ack_id).unwrap_or_default()
+    }
+
+    /// Records the result of one release. Returns whether all of its `pair` have been written, or
+    /// `None` while the other's result is outstanding.
+    pub(crate) fn finish_release(&mut self, pair: Option<u32>, is_written: bool) -> Option<bool> {
+        let Some(pair) = pair else {
+            return Some(is_written);
+        };
+        let Some(is_other_written) = self.half_released.remove(&pair) else {
+            self.half_released.insert(pair, is_written);
+            return None;
+        };
+        Some(is_written && is_other_written)
     }
 
     /// Queues a retained message until its retain command has completed. A session whose
@@ -539,12 +553,24 @@ impl AppendHandler<'_> {
         if reason != ReasonCode::Success {
             self.mark_unreleased_everywhere(session, ack_token.packet_id());
         }
+        if !self.start_release(session, ack_token, None) {
+            let input = Input::ReleaseCommitted(ack_token);
+            self.sessions
+                .notify(session, input, self.connections, self.turn);
+        }
+    }
+
+    /// Releases the packet ID in each shard that may hold it. Returns false if there is none.
+    /// `refusal` is the reason for an error PUBREC that is to follow.
+    pub(crate) fn start_release(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        refusal: Option<ReasonCode>,
+    ) -> bool {
         let releases = self.take_unreleased(session, ack_token.packet_id());
         if releases.is_empty() {
-            let input = Input::ReleaseCommitted(ack_token);
-            return self
-                .sessions
-                .notify(session, input, self.connections, self.turn);
+            return false;
         }
         let mut pair = None;
         if releases.len() > 1 {
@@ -554,22 +580,16 @@ impl AppendHandler<'_> {
         let waiter = LogWaiter::Release {
             session: self.sessions.handle(session),
             ack_token,
+            refusal,
             pair,
         };
         for (shard, id) in releases {
-            if self.append_release(shard, id, Some(waiter)) {
+            if self.append_release(shard, id, waiter) {
                 self.sessions
                     .pause_publisher(session, self.connections, self.turn);
             }
         }
-    }
-
-    /// Releases the log's deduplication entry once an error PUBREC has been sent, because the
-    /// client may now reuse the ID. Until then, the entry must stay to catch a retransmission.
-    pub(crate) fn release_rejected(&mut self, session: SessionKey, packet_id: PacketId) {
-        for (shard, id) in self.take_unreleased(session, packet_id) {
-            self.append_release(shard, id, None);
-        }
+        true
     }
 
     /// Returns each shard that may hold the packet ID, with the ID to release.
@@ -590,7 +610,7 @@ impl AppendHandler<'_> {
     }
 
     /// Appends a release behind any queued entries. Returns whether the client should be paused.
-    fn append_release(&mut self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
+    fn append_release(&mut self, shard: u8, id: PublishId, waiter: LogWaiter) -> bool {
         let queue = self.appender.queue(shard);
         if queue.entries.is_empty() {
             return self.write_release(shard, id, waiter);
@@ -600,13 +620,13 @@ impl AppendHandler<'_> {
     }
 
     /// Passes the release to the shard's writer. Returns whether the client should be paused.
-    fn write_release(&self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
-        let session = waiter.and_then(|waiter| match waiter {
+    fn write_release(&self, shard: u8, id: PublishId, waiter: LogWaiter) -> bool {
+        let session = match waiter {
             LogWaiter::Release { session, .. } => Some(session),
             LogWaiter::Message(_) => None,
-        });
+        };
         let id = self.with_current_epoch(id, session);
-        let waiter = waiter.map(|waiter| (self.turn.reactor(), waiter));
+        let waiter = (self.turn.reactor(), waiter);
         let shard = self.shared.log.shard(shard);
         shard.writer.release(id, waiter, self.urgency(session))
     }
@@ -617,17 +637,8 @@ impl AppendHandler<'_> {
         &mut self,
         session: SessionHandle,
         ack_token: AckToken,
-        pair: Option<u32>,
         is_written: bool,
     ) {
-        if let Some(pair) = pair
-            && !self.appender.half_released.remove(&pair)
-        {
-            self.appender.half_released.insert(pair);
-            if is_written {
-                return;
-            }
-        }
         let Some(entry) = self.sessions.resolve_mut(session) else {
             return;
         };

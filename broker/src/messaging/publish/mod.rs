@@ -60,7 +60,7 @@ use crate::state::session::Sessions;
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
-use crate::util::ids::{PendingAckId, SessionKey};
+use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
 
 /// The publishes in progress on one reactor.
 pub(crate) struct Publishes {
@@ -797,10 +797,26 @@ impl PublishHandler<'_> {
             LogWaiter::Release {
                 session,
                 ack_token,
+                refusal,
                 pair,
             } => {
-                self.append_handler()
-                    .on_release_written(session, ack_token, pair, is_written);
+                let Some(is_written) = self.appender.finish_release(pair, is_written) else {
+                    return;
+                };
+                match refusal {
+                    None => self
+                        .append_handler()
+                        .on_release_written(session, ack_token, is_written),
+                    Some(reason) => {
+                        // Unless the ID is free, the client must retransmit the message.
+                        let reason = if is_written {
+                            reason
+                        } else {
+                            ReasonCode::ServerBusy
+                        };
+                        self.send_result(session, Input::PublishResult(ack_token, Err(reason)));
+                    }
+                }
             }
         }
     }
@@ -847,27 +863,41 @@ impl PublishHandler<'_> {
         self.answer(publisher, input);
     }
 
-    /// Passes a result to the publisher's session, if that still exists, which sends the ack.
+    /// An error PUBREC waits until no shard holds its packet ID. If this node failed in between, the
+    /// shard would discard the client's next message with that ID.
     fn answer(&mut self, publisher: &Publisher, input: Input<'static>) {
-        let Some(entry) = self.sessions.resolve_mut(publisher.session) else {
+        let session = publisher.session;
+        if let Input::PublishResult(token, Err(reason)) | Input::DeliveredNotStored(token, reason) =
+            input
+            && let Some(entry) = self.sessions.resolve(session)
+            && entry.session.refusal_frees_packet_id(token, reason)
+        {
+            let is_releasing =
+                self.append_handler()
+                    .start_release(session.key, token, Some(reason));
+            if is_releasing {
+                return;
+            }
+        }
+        self.send_result(session, input);
+    }
+
+    /// Passes a result to the publisher's session, if that still exists, which sends the ack.
+    fn send_result(&mut self, session: SessionHandle, input: Input<'static>) {
+        let Some(entry) = self.sessions.resolve_mut(session) else {
             return;
         };
         entry.pace.record_ack(self.turn.now());
-        let session = publisher.session.key;
-        if entry.persistent.is_none() {
-            return self
-                .sessions
-                .notify(session, input, self.connections, self.turn);
-        }
-        // Discard the error PUBRECs sent so far, so that the loop below sees only the PUBRECs
-        // caused by `input`. Earlier publishes were refused on arrival and never reached the log.
-        entry.session.take_sent_rejections();
+        let is_persistent = entry.persistent.is_some();
         self.sessions
-            .notify(session, input, self.connections, self.turn);
-        for packet_id in self.sessions[session].session.take_sent_rejections() {
-            self.append_handler().release_rejected(session, packet_id);
+            .notify(session.key, input, self.connections, self.turn);
+        if is_persistent {
+            self.log_reader.wake_if_acked(
+                session.key,
+                self.sessions,
+                self.connections,
+                self.shared,
+            );
         }
-        self.log_reader
-            .wake_if_acked(session, self.sessions, self.connections, self.shared);
     }
 }

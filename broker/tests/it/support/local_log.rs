@@ -298,7 +298,7 @@ impl State {
             groups: self.groups.keys().cloned().collect(),
             cursors: Vec::new(),
             committed_report: None,
-            // This log takes no message back while it is in transit.
+            // Report numbers are not modelled, so no assignment counts as taken back.
             applied_report: u64::MAX,
         }
     }

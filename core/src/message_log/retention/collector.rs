@@ -47,6 +47,9 @@ const PAUSE_FACTOR: u32 = 100;
 const COMPACTION_TIME_LIMIT: Duration = Duration::from_secs(3);
 /// Bounds the size of a trim command. Any further ended sessions go into a later one.
 const MAX_ENDED_SESSIONS: usize = 100_000;
+/// How long the epoch of an ended session is kept. It rejects a former owner's late append of a
+/// message that the client has since retransmitted.
+const ENDED_PUBLISHER_GRACE: Duration = Duration::from_secs(60);
 
 /// Collects the shard's garbage while this node leads it.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
@@ -116,6 +119,8 @@ struct Collector {
     surveyed_bytes: u64,
     next_survey: Option<Instant>,
     next_publisher_scan: Option<Instant>,
+    /// Found by the latest scan, and forgotten before the next.
+    ended_publishers: Vec<SessionId>,
     failures: FailureStreak,
 }
 
@@ -272,17 +277,27 @@ impl Collector {
         if self.next_publisher_scan.is_some_and(|next| started < next) {
             return Ok(Outcome::RunAgain);
         }
-        let ended_sessions = step.offload(|step| Ok(step.ended_publishers())).await?;
-        self.next_publisher_scan = Some(Instant::now() + started.elapsed() * PAUSE_FACTOR);
-        if !ended_sessions.is_empty() {
+        if !self.ended_publishers.is_empty() {
+            let remaining = self
+                .ended_publishers
+                .len()
+                .saturating_sub(MAX_ENDED_SESSIONS);
             let trim = ShardCommand::Trim {
                 before: Offset::default(),
                 removed_nodes: Vec::new(),
-                ended_sessions,
+                ended_sessions: self.ended_publishers.split_off(remaining),
             };
             commit(log, step, trim).await?;
+            return Ok(Outcome::RunAgain);
         }
-        Ok(Outcome::Done)
+        self.ended_publishers = step.offload(|step| Ok(step.ended_publishers())).await?;
+        let pause = started.elapsed() * PAUSE_FACTOR;
+        if self.ended_publishers.is_empty() {
+            self.next_publisher_scan = Some(Instant::now() + pause);
+            return Ok(Outcome::Done);
+        }
+        self.next_publisher_scan = Some(Instant::now() + pause.max(ENDED_PUBLISHER_GRACE));
+        Ok(Outcome::RunAgain)
     }
 
     /// Compacts the messages from `trim_offset` on, as far as that is worthwhile.
@@ -456,7 +471,7 @@ impl Step {
                 break;
             }
         }
-        ended.into_iter().take(MAX_ENDED_SESSIONS).collect()
+        ended.into_iter().collect()
     }
 
     /// Returns the snapshot point up to which to compact, if any. The choice is to be repeated if

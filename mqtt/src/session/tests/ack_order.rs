@@ -96,18 +96,3 @@ fn order_survives_sequence_wraparound() {
         assert_eq!(client.accept_publish(2), "PUBACK #2; PUBACK #3");
     }
 }
-
-/// A persistent session tells the broker, through `take_sent_rejections`, for which packet IDs it
-/// has sent an error PUBREC.
-#[test]
-fn rejection_is_reported_only_once_it_is_sent() {
-    let mut client = v5().open();
-    client.session_mut().make_persistent(&[]);
-    client.publish("a", 1, 1);
-    client.publish("a", 2, 2);
-    client.reject_publish(2, ReasonCode::QuotaExceeded);
-    assert!(client.session_mut().take_sent_rejections().is_empty());
-    client.accept_publish(1);
-    let rejected_ids = client.session_mut().take_sent_rejections();
-    assert!(rejected_ids.iter().map(|id| id.get()).eq([2]));
-}

@@ -2,6 +2,11 @@
 
 use std::ops::Range;
 
+use quorate_model::ids::{Epoch, Revision, SessionId};
+use quorate_model::message_log::{
+    Addressees, LoggedForBuf, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
+    Urgency,
+};
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{Connect, Publish};
 use quorate_mqtt::version::Version;
@@ -264,5 +269,42 @@ fn qos_2_publisher_moves_while_its_shard_has_no_majority() {
         sim.sleep(3_000);
         let replica = sim.machine(replicas[0]).core_node().unwrap();
         assert_eq!(replica.object_tables().unwrap().stats(stream).appended, 1);
+    });
+}
+
+#[test]
+fn late_copy_from_an_ended_session_is_discarded_for_a_minute() {
+    run(cluster(1, 1), |sim| {
+        let stream = create_stream(sim);
+        let mut keys = LoggedForBuf::default();
+        keys.push_object(stream);
+        let unreleased = UnreleasedId {
+            session: SessionId::new(1),
+            packet_id: 7,
+        };
+        let epoch = Epoch::new(Revision::new(1));
+        let mut messages = MessageWriter::default();
+        messages.add(&StoredMessage {
+            id: Some(PublishId { unreleased, epoch }),
+            topic: "s/a",
+            filters: keys.get(),
+            addressees: Addressees::default(),
+            body: b"",
+        });
+        let append = ShardCommand::Append {
+            view_revision: Revision::default(),
+            messages: messages.into_bytes(),
+        };
+        let mut shard = 0;
+        sim.node(1)
+            .view(|view| shard = view.log_layout().unwrap().object_shard());
+        for (delay_ms, stored) in [(0, 1), (50_000, 1), (15_000, 2)] {
+            sim.sleep(delay_ms);
+            let node = sim.node(1);
+            let commands = vec![append.clone()];
+            let write = async move { node.write_log(shard, commands, Urgency::Immediate).await };
+            sim.block_on(1, write).unwrap();
+            assert_eq!(stats(sim, stream).appended, stored);
+        }
     });
 }
