@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::MAX_CONNECTIONS;
 use quorate_admin::api::{Code, Problem};
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -116,17 +117,23 @@ pub(crate) fn open_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// A new descriptor gets the lowest free number, so this takes no count of the open ones.
+/// Counts free descriptors up to a margin, because there can be millions of open ones. The lowest
+/// free number alone says nothing: a temporary file can leave the same gap again and again.
 pub(crate) fn is_short_of_descriptors() -> bool {
     const MAX_MARGIN: u64 = 128;
     let Some(limit) = open_file_limit() else {
         return false;
     };
     let margin = MAX_MARGIN.min(limit / 8);
-    match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0) {
-        Ok(lowest_free) => lowest_free.as_raw_fd() as u64 + margin >= limit,
-        Err(error) => error == rustix::io::Errno::MFILE,
+    let mut from = 0;
+    for _ in 0..margin {
+        match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), from) {
+            Ok(free) => from = free.as_raw_fd() + 1,
+            // `INVAL` means that `from` has reached the limit.
+            Err(error) => return matches!(error, Errno::MFILE | Errno::INVAL),
+        }
     }
+    false
 }
 
 /// How many connections each server of the admin API may hold open.
