@@ -60,6 +60,28 @@ fn delayed_message_can_be_cancelled_and_needs_its_rights_when_due() {
 }
 
 #[test]
+fn messages_delayed_to_one_unix_time_keep_their_order() {
+    run(cluster(1, 1), |sim| {
+        let mut subscriber = sim.subscribed(2, "subscriber", "t");
+        let mut publisher = sim.connect(2, "publisher");
+        let node = sim.node(2);
+        let wall_time = sim.block_on(
+            2,
+            async move { node.clock_offset().to_wall(node.clock().now()) },
+        );
+        let started_at = sim.now();
+        let topic = format!("$delayed/{}/t", wall_time.get() / 1_000 + 3);
+        for number in 0..20 {
+            publisher.publish(&qos1(&topic, &[number]));
+        }
+        for number in 0..20 {
+            subscriber.expect_and_ack("t", &[number]);
+        }
+        assert!((2_000..3_500).contains(&(sim.now() - started_at).as_millis()));
+    });
+}
+
+#[test]
 fn delayed_message_waits_for_a_full_queue() {
     run(cluster(1, 1), |sim| {
         create(
