@@ -52,7 +52,7 @@ pub(crate) enum LogWaiter {
         session: SessionHandle,
         ack_token: AckToken,
         refusal: Option<ReasonCode>,
-        /// Set if the response also waits for a release in another shard, which has the same number.
+        /// Set if the response waits for releases in two shards. Both waiters have the same value.
         pair: Option<u32>,
     },
 }

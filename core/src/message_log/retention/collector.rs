@@ -119,7 +119,8 @@ struct Collector {
     surveyed_bytes: u64,
     next_survey: Option<Instant>,
     next_publisher_scan: Option<Instant>,
-    /// Found by the latest scan, and forgotten before the next.
+    /// The ended sessions that the latest scan found. Their epochs are removed before the next.
+    /// Each is a row of the shard's state, which therefore bounds this list.
     ended_publishers: Vec<SessionId>,
     failures: FailureStreak,
 }
