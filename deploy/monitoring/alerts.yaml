@@ -266,6 +266,17 @@ groups:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} lags.
           description: An unacknowledged message has reached `--alarm-age`. Start or add consumers.
 
+      # A replay of old messages also lags, but catches up.
+      - alert: QuorateStreamReaderLagging
+        expr: >-
+          quorate_stream_reader_lag_seconds > 900
+          and delta(quorate_stream_reader_lag_seconds[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A reader of the stream {{ $labels.name }} on {{ $labels.instance }} falls behind.
+          description: It loses messages once its lag reaches `--max-age`. Restart it or speed it up.
+
       - alert: QuorateQueueDeadLetters
         expr: max by (job, namespace, kind, name) (quorate_object_dead_letters) > 0
         labels: { severity: warning }

@@ -58,3 +58,14 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateCertificateExpired", job="east"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateRenewalOverdue", job="west"}', value: 1 }
+
+  - name: a stalled stream reader alerts, and a long replay does not
+    interval: 1m
+    input_series:
+      - { series: 'quorate_stream_reader_lag_seconds{job="east", name="a"}', values: 0+60x30 }
+      - { series: 'quorate_stream_reader_lag_seconds{job="west", name="a"}', values: 9000-60x30 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="QuorateStreamReaderLagging", job="east"}', value: 1 }
