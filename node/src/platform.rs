@@ -107,10 +107,6 @@ impl Platform for OsPlatform {
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    fn is_short_of_descriptors(&self) -> bool {
-        crate::process::is_short_of_descriptors()
-    }
-
     /// In debug builds, tests simulate a crash at the fault point named by `CRASH_QUORATE_AT`.
     #[cfg(debug_assertions)]
     fn fault_point(&self, point: FaultPoint) {

@@ -1,11 +1,9 @@
 //! Process-wide concerns: the async runtime, signals, the open file limit and glibc's allocator.
 
-use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use quorate_admin::MAX_CONNECTIONS;
 use quorate_admin::api::{Code, Problem};
-use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -115,25 +113,6 @@ pub(crate) fn raise_open_file_limit() -> Option<u64> {
 /// `None` if it is unlimited.
 pub(crate) fn open_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
-}
-
-/// Counts free descriptors up to a margin, because there can be millions of open ones. The lowest
-/// free number alone says nothing: a temporary file can leave the same gap again and again.
-pub(crate) fn is_short_of_descriptors() -> bool {
-    const MAX_MARGIN: u64 = 128;
-    let Some(limit) = open_file_limit() else {
-        return false;
-    };
-    let margin = MAX_MARGIN.min(limit / 8);
-    let mut from = 0;
-    for _ in 0..margin {
-        match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), from) {
-            Ok(free) => from = free.as_raw_fd() + 1,
-            // `INVAL` means that `from` has reached the limit.
-            Err(error) => return matches!(error, Errno::MFILE | Errno::INVAL),
-        }
-    }
-    false
 }
 
 /// How many connections each server of the admin API may hold open.

@@ -76,11 +76,6 @@ pub trait Platform: Send + Sync + 'static {
         None
     }
 
-    /// Whether the process can open only a few more files. Each segment of a shard is kept open.
-    fn is_short_of_descriptors(&self) -> bool {
-        false
-    }
-
     fn fault_point(&self, _: FaultPoint) {}
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct Shards {
     pub(crate) drops: Drops,
     /// Set while the disk has no room for messages.
     refuses_messages: AtomicBool,
-    /// Set while the disk space or the file descriptors that are left are to be kept for sessions.
+    /// Set while the disk space that is left is to be kept for sessions.
     is_reserved_for_sessions: AtomicBool,
 }
 

@@ -15,7 +15,7 @@ use quorate_wiring::ClusterHandle;
 use crate::live_config::LiveConfig;
 use crate::process::{admin_connection_limit, open_file_limit};
 
-/// The limit can be changed from outside, and the size of the message log in the configuration.
+/// The limit can be changed from outside, and the cluster decides the number of shards.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The standard streams, runtimes, the transport, discovery, the metadata store, snapshots and
@@ -23,13 +23,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FIXED_RESERVE: u64 = 64;
 /// An event loop's poller, a second handle to it, and its waker, with one to spare.
 const PER_THREAD: u64 = 4;
-/// A segment file of the message log is open once for reading and once for writing.
-const PER_SEGMENT: u64 = 2;
-const SEGMENT_BYTES: u64 = 64 << 20;
-/// A shard's first segments are smaller, and it has a few other files.
-const EXTRA_SEGMENTS_PER_SHARD: u64 = 20;
-/// The least growth of the object shard that is provided for, once a stream or queue exists.
-const OBJECT_HEADROOM_BYTES: u64 = 2 << 30;
+/// A shard has up to 9 files of its own: its writer, watermark, cached readers and new files. Each
+/// read in progress can hold another: 10 for clients and retention, and about one for each follower.
+const PER_SHARD: u64 = 24;
 
 /// How many descriptors client connections may use at present.
 pub(super) fn for_clients(config: &Config, cluster: &ClusterHandle) -> usize {
@@ -49,8 +45,8 @@ pub(super) fn warn_if_limit_is_too_low(config: &Config, cluster: &ClusterHandle)
         tracing::warn!(
             limit,
             reserve,
-            "the limit on open files is too low for the node's reserve, so a core stops once its \
-             message log has grown; raise it with `ulimit -n` or LimitNOFILE"
+            "the limit on open files is too low for the node's reserve, so a core can stop \
+             under load; raise it with `ulimit -n` or LimitNOFILE"
         );
     }
 }
@@ -92,28 +88,7 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
         reserve += u64::from(config.auth_http.max_requests);
     }
     if config.node.roles.is_core() {
-        // Appends wait before the log is this large.
-        let log_bytes = config.sessions.max_log_bytes.bytes().saturating_mul(2);
-        let log_bytes = log_bytes.saturating_add(object_bytes(cluster));
-        let segments = log_bytes / SEGMENT_BYTES + EXTRA_SEGMENTS_PER_SHARD * u64::from(shards);
-        reserve += PER_SEGMENT * segments;
+        reserve += PER_SHARD * u64::from(shards);
     }
     reserve
-}
-
-/// The size of the object shard to provide for. It follows the actual size, because the limits of
-/// many idle objects would leave no descriptors for clients.
-fn object_bytes(cluster: &ClusterHandle) -> u64 {
-    let ClusterHandle::Core(core) = cluster else {
-        return 0;
-    };
-    let shards = core.shards();
-    let shard = shards.iter().find(|shard| shard.stores_objects);
-    let mut bytes = shard.map_or(0, |shard| 2 * shard.bytes);
-    cluster.view(|view| {
-        if !view.catalog().is_empty() {
-            bytes += OBJECT_HEADROOM_BYTES;
-        }
-    });
-    bytes
 }

@@ -211,6 +211,53 @@ fn reads_are_correct_during_segment_reuse() {
     });
 }
 
+/// The files in `directory` that this process has open, once for each descriptor.
+#[cfg(target_os = "linux")]
+fn open_files(directory: &Path) -> Vec<PathBuf> {
+    let directory = directory.canonicalize().unwrap();
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let files = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok());
+    files.filter(|file| file.starts_with(&directory)).collect()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn open_files_do_not_grow_with_the_log() {
+    const SEGMENTS: u64 = 30;
+    const MAX_OPEN_FILES: usize = 8;
+    let directory = tempfile::tempdir().unwrap();
+    let read_and_check = |engine: &SegmentEngine| {
+        assert_eq!(contents(engine).len() as u64, SEGMENTS);
+        let count = open_files(directory.path()).len();
+        assert!(count <= MAX_OPEN_FILES, "{count} files are open");
+    };
+    let engine = open(directory.path());
+    for index in 0..SEGMENTS {
+        engine.write(vec![put(Tree::Log, index, 20_000)]).unwrap();
+    }
+    engine.sync().unwrap();
+    read_and_check(&engine);
+    drop(engine);
+    let engine = open(directory.path());
+    read_and_check(&engine);
+
+    // A deleted file that stayed open would keep its disk space.
+    let removals = (0..SEGMENTS).map(|index| remove(Tree::Log, index));
+    engine.write(removals.collect()).unwrap();
+    engine.sync().unwrap();
+    let files = open_files(directory.path());
+    assert!(files.iter().all(|file| file.exists()), "{files:?}");
+}
+
+#[test]
+fn segment_that_disappears_under_a_running_engine_is_damage() {
+    let directory = populated_directory();
+    let engine = open(directory.path());
+    std::fs::remove_file(&data_files(directory.path())[0]).unwrap();
+    let error = engine.get(Tree::Log, &0_u64.to_be_bytes()).unwrap_err();
+    assert!(error.is_damage(), "{error}");
+}
+
 /// Creates an engine directory with 40 frames (one per sync) spread over several segments.
 fn populated_directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();

@@ -50,8 +50,7 @@ pub(crate) async fn monitor(
             8
         };
         let is_short_of_space = free_bytes < (min_free_bytes / 4).saturating_mul(quarters);
-        // Free space is of no use without descriptors for further segments.
-        shards.set_reserved_for_sessions(is_short_of_space || platform.is_short_of_descriptors());
+        shards.set_reserved_for_sessions(is_short_of_space);
         let is_exhausted = free_bytes < min_free_bytes / 2;
         let refuses = is_exhausted || is_low && !is_needed(&peers, &shards).await;
         shards.set_refuses_messages(refuses);

@@ -87,9 +87,8 @@ pub(super) fn alarms(node: &LocalNode) -> Vec<Alarm> {
             "no_disk_for_objects",
             Critical,
             "Streams, queues and delayed publishes refuse messages for lack of disk space",
-            "They need twice `sessions.min_free_disk` free on the cores, and spare file \
-             descriptors. Add disk space, raise `ulimit -n`, or lower the limits of the largest \
-             in `quorate stream list` and `quorate queue list`.",
+            "They need twice `sessions.min_free_disk` free on the cores. Add disk space, or lower \
+             the limits of the largest in `quorate stream list` and `quorate queue list`.",
         ));
     }
     alarms.extend(delayed_alarm(catalog.status(ObjectId::DELAYED)));

@@ -10,8 +10,8 @@ use crate::support::mqtt::{expect_numbers, offline_session, publish_numbers, res
 use crate::support::node::Node;
 use crate::support::wait::{wait_for_listener, wait_for_text, wait_until};
 
-/// With the smallest message log, this leaves clients 24 descriptors.
-const OPEN_FILE_LIMIT: usize = 160;
+/// With one session shard, this leaves clients 32 descriptors.
+const OPEN_FILE_LIMIT: usize = 176;
 
 #[test]
 fn connections_cannot_exhaust_the_descriptors_of_a_core() {
@@ -20,7 +20,6 @@ fn connections_cannot_exhaust_the_descriptors_of_a_core() {
         "node.roles=core,replicant",
         "broker.threads=2",
         "sessions.log_shards=1",
-        "sessions.max_log_bytes=64000000",
     ]);
     node.open_file_limit = Some(OPEN_FILE_LIMIT);
     node.listen_mqtt();

@@ -13,6 +13,7 @@
 //! - `state`: the write path and segment reclamation.
 //! - `values`: the read path.
 //! - `frame`, `file`: the on-disk format and block-aligned file I/O.
+//! - `readers`: the few files that are open for reading.
 //! - `index`: the in-memory map from keys to value locations.
 //! - `index_file`: the keys of each full segment, saved for the next startup.
 //! - `replay`: rebuilding the index at startup.
@@ -22,6 +23,7 @@ mod file;
 pub(crate) mod frame;
 pub(crate) mod index;
 pub(crate) mod index_file;
+mod readers;
 mod replay;
 mod spares;
 mod state;

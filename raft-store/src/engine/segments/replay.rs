@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::StoreError;
+use crate::engine::disk::sync_file;
 use crate::engine::segments::SegmentOptions;
 use crate::engine::segments::file::SegmentFile;
 use crate::engine::segments::frame::{
@@ -17,6 +18,7 @@ use crate::engine::segments::frame::{
 };
 use crate::engine::segments::index::ValueLocation;
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite};
+use crate::engine::segments::readers::ReaderCache;
 use crate::engine::segments::spares::{SpareSegments, list_segments};
 use crate::engine::segments::state::{Segment, State};
 use crate::engine::watermark::Watermark;
@@ -27,9 +29,10 @@ const READ_BYTES: usize = 1 << 20;
 /// Recovers the engine state from `directory`, creating the first segment if there is none.
 pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, StoreError> {
     let paths = list_segments(directory)?;
+    let readers = Arc::default();
     // Validate all segment headers first, so that a store with an invalid or newer header is
     // rejected before any file is changed.
-    let files = paths.iter().map(|path| open_segment(path));
+    let files = paths.iter().map(|path| open_segment(path, &readers));
     let files = files.collect::<Result<Vec<_>, _>>()?;
     // The watermark is created before the first segment. If segments exist without a watermark, it
     // has been lost, and `Watermark::open` fails.
@@ -37,7 +40,8 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         Watermark::create(directory)?;
     }
     let watermark = Watermark::open(directory)?;
-    let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
+    let spares = SpareSegments::open(directory, options)?;
+    let mut state = State::new(spares, watermark, readers);
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
     let first_verified = first_verified(&files, options.verified_bytes);
@@ -97,8 +101,8 @@ fn first_verified(segments: &[Segment], max_bytes: usize) -> usize {
     0
 }
 
-fn open_segment(path: &Path) -> Result<Segment, StoreError> {
-    let file = SegmentFile::open(path)?;
+fn open_segment(path: &Path, readers: &Arc<ReaderCache>) -> Result<Segment, StoreError> {
+    let file = SegmentFile::new(path, readers)?;
     let location = || path.display().to_string();
     let header = SegmentHeader::decode(&file.read(0, BLOCK_BYTES.min(file.size))?);
     match header {
@@ -132,7 +136,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     let file = Arc::clone(&segment.file);
     // If the previous process was killed, some data may be readable but not durable. Sync it before
     // anything relies on it.
-    file.sync()?;
+    sync_file(&file.path)?;
     let mut reader = SegmentReader::new(&file, header.salt);
     state.push_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use crate::StoreError;
 use crate::engine::disk::{io_error, list_directory, remove_file, rename};
 use crate::engine::segments::SegmentOptions;
-use crate::engine::segments::file::SegmentFile;
+use crate::engine::segments::file::{SegmentFile, SegmentWriter};
 use crate::engine::segments::frame::{BLOCK_BYTES, SegmentHeader};
 
 const SPARE_EXTENSION: &str = "spare";
@@ -80,8 +80,8 @@ impl SpareSegments {
         &mut self,
         header: SegmentHeader,
         min_bytes: usize,
-    ) -> Result<SegmentFile, StoreError> {
-        let spare = self.take_spare().map(|path| SegmentFile::open(&path));
+    ) -> Result<SegmentWriter, StoreError> {
+        let spare = self.take_spare().map(|path| SegmentWriter::open(&path));
         let spare = spare.transpose()?;
         let spare = match spare {
             Some(spare) if spare.size >= min_bytes => spare,
@@ -93,13 +93,13 @@ impl SpareSegments {
                 // On a nearly full disk, fall back to the minimum size.
                 create_zeroed(&path, self.next_size.max(min_bytes))
                     .or_else(|_| create_zeroed(&path, min_bytes))?;
-                SegmentFile::open(&path)?
+                SegmentWriter::open(&path)?
             }
         };
         spare.write(0, &header.encode())?;
         let path = self.directory.join(segment_file_name(header.number));
         rename(&spare.path, &path)?;
-        SegmentFile::open(&path)
+        SegmentWriter::open(&path)
     }
 
     /// Keeps an obsolete segment as the spare file. Deletes it instead if it is too small, if there
@@ -109,7 +109,7 @@ impl SpareSegments {
         let file = match Arc::try_unwrap(file) {
             Ok(file) if !has_spare && file.size >= self.next_size => file,
             Ok(file) => return remove_file(&file.path),
-            Err(file) => return remove_file(&file.path),
+            Err(file) => return file.delete(),
         };
         let path = self.next_spare_path();
         // Rename it first, so that recovery cannot mistake it for a segment once it is overwritten.

@@ -10,10 +10,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::engine::segments::file::SegmentFile;
+use crate::engine::segments::file::{SegmentFile, SegmentWriter};
 use crate::engine::segments::frame::{BLOCK_BYTES, Frame, SegmentHeader, round_up_to_block};
 use crate::engine::segments::index::{Index, Key, ValueLocation};
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite, Seal};
+use crate::engine::segments::readers::ReaderCache;
 use crate::engine::segments::spares::SpareSegments;
 use crate::engine::segments::values::ValueRef;
 use crate::engine::watermark::Watermark;
@@ -29,6 +30,9 @@ const RECLAIM_LIVE_DIVISOR: usize = 4;
 pub(crate) struct State {
     /// Oldest first, and numbered consecutively. Never empty once the engine is open.
     segments: VecDeque<Segment>,
+    /// Writes the newest segment. `None` only during replay.
+    writer: Option<SegmentWriter>,
+    readers: Arc<ReaderCache>,
     index: Index,
     /// The writes in the newest segment and the pending frame, for the segment's index file.
     newest_writes: Vec<IndexedWrite>,
@@ -98,9 +102,15 @@ impl Segment {
 
 impl State {
     /// Creates a state without segments, to be filled by replaying the segment files.
-    pub(crate) fn new(spares: SpareSegments, watermark: Watermark) -> Self {
+    pub(crate) fn new(
+        spares: SpareSegments,
+        watermark: Watermark,
+        readers: Arc<ReaderCache>,
+    ) -> Self {
         Self {
             segments: VecDeque::new(),
+            writer: None,
+            readers,
             index: Index::default(),
             newest_writes: Vec::new(),
             frame: Frame::new(),
@@ -153,11 +163,11 @@ impl State {
     /// Completes startup. Creates the first segment if there is none; otherwise starts
     /// preallocating the next file if the newest segment is more than half full.
     pub(crate) fn prepare_for_writes(&mut self) -> Result<(), StoreError> {
-        if self.segments.is_empty() {
-            self.add_segment(0)
-        } else {
-            self.preallocate_if_half_full()
-        }
+        let Some(newest) = self.newest() else {
+            return self.add_segment(0);
+        };
+        self.writer = Some(SegmentWriter::open(&newest.file.path)?);
+        self.preallocate_if_half_full()
     }
 
     /// Applies a write in the newest segment to the index and the live counts. Writes nothing to
@@ -251,11 +261,11 @@ impl State {
         if self.frame.is_empty() {
             return Ok(());
         }
-        let Some(newest) = self.segments.back() else {
+        let (Some(newest), Some(writer)) = (self.segments.back(), &self.writer) else {
             panic!("there is no segment to write the pending frame to");
         };
         let encoded = self.frame.finish(self.next_frame, newest.header.salt);
-        newest.file.write(self.write_offset, encoded)?;
+        writer.write(self.write_offset, encoded)?;
         self.write_offset += encoded.len();
         self.next_frame += 1;
         self.frame.clear();
@@ -290,7 +300,8 @@ impl State {
         };
         // The first block holds the segment header.
         let min_bytes = BLOCK_BYTES + round_up_to_block(length);
-        let file = self.spares.create_segment(header, min_bytes)?;
+        let writer = self.spares.create_segment(header, min_bytes)?;
+        let file = SegmentFile::new(&writer.path, &self.readers)?;
         let writes = self.take_newest_writes();
         if let Some(sealed) = self.newest() {
             assert!(
@@ -301,6 +312,7 @@ impl State {
             IndexFile { seal, writes }.store(&sealed.file.path);
         }
         self.push_segment(Segment::new(header, file));
+        self.writer = Some(writer);
         self.write_offset = BLOCK_BYTES;
         Ok(())
     }
