@@ -119,8 +119,8 @@ struct Collector {
     surveyed_bytes: u64,
     next_survey: Option<Instant>,
     next_publisher_scan: Option<Instant>,
-    /// The ended sessions that the latest scan found. Their epochs are removed before the next.
-    /// Each is a row of the shard's state, which therefore bounds this list.
+    /// The ended sessions that the latest scan found. Their epochs are removed before the next
+    /// scan. Each is a row of the shard's state, which therefore bounds this list.
     ended_publishers: Vec<SessionId>,
     failures: FailureStreak,
 }

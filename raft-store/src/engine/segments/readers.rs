@@ -25,7 +25,7 @@ struct CachedFile {
 }
 
 impl ReaderCache {
-    /// Calls for one `path` must not overlap.
+    /// Calls for one `path` must not overlap, which the lock on `SegmentFile::pinned` ensures.
     pub(crate) fn get_or_open(&self, path: &Path) -> io::Result<Arc<File>> {
         let cached = match self.take(path) {
             Some(cached) => cached,

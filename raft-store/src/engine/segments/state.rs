@@ -261,8 +261,11 @@ impl State {
         if self.frame.is_empty() {
             return Ok(());
         }
-        let (Some(newest), Some(writer)) = (self.segments.back(), &self.writer) else {
+        let Some(newest) = self.segments.back() else {
             panic!("there is no segment to write the pending frame to");
+        };
+        let Some(writer) = &self.writer else {
+            panic!("the newest segment has no writer");
         };
         let encoded = self.frame.finish(self.next_frame, newest.header.salt);
         writer.write(self.write_offset, encoded)?;
