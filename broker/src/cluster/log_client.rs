@@ -18,7 +18,9 @@ use quorate_model::session::Cursor;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::control_plane::{ControlPlane, Unavailable};
-use crate::internode::message_log::{FetchOutcome, LogWaiter, LogWaiters, LogWriter, Tail};
+use crate::internode::message_log::{
+    FetchOutcome, LogWaiter, LogWaiters, LogWriter, Tail, record_id_outcomes,
+};
 use crate::state::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::util::Clock;
 use crate::util::ids::ReactorNumber;
@@ -212,7 +214,8 @@ impl LogClient {
             Err(_) => false,
         };
         let log_shard = self.shard(shard);
-        if is_written {
+        if is_written && let Ok(replies) = &outcome {
+            record_id_outcomes(&mut waiters, replies);
             log_shard.completed_writes.fetch_add(1, Ordering::Relaxed);
         } else {
             bytes += log_shard.writer.discard_messages(&mut waiters);

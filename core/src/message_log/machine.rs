@@ -257,6 +257,7 @@ impl ShardMachine {
                 ShardCommand::Trim { .. } => has_removed_messages = true,
                 ShardCommand::Object(..)
                 | ShardCommand::ReleaseIds { .. }
+                | ShardCommand::LookUpId { .. }
                 | ShardCommand::MarkCounted { .. } => {}
             }
         }

@@ -139,7 +139,7 @@ impl LogServer {
         };
         if !from.is_none_or(is_allowed) {
             let detail = String::from(
-                "a node may only append messages and release packet IDs, under its own ID",
+                "a node may only append messages, and release or look up IDs, under its own ID",
             );
             return Err(FeedRefusal::NotAllowed { detail });
         }
@@ -544,7 +544,9 @@ impl LogCores for LogServer {
 const fn may_replicant_propose(command: &ShardCommand) -> bool {
     matches!(
         command,
-        ShardCommand::Append { .. } | ShardCommand::ReleaseIds { .. }
+        ShardCommand::Append { .. }
+            | ShardCommand::ReleaseIds { .. }
+            | ShardCommand::LookUpId { .. }
     )
 }
 

@@ -39,6 +39,9 @@ pub enum ShardCommand {
     MarkCounted { through: Revision },
     /// Changes which messages a stream or queue holds.
     Object(ObjectId, Box<ObjectCommand>),
+    /// Asks whether the shard has stored the QoS 2 message with this ID. It also records the ID's
+    /// epoch, so that no former owner's append can change the answer.
+    LookUpId { id: PublishId },
 }
 
 const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);
@@ -59,6 +62,10 @@ pub enum ShardReply {
     Resolved {
         count: u32,
         next: Offset,
+    },
+    /// The reply to `LookUpId`.
+    LookedUp {
+        is_stored: bool,
     },
 }
 

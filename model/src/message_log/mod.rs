@@ -8,6 +8,7 @@
 //! ```text
 //! Batch -> apply: deduplicate request -> Append:     assign offsets, mark duplicates
 //!                                     -> ReleaseIds: allow QoS 2 packet IDs to be reused
+//!                                     -> LookUpId:   report whether one is in use
 //!                                     -> Trim:       allow the Raft log to be purged
 //!                                     -> Compact:    move old messages out of its way
 //! ```

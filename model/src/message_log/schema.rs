@@ -39,6 +39,10 @@ impl Schema for ShardRequests {
                     hasher.write_u64(u64::from(*count));
                     hasher.write_u64(next.get());
                 }
+                ShardReply::LookedUp { is_stored } => {
+                    hasher.write_u64(4);
+                    hasher.write_u64(u64::from(*is_stored));
+                }
                 ShardReply::Done => hasher.write_u64(0),
                 ShardReply::Appended { end } => {
                     hasher.write_u64(1);

@@ -204,6 +204,11 @@ impl ShardState {
                 }
                 ShardReply::Done
             }
+            ShardCommand::LookUpId { id } => {
+                self.accept_epoch(*id);
+                let is_stored = self.unreleased.get(&id.unreleased).is_some();
+                ShardReply::LookedUp { is_stored }
+            }
             ShardCommand::Trim {
                 before,
                 removed_nodes,

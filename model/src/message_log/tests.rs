@@ -122,6 +122,26 @@ fn commands_from_former_owner_are_ignored() {
 }
 
 #[test]
+fn lookup_keeps_a_stored_id_and_excludes_a_late_append() {
+    let mut state = ShardState::default();
+    let append_as_former_owner = |packet_id| {
+        let id = publish_id_at_epoch(1, packet_id);
+        vec![append_with_ids(&[Some(id)])]
+    };
+    send(&mut state, 1, 1, append_as_former_owner(5));
+    let lookups = [5, 6].map(|packet_id| ShardCommand::LookUpId {
+        id: publish_id_at_epoch(2, packet_id),
+    });
+    let applied = send(&mut state, 2, 1, lookups.to_vec());
+    let replies = [true, false].map(|is_stored| ShardReply::LookedUp { is_stored });
+    assert_eq!(applied.outcomes, [Ok(replies.to_vec())]);
+
+    let late = send(&mut state, 1, 2, append_as_former_owner(6));
+    assert_eq!(discarded(&late), [1]);
+    assert_eq!(state.unreleased_count(), 1);
+}
+
+#[test]
 fn retried_and_stale_requests_have_no_effect() {
     let mut state = ShardState::default();
     let first = request(origin(1, 1), 1, vec![append(&[0, 0])]);

@@ -457,6 +457,7 @@ fn shard_batch() -> Batch<ShardCommand> {
         ShardCommand::MarkCounted {
             through: view_revision,
         },
+        ShardCommand::LookUpId { id: id(1) },
     ];
     Batch {
         time,

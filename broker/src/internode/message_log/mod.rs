@@ -14,4 +14,6 @@ mod writer;
 pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue, MergedReads};
 pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
 pub(crate) use tail::{FetchOutcome, Tail, TailBatch};
-pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};
+pub(crate) use writer::{
+    IdOperation, IdOutcome, IdWaiter, LogWaiter, LogWaiters, LogWriter, record_id_outcomes,
+};

@@ -5,16 +5,19 @@
 //! cannot publish more before its acknowledgement. All nodes tick at the same time, so that their
 //! batches share one Raft entry. See `docs/design/durable-delivery.md`.
 //!
-//! A write either appends a message or *releases* the ID by which the log deduplicates a QoS 2
-//! publish, after a PUBREL or an error PUBREC. The ID carries the session's epoch. Once the log has
-//! seen an epoch, it ignores that session's writes with an older one.
+//! A write appends a message, or concerns the ID by which the log deduplicates a QoS 2 publish: it
+//! *releases* that ID before a PUBCOMP or an error PUBREC, or *looks it up*. The ID carries the
+//! session's epoch. Once the log has seen an epoch, it ignores that session's writes with an older
+//! one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
-use quorate_model::message_log::{MessageWriter, PublishId, ShardCommand, StoredMessage, Urgency};
+use quorate_model::message_log::{
+    MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage, Urgency,
+};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::AckToken;
 
@@ -26,11 +29,12 @@ use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
 /// The size limit of one batch, unless a single message is larger.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
 const MAX_APPEND_COMMANDS: usize = 1_024;
+const MAX_LOOKUP_COMMANDS: usize = 1_024;
 /// Once this much is queued, clients that publish to the shard are paused.
 const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
-/// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
-const RELEASE_BYTES: usize = 64;
+/// How much one release or lookup counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
+const ID_BYTES: usize = 64;
 
 /// The ticks are the multiples of this in cluster time.
 const TICK_MS: u64 = 10;
@@ -47,13 +51,11 @@ const MAX_LINGERING_BYTES: usize = 256 * 1024;
 pub(crate) enum LogWaiter {
     /// A publish that waits for its PUBACK or PUBREC.
     Message(PendingAckId),
-    /// A PUBREL that waits for its PUBCOMP, or a refused publish for its error PUBREC.
-    Release {
-        session: SessionHandle,
-        ack_token: AckToken,
-        refusal: Option<ReasonCode>,
-        /// Set if the response waits for releases in two shards. Both waiters have the same value.
-        pair: Option<u32>,
+    /// A QoS 2 exchange that waits for an operation on its packet ID.
+    Id {
+        waiter: IdWaiter,
+        /// `Failed` until `record_id_outcomes` is called.
+        outcome: IdOutcome,
     },
 }
 
@@ -63,7 +65,51 @@ impl LogWaiter {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IdWaiter {
+    pub(crate) session: SessionHandle,
+    pub(crate) ack_token: AckToken,
+    pub(crate) operation: IdOperation,
+    /// Set if the response waits for two shards. Both waiters have the same value.
+    pub(crate) pair: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IdOperation {
+    /// Precedes a PUBCOMP, or the error PUBREC for `refusal`.
+    Release { refusal: Option<ReasonCode> },
+    /// Decides whether a retransmission is acknowledged in spite of `refusal`.
+    Lookup { refusal: ReasonCode },
+}
+
+/// The outcome of an `IdOperation`. That of a pair is the lesser of its two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IdOutcome {
+    /// The operation may or may not be in the log.
+    Failed,
+    NotFound,
+    /// The ID was released, or found.
+    Succeeded,
+}
+
 pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
+
+/// Call this for a batch that has been written. Its lookups and their replies are in the same order.
+pub(crate) fn record_id_outcomes(waiters: &mut LogWaiters, replies: &[ShardReply]) {
+    let mut lookups = replies.iter().filter_map(|reply| match reply {
+        ShardReply::LookedUp { is_stored: true } => Some(IdOutcome::Succeeded),
+        ShardReply::LookedUp { is_stored: false } => Some(IdOutcome::NotFound),
+        _ => None,
+    });
+    for (_, waiter) in waiters {
+        if let LogWaiter::Id { waiter, outcome } = waiter {
+            *outcome = match waiter.operation {
+                IdOperation::Release { .. } => IdOutcome::Succeeded,
+                IdOperation::Lookup { .. } => lookups.next().unwrap_or(IdOutcome::Failed),
+            };
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct LogWriter {
@@ -86,13 +132,14 @@ struct Queue {
     refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
 }
 
-/// The appends and releases that are written in one request.
+/// The appends, releases and lookups that are written in one request.
 #[derive(Debug, Default)]
 pub(crate) struct LogBatch {
     released_ids: Vec<PublishId>,
+    looked_up_ids: Vec<PublishId>,
     /// The messages to append, already encoded, in groups that were routed at one revision.
     messages: Vec<(Revision, MessageWriter)>,
-    /// The total size of the messages, plus `RELEASE_BYTES` per release.
+    /// The total size of the messages, plus `ID_BYTES` per release or lookup.
     pub(crate) bytes: usize,
     /// Nothing more may be added, because the batch has enough commands, or the next message could
     /// conflict with a release in it.
@@ -154,14 +201,38 @@ impl LogWriter {
         waiter: (ReactorNumber, LogWaiter),
         urgency: Urgency,
     ) -> bool {
+        self.add_id_operation(waiter, urgency, |batch| {
+            batch.released_ids.push(id);
+            batch.release_epochs.insert(id.unreleased.session, id.epoch);
+        })
+    }
+
+    /// Queues the lookup of a packet ID. Returns whether the client should be paused.
+    pub(crate) fn look_up(
+        &self,
+        id: PublishId,
+        waiter: (ReactorNumber, LogWaiter),
+        urgency: Urgency,
+    ) -> bool {
+        self.add_id_operation(waiter, urgency, |batch| {
+            batch.looked_up_ids.push(id);
+            batch.is_closed |= batch.looked_up_ids.len() >= MAX_LOOKUP_COMMANDS;
+        })
+    }
+
+    fn add_id_operation(
+        &self,
+        waiter: (ReactorNumber, LogWaiter),
+        urgency: Urgency,
+        add_to: impl FnOnce(&mut LogBatch),
+    ) -> bool {
         let mut queue = self.queue.lock();
-        let batch = queue.batch_with_capacity(RELEASE_BYTES);
-        batch.released_ids.push(id);
-        batch.release_epochs.insert(id.unreleased.session, id.epoch);
-        batch.bytes += RELEASE_BYTES;
+        let batch = queue.batch_with_capacity(ID_BYTES);
+        add_to(batch);
+        batch.bytes += ID_BYTES;
         batch.waiters.push(waiter);
         batch.is_urgent |= !self.may_linger(batch, urgency);
-        queue.bytes += RELEASE_BYTES;
+        queue.bytes += ID_BYTES;
         queue.is_full()
     }
 
@@ -233,16 +304,18 @@ impl LogWriter {
     /// Discards the queued messages after a failed write, and adds their waiters to those of that
     /// write. Writing them would put them ahead of the retransmissions of the failed ones. For the
     /// same reason, each reactor with a failed message is refused until it calls `resume`. Releases
-    /// are kept. Returns the size of the messages, which the caller must add to that of the batch.
+    /// and lookups are kept. Returns the size of the messages, which the caller must add to that of
+    /// the batch.
     pub(crate) fn discard_messages(&self, waiters: &mut LogWaiters) -> usize {
         let mut bytes = 0;
         let mut queue = self.queue.lock();
         for batch in &mut queue.batches {
             self.remove_from_load(batch);
             batch.messages.clear();
-            let release_bytes = batch.released_ids.len() * RELEASE_BYTES;
-            bytes += batch.bytes - release_bytes;
-            batch.bytes = release_bytes;
+            let id_count = batch.released_ids.len() + batch.looked_up_ids.len();
+            let kept_bytes = id_count * ID_BYTES;
+            bytes += batch.bytes - kept_bytes;
+            batch.bytes = kept_bytes;
             waiters.extend(
                 batch
                     .waiters
@@ -329,8 +402,9 @@ impl LogBatch {
         self.is_closed |= self.messages.len() >= MAX_APPEND_COMMANDS;
     }
 
-    /// Converts the batch into commands for the shard. Releases go last: if a release with a newer
-    /// epoch were applied first, the log would ignore the session's messages with an older epoch.
+    /// Converts the batch into commands for the shard: messages, releases, and then lookups. In any
+    /// other order, a command with a newer epoch could make the log ignore the session's earlier
+    /// ones.
     pub(crate) fn into_commands(self) -> Vec<ShardCommand> {
         let mut commands = Vec::new();
         for (view_revision, messages) in self.messages {
@@ -342,6 +416,9 @@ impl LogBatch {
         if !self.released_ids.is_empty() {
             let ids = self.released_ids;
             commands.push(ShardCommand::ReleaseIds { ids });
+        }
+        for id in self.looked_up_ids {
+            commands.push(ShardCommand::LookUpId { id });
         }
         commands
     }
@@ -516,7 +593,7 @@ mod tests {
         writer.finish_write(failed.bytes + bytes);
         // The release has a message's waiter here, because only a session can create its own kind.
         assert!(waiters.len() == 3 && !writer.is_congested(reactor));
-        assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
+        assert_eq!(writer.queue.lock().bytes, ID_BYTES);
         let commands = start_write(&writer, 0).unwrap().into_commands();
         assert!(matches!(commands[..], [ShardCommand::ReleaseIds { .. }]));
     }

@@ -10,7 +10,8 @@
 //!
 //! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
 //! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
-//! IDs carry the session's epoch, and the log ignores entries with an outdated one.
+//! IDs carry the session's epoch, and the log ignores entries with an outdated one. A *lookup*
+//! entry asks whether an ID is unreleased.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -28,7 +29,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 
-use crate::internode::message_log::LogWaiter;
+use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter};
 use crate::internode::proposals::AppendSlot;
 use crate::messaging::forwarding::Forwarder;
 use crate::shared::Shared;
@@ -92,9 +93,9 @@ pub(crate) struct Appender {
     queues: Vec<AppendQueue>,
     /// The addressees of the wills that are being written.
     will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
-    /// The pairs of releases of which one has had its result, and whether that one was written.
-    half_released: BTreeMap<u32, bool>,
-    last_release_pair: u32,
+    /// The pairs of `IdWaiter`s of which only one has had its outcome.
+    half_finished: BTreeMap<u32, IdOutcome>,
+    last_pair: u32,
 }
 
 /// One shard's entries that wait, in order, behind a message whose retain command is in flight.
@@ -122,14 +123,10 @@ enum LogEntry {
         filters: LoggedForBuf,
         append: Append,
     },
-    Release {
-        id: PublishId,
-        waiter: LogWaiter,
-    },
+    /// A release or a lookup.
+    Id { id: PublishId, waiter: IdWaiter },
     /// A message that has failed. It stays queued so that the sequence numbers remain valid.
-    Discarded {
-        message_bytes: usize,
-    },
+    Discarded { message_bytes: usize },
 }
 
 impl LogEntry {
@@ -148,7 +145,7 @@ impl LogEntry {
                 filters,
                 append,
             } => topic.len() + filters.get().as_str().len() + append.record.len(),
-            Self::Release { .. } => 0,
+            Self::Id { .. } => 0,
             Self::Discarded { message_bytes } => *message_bytes,
         }
     }
@@ -220,17 +217,21 @@ impl Appender {
         self.will_addressees.remove(&ack_id).unwrap_or_default()
     }
 
-    /// Records the result of one release. Returns whether all of its `pair` have been written, or
-    /// `None` while the other's result is outstanding.
-    pub(crate) fn finish_release(&mut self, pair: Option<u32>, is_written: bool) -> Option<bool> {
+    /// Records the outcome of one release or lookup. Returns that of its `pair`, or `None` while the
+    /// other's is outstanding.
+    pub(crate) fn join_outcomes(
+        &mut self,
+        pair: Option<u32>,
+        outcome: IdOutcome,
+    ) -> Option<IdOutcome> {
         let Some(pair) = pair else {
-            return Some(is_written);
+            return Some(outcome);
         };
-        let Some(is_other_written) = self.half_released.remove(&pair) else {
-            self.half_released.insert(pair, is_written);
+        let Some(other) = self.half_finished.remove(&pair) else {
+            self.half_finished.insert(pair, outcome);
             return None;
         };
-        Some(is_written && is_other_written)
+        Some(outcome.min(other))
     }
 
     /// Queues a retained message until its retain command has completed. A session whose
@@ -312,7 +313,7 @@ impl AppendHandler<'_> {
     }
 
     /// The shard that holds a client's messages, or `None` if there is no log yet.
-    fn shard(&self, client: Option<ClientHash>) -> Option<u8> {
+    pub(crate) fn shard(&self, client: Option<ClientHash>) -> Option<u8> {
         let shard_count = self.shared.log.shards().len() as u64;
         let shard = client
             .map_or(0, |client| client.0)
@@ -524,8 +525,8 @@ impl AppendHandler<'_> {
                         self.write_message(&topic, routes.logged_for(), &append);
                     }
                 }
-                LogEntry::Release { id, waiter } => {
-                    self.write_release(slot.shard, id, waiter);
+                LogEntry::Id { id, waiter } => {
+                    self.write_id_operation(slot.shard, id, waiter);
                 }
                 LogEntry::Discarded { .. } => {}
             }
@@ -546,7 +547,7 @@ impl AppendHandler<'_> {
     }
 
     /// Completes a PUBREL, first releasing the log's deduplication entry if there may be one.
-    /// `reason` is the session's result of looking up the packet ID.
+    /// `reason` says whether the session knew the packet ID.
     pub(crate) fn release(&mut self, session: SessionKey, ack_token: AckToken, reason: ReasonCode) {
         // The log may hold an ID that the session does not know, if another node handled the
         // PUBLISH.
@@ -568,67 +569,99 @@ impl AppendHandler<'_> {
         ack_token: AckToken,
         refusal: Option<ReasonCode>,
     ) -> bool {
-        let releases = self.take_unreleased(session, ack_token.packet_id());
-        if releases.is_empty() {
+        let shards = self.shards_of(session);
+        let Some(persistent) = &mut self.sessions[session].persistent else {
+            return false;
+        };
+        let marked =
+            shards.filter(|shard| persistent.take_unreleased(ack_token.packet_id(), *shard));
+        let marked: Vec<u8> = marked.collect();
+        self.start_id_operation(
+            session,
+            ack_token,
+            IdOperation::Release { refusal },
+            &marked,
+        )
+    }
+
+    /// Asks whether all of `shards` hold the packet ID. Returns false if there are none, or if one
+    /// of them cannot hold it.
+    pub(crate) fn start_lookup(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        refusal: ReasonCode,
+        shards: &[u8],
+    ) -> bool {
+        let Some(persistent) = &self.sessions[session].persistent else {
+            return false;
+        };
+        let may_hold = |shard: &u8| persistent.is_marked_unreleased(ack_token.packet_id(), *shard);
+        if !shards.iter().all(may_hold) {
             return false;
         }
+        self.start_id_operation(session, ack_token, IdOperation::Lookup { refusal }, shards)
+    }
+
+    /// Returns whether there is an outcome to wait for.
+    fn start_id_operation(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        operation: IdOperation,
+        shards: &[u8],
+    ) -> bool {
+        assert!(
+            shards.len() <= 2,
+            "a client publishes to at most two shards"
+        );
+        let Some(id) = self.publish_id(session, ack_token.packet_id()) else {
+            return false;
+        };
         let mut pair = None;
-        if releases.len() > 1 {
-            self.appender.last_release_pair = self.appender.last_release_pair.wrapping_add(1);
-            pair = Some(self.appender.last_release_pair);
+        if shards.len() == 2 {
+            self.appender.last_pair = self.appender.last_pair.wrapping_add(1);
+            pair = Some(self.appender.last_pair);
         }
-        let waiter = LogWaiter::Release {
+        let waiter = IdWaiter {
             session: self.sessions.handle(session),
             ack_token,
-            refusal,
+            operation,
             pair,
         };
-        for (shard, id) in releases {
-            if self.append_release(shard, id, waiter) {
+        for shard in shards {
+            if self.append_id_operation(*shard, id, waiter) {
                 self.sessions
                     .pause_publisher(session, self.connections, self.turn);
             }
         }
-        true
+        !shards.is_empty()
     }
 
-    /// Returns each shard that may hold the packet ID, with the ID to release.
-    fn take_unreleased(
-        &mut self,
-        session: SessionKey,
-        packet_id: PacketId,
-    ) -> Vec<(u8, PublishId)> {
-        let shards = self.shards_of(session);
-        let Some(id) = self.publish_id(session, packet_id) else {
-            return Vec::new();
-        };
-        let Some(persistent) = &mut self.sessions[session].persistent else {
-            return Vec::new();
-        };
-        let marked = shards.filter(|shard| persistent.take_unreleased(packet_id, *shard));
-        marked.map(|shard| (shard, id)).collect()
-    }
-
-    /// Appends a release behind any queued entries. Returns whether the client should be paused.
-    fn append_release(&mut self, shard: u8, id: PublishId, waiter: LogWaiter) -> bool {
+    /// Appends the operation behind any queued entries. Returns whether the client should be paused.
+    fn append_id_operation(&mut self, shard: u8, id: PublishId, waiter: IdWaiter) -> bool {
         let queue = self.appender.queue(shard);
         if queue.entries.is_empty() {
-            return self.write_release(shard, id, waiter);
+            return self.write_id_operation(shard, id, waiter);
         }
-        queue.push(LogEntry::Release { id, waiter }, true);
+        queue.push(LogEntry::Id { id, waiter }, true);
         queue.is_full()
     }
 
-    /// Passes the release to the shard's writer. Returns whether the client should be paused.
-    fn write_release(&self, shard: u8, id: PublishId, waiter: LogWaiter) -> bool {
-        let session = match waiter {
-            LogWaiter::Release { session, .. } => Some(session),
-            LogWaiter::Message(_) => None,
+    /// Passes the operation to the shard's writer. Returns whether the client should be paused.
+    fn write_id_operation(&self, shard: u8, id: PublishId, waiter: IdWaiter) -> bool {
+        let id = self.with_current_epoch(id, Some(waiter.session));
+        let urgency = self.urgency(Some(waiter.session));
+        let reactor = self.turn.reactor();
+        let log_waiter = LogWaiter::Id {
+            waiter,
+            outcome: IdOutcome::Failed,
         };
-        let id = self.with_current_epoch(id, session);
-        let waiter = (self.turn.reactor(), waiter);
-        let shard = self.shared.log.shard(shard);
-        shard.writer.release(id, waiter, self.urgency(session))
+        let writer = &self.shared.log.shard(shard).writer;
+        match waiter.operation {
+            IdOperation::Release { .. } => writer.release(id, (reactor, log_waiter), urgency),
+            IdOperation::Lookup { .. } => writer.look_up(id, (reactor, log_waiter), urgency),
+        }
     }
 
     /// Sends the PUBCOMP that waited for a release. If the release may not be in the log,

@@ -15,6 +15,7 @@
 
 mod detached;
 mod objects;
+mod packet_ids;
 mod pending_acks;
 mod plan;
 
@@ -253,7 +254,7 @@ impl PublishHandler<'_> {
         }
         if let Some(publisher) = self.publisher(session, inbound) {
             let input = Input::PublishResult(publisher.ack_token, Err(reason));
-            self.answer(&publisher, input);
+            self.answer(publisher.session, input);
         }
     }
 
@@ -313,8 +314,9 @@ impl PublishHandler<'_> {
         match plan {
             Ok(plan) => self.execute(message, origin, will, &plan, retain, router),
             Err(refusal) => {
+                let shards = self.shards_proving_acceptance(message, origin, &router);
                 drop(router);
-                self.refuse(origin, refusal);
+                self.refuse(origin, refusal, &shards);
             }
         }
     }
@@ -661,7 +663,8 @@ impl PublishHandler<'_> {
         self.turn.propose(command, continuation);
     }
 
-    fn refuse(&mut self, origin: &PublishOrigin, refusal: Refusal) {
+    /// A retransmission is acknowledged instead if there are `shards`, and they all have it.
+    fn refuse(&mut self, origin: &PublishOrigin, refusal: Refusal, shards: &[u8]) {
         if refusal == Refusal::OverRetainedQuota {
             self.count_not_retained();
         }
@@ -672,13 +675,19 @@ impl PublishHandler<'_> {
             | Refusal::ObjectFull
             | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
         };
+        if let Some(publisher) = &origin.publisher {
+            let is_looking_up = self.start_lookup(publisher, reason, shards);
+            if is_looking_up {
+                return;
+            }
+        }
         match (&origin.publisher, origin.detached_ack) {
             (Some(publisher), _) if origin.is_delivered => {
                 let input = Input::DeliveredNotStored(publisher.ack_token, reason);
-                self.answer(publisher, input);
+                self.answer(publisher.session, input);
             }
             (Some(publisher), _) => self.answer(
-                publisher,
+                publisher.session,
                 Input::PublishResult(publisher.ack_token, Err(reason)),
             ),
             (None, Some(ack_id)) if origin.is_request => self.fail_with(ack_id, reason),
@@ -686,7 +695,7 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Handles a PUBREL. `reason` is the session's result of looking up the packet ID.
+    /// Handles a PUBREL. `reason` says whether the session knew the packet ID.
     pub(crate) fn release(&mut self, session: SessionKey, ack_token: AckToken, reason: ReasonCode) {
         self.append_handler().release(session, ack_token, reason);
     }
@@ -748,7 +757,7 @@ impl PublishHandler<'_> {
         match publisher.pending_ack {
             Some(ack_id) => self.fail_with(ack_id, reason),
             None => self.answer(
-                &publisher,
+                publisher.session,
                 Input::DeliveredNotStored(publisher.ack_token, reason),
             ),
         }
@@ -794,30 +803,7 @@ impl PublishHandler<'_> {
         match waiter {
             LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id),
             LogWaiter::Message(ack_id) => self.fail(ack_id),
-            LogWaiter::Release {
-                session,
-                ack_token,
-                refusal,
-                pair,
-            } => {
-                let Some(is_written) = self.appender.finish_release(pair, is_written) else {
-                    return;
-                };
-                match refusal {
-                    None => self
-                        .append_handler()
-                        .on_release_written(session, ack_token, is_written),
-                    Some(reason) => {
-                        // Unless the ID is free, the client must retransmit the message.
-                        let reason = if is_written {
-                            reason
-                        } else {
-                            ReasonCode::ServerBusy
-                        };
-                        self.send_result(session, Input::PublishResult(ack_token, Err(reason)));
-                    }
-                }
-            }
+            LogWaiter::Id { waiter, outcome } => self.on_id_outcome(&waiter, outcome),
         }
     }
 
@@ -838,7 +824,7 @@ impl PublishHandler<'_> {
                 } else {
                     Input::PublishResult(publisher.ack_token, Err(reason))
                 };
-                self.answer(&publisher, input);
+                self.answer(publisher.session, input);
             }
             Some(Waiter::Will(id)) => self.turn.emit(Effect::WillFailed(*id)),
             Some(Waiter::Delayed(lease)) => lease.reject(reason),
@@ -860,13 +846,12 @@ impl PublishHandler<'_> {
             has_subscribers: publisher.is_matched,
         });
         let input = Input::PublishResult(publisher.ack_token, accepted);
-        self.answer(publisher, input);
+        self.answer(publisher.session, input);
     }
 
     /// An error PUBREC waits until no shard holds its packet ID. If this node failed in between, the
     /// shard would discard the client's next message with that ID.
-    fn answer(&mut self, publisher: &Publisher, input: Input<'static>) {
-        let session = publisher.session;
+    fn answer(&mut self, session: SessionHandle, input: Input<'static>) {
         if let Input::PublishResult(token, Err(reason)) | Input::DeliveredNotStored(token, reason) =
             input
             && let Some(entry) = self.sessions.resolve(session)

@@ -289,6 +289,10 @@ impl PersistentSession {
         self.unreleased.insert((packet_id, shard));
     }
 
+    pub(crate) fn is_marked_unreleased(&self, packet_id: PacketId, shard: u8) -> bool {
+        self.unreleased.contains(&(packet_id, shard))
+    }
+
     /// Returns whether the packet ID was marked.
     pub(crate) fn take_unreleased(&mut self, packet_id: PacketId, shard: u8) -> bool {
         self.unreleased.remove(&(packet_id, shard))

@@ -2,6 +2,7 @@
 
 mod delayed;
 mod queues;
+mod retransmissions;
 mod streams;
 
 use quorate_core::Role;

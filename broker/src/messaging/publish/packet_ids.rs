@@ -1,0 +1,114 @@
+//! Completes the QoS 2 exchanges that wait for the log to release or look up a packet ID.
+//!
+//! The log may have stored an earlier transmission of a message that this node would refuse, such as
+//! the one that has filled a queue. A lookup finds that out. See ADR 0091.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{Accepted, Input};
+
+use super::{PublishHandler, PublishOrigin};
+use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter};
+use crate::internode::proposals::Publisher;
+use crate::state::routing::Router;
+
+impl PublishHandler<'_> {
+    /// If all these shards have an earlier transmission of the message, it has gone everywhere that
+    /// it must go. Empty if shards cannot show that.
+    #[cold]
+    pub(super) fn shards_proving_acceptance(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        router: &Router,
+    ) -> Vec<u8> {
+        if !origin.has_dup_flag || !origin.is_persistent || message.meta.qos != QoS::ExactlyOnce {
+            return Vec::new();
+        }
+        let Some(object_shard) = self.shared.log.object_shard() else {
+            return Vec::new();
+        };
+        if origin.due.is_some() {
+            return vec![object_shard];
+        }
+        // A message is appended even if the outcome of its retain command is unknown.
+        if message.meta.retain {
+            return Vec::new();
+        }
+        let mut destinations = self
+            .forwarder
+            .find_destinations(self.shared, router, message);
+        let local = (router, self.delivery.router_cache());
+        let routes = self.forwarder.routes();
+        routes.address(self.shared, local, message.topic, &mut destinations);
+        if destinations.is_unknown {
+            return Vec::new();
+        }
+        let mut shards = Vec::new();
+        if !routes.objects().is_empty() {
+            shards.push(object_shard);
+        }
+        if destinations.log_revision.is_some() {
+            shards.extend(self.append_handler().shard(message.meta.publisher));
+        }
+        shards
+    }
+
+    /// Returns whether the refusal now waits for a lookup in `shards`. One that closes the
+    /// connection does not, because the client's later publishes would overtake the message.
+    pub(super) fn start_lookup(
+        &mut self,
+        publisher: &Publisher,
+        refusal: ReasonCode,
+        shards: &[u8],
+    ) -> bool {
+        let Some(entry) = self.sessions.resolve(publisher.session) else {
+            return false;
+        };
+        let ack_token = publisher.ack_token;
+        if !entry.session.refusal_frees_packet_id(ack_token, refusal) {
+            return false;
+        }
+        self.append_handler()
+            .start_lookup(publisher.session.key, ack_token, refusal, shards)
+    }
+
+    /// Continues the exchange, unless the outcome in its other shard is outstanding.
+    pub(super) fn on_id_outcome(&mut self, waiter: &IdWaiter, outcome: IdOutcome) {
+        let Some(outcome) = self.appender.join_outcomes(waiter.pair, outcome) else {
+            return;
+        };
+        let IdWaiter {
+            session, ack_token, ..
+        } = *waiter;
+        let is_written = outcome != IdOutcome::Failed;
+        match waiter.operation {
+            IdOperation::Release { refusal: None } => {
+                self.append_handler()
+                    .on_release_written(session, ack_token, is_written);
+            }
+            IdOperation::Release {
+                refusal: Some(refusal),
+            } => {
+                // Unless the ID is free, the client must retransmit the message.
+                let reason = if is_written {
+                    refusal
+                } else {
+                    ReasonCode::ServerBusy
+                };
+                self.send_result(session, Input::PublishResult(ack_token, Err(reason)));
+            }
+            IdOperation::Lookup { refusal } => {
+                let result = match outcome {
+                    IdOutcome::Succeeded => Ok(Accepted {
+                        has_subscribers: true,
+                    }),
+                    IdOutcome::NotFound => Err(refusal),
+                    IdOutcome::Failed => Err(ReasonCode::ServerBusy),
+                };
+                self.answer(session, Input::PublishResult(ack_token, result));
+            }
+        }
+    }
+}
