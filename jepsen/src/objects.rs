@@ -1,7 +1,7 @@
 //! Creates the streams and queues of a run through the admin API, and lists what the queues hold at
 //! its end.
 
-use quorate_admin::api::{ObjectSettings, ObjectType, SizeSetting};
+use quorate_admin::api::{TestOptions, ObjectSettings, ObjectType, SizeSetting};
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_checkers::objects::{
     ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, QueueDump,
@@ -34,7 +34,7 @@ pub(crate) async fn create(client: &AdminClient, object: &Object) -> Result<(), 
             ObjectType::Queue
         }
     };
-    client.create_object(kind, &settings).await.map(drop)
+    client.create_object(kind, &settings, TestOptions::default()).await.map(drop)
 }
 
 /// Whether neither the queue's workers nor the publisher of delayed messages have work left.
@@ -62,7 +62,9 @@ pub(crate) async fn dump(client: &AdminClient, queue: &str) -> anyhow::Result<Qu
         limit: PageRequest::MAX_LIMIT,
     };
     loop {
-        let page = client.list_dead_letters(queue, &request).await?;
+        let page = client
+            .list_dead_letters(ObjectType::Queue, queue, &request)
+            .await?;
         for message in page.messages {
             let bytes = message.payload.encoding.decode(&message.payload.data)?;
             dump.dead_letters.push(payload::decode(&bytes));

@@ -15,6 +15,10 @@ use crate::wire::qos_from_bits;
 use crate::wire::reader::StringListIter;
 use crate::wire::writer::write_string;
 
+/// A bridge from Quorate sends this user property in its CONNECT. Quorate responds with its cluster ID
+/// under the same name, so that the bridge can tell where a message has already been.
+pub const CLUSTER_PROPERTY: &str = "quorate-cluster";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet<'a> {
     Connect(Connect<'a>),
@@ -236,6 +240,16 @@ pub struct Publish<'a> {
     pub subscription_ids: SubscriptionIds<'a>,
     pub properties: PublishProperties<'a>,
     pub payload: &'a [u8],
+}
+
+/// The part of a PUBLISH that does not depend on the connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Publication<'a> {
+    pub topic: &'a str,
+    pub payload: &'a [u8],
+    pub qos: QoS,
+    pub retain: bool,
+    pub properties: PublishProperties<'a>,
 }
 
 /// The MQTT 5 properties that are forwarded with a message to its subscribers.

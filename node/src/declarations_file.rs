@@ -1,4 +1,4 @@
-//! The file that declares streams and queues (`cluster.declarations`). Applying it deletes nothing.
+//! The file that declares objects (`cluster.declarations`). Applying it deletes nothing.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub(crate) struct DeclarationsFile(DeclaredObjects);
 impl WatchedFile for DeclarationsFile {
     const NAME: &str = "declarations file";
     const KEY: &str = "cluster.declarations";
-    const CONTENT: &str = "streams and queues";
+    const CONTENT: &str = "streams, queues, sinks and sources";
     const HINT: &str = "correct the file; `quorate apply --dry-run FILE` checks it";
     const RECORD: &str = APPLIED_DECLARATIONS_FILE;
 

@@ -14,7 +14,6 @@
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
 //! - `watched_file`: applies the users and ACL rules of `access_file`, and the streams and queues
 //!   of `declarations_file`.
-//! - `mqtt_client`: the MQTT client of `quorate pub`, `quorate sub` and `quorate dev --demo`.
 //! - `terminal`: a command's output, tables and errors.
 //!
 //! Imports run one way: from `cli` to `start` and `dev`, then to those files, then to `admin`,
@@ -33,7 +32,6 @@ mod live_config;
 mod logging;
 mod memory;
 mod mqtt;
-mod mqtt_client;
 mod pki;
 mod platform;
 mod process;

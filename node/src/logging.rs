@@ -20,10 +20,12 @@ pub(crate) enum LoggingError {
 
 /// Default levels for verbose dependencies. openraft logs an unreachable peer as an error many
 /// times a second, so it is silenced; our own Raft code logs what operators need to know.
-const LIBRARY_LEVELS: [(&str, &str); 5] = [
+const LIBRARY_LEVELS: [(&str, &str); 6] = [
     ("openraft", "off"),
     ("quinn", "warn"),
     ("quinn_proto", "warn"),
+    // It logs each connection and attempt. A worker logs its own failures, at a bounded rate.
+    ("rskafka", "off"),
     ("rustls", "warn"),
     ("sled", "warn"),
 ];

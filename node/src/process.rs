@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::MAX_CONNECTIONS;
 use quorate_admin::api::{Code, Problem};
+use quorate_model::cluster::member::Roles;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -21,19 +22,26 @@ pub(crate) struct NodeRuntimes {
     pub(crate) cluster: Runtime,
     /// Runs the connections that forward messages. `None` unless the node runs Raft.
     pub(crate) forwarding: Option<Runtime>,
+    /// Runs sinks and sources. `None` unless the node serves clients.
+    pub(crate) connectors: Option<Runtime>,
     pub(crate) admin: Runtime,
 }
 
 impl NodeRuntimes {
-    pub(crate) fn new(runs_raft: bool) -> Result<Self, Failure> {
+    pub(crate) fn new(roles: Roles) -> Result<Self, Failure> {
         let build = |name: &str, threads: usize| {
             let mut builder = Builder::new_multi_thread();
             builder.thread_name(name).worker_threads(threads);
             build_runtime(builder)
         };
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let forwarding = if runs_raft {
+        let forwarding = if roles.is_core() {
             Some(build("forwarding", cpus.div_ceil(2))?)
+        } else {
+            None
+        };
+        let connectors = if roles.is_replicant() {
+            Some(build("connectors", cpus.div_ceil(2))?)
         } else {
             None
         };
@@ -41,15 +49,21 @@ impl NodeRuntimes {
             // While one thread applies an entry, another must be free for heartbeats.
             cluster: build("cluster", cpus.max(2))?,
             forwarding,
+            connectors,
             admin: build("admin", cpus.div_ceil(4))?,
         })
     }
 
     /// Does not wait for blocking work, such as a read of stdin, which cannot be cancelled.
     pub(crate) fn shutdown(self) {
-        for runtime in [Some(self.admin), self.forwarding, Some(self.cluster)]
-            .into_iter()
-            .flatten()
+        for runtime in [
+            self.connectors,
+            Some(self.admin),
+            self.forwarding,
+            Some(self.cluster),
+        ]
+        .into_iter()
+        .flatten()
         {
             runtime.shutdown_background();
         }
@@ -94,6 +108,12 @@ impl Signals {
             _ = self.hangup.recv() => SignalKind::hangup(),
         }
     }
+}
+
+/// How many connections the sinks and sources of a node may have together.
+pub(crate) fn connector_socket_limit(open_files: Option<u64>) -> usize {
+    const MAX_SOCKETS: u64 = 4_096;
+    open_files.map_or(MAX_SOCKETS, |limit| MAX_SOCKETS.min(limit / 8)) as usize
 }
 
 /// Raises the soft limit on open files to the hard limit, since every client needs a file

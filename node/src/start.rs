@@ -78,7 +78,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     process::tune_allocator();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
-    let runtimes = NodeRuntimes::new(config.node.roles.is_core())?;
+    let runtimes = NodeRuntimes::new(config.node.roles)?;
     let live_config = Arc::new(LiveConfig::new(sources, loaded, set_log_level));
     let result = runtimes
         .admin
@@ -154,6 +154,9 @@ async fn serve(
         certificates,
     ));
     let service = admin::service(Arc::clone(&local_node));
+    if let Some(runtime) = &runtimes.connectors {
+        admin::start_workers(&local_node, runtime.handle());
+    }
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()));
     tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)));
@@ -222,6 +225,12 @@ async fn serve(
     };
     tracing::info!("node stopping");
     tasks.abort_all();
+    // A source needs the broker to finish its batch. After a fatal error, nothing can be committed.
+    if result.is_ok()
+        && let Some(workers) = local_node.workers.get()
+    {
+        workers.stop().await;
+    }
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
         // Cut the drain short after a fatal error: this node can commit nothing more, and other

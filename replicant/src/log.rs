@@ -68,7 +68,7 @@ impl MessageLog {
             .await
     }
 
-    pub(crate) async fn read_objects(
+    pub(crate) async fn request_objects(
         &self,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, FeedRefusal> {
@@ -77,7 +77,7 @@ impl MessageLog {
             .read(|view| view.log_layout().map(LogLayout::object_shard));
         let no_view = || FeedRefusal::unavailable("this node has not loaded the cluster state");
         let shard = shard.flatten().ok_or_else(no_view)?;
-        self.client.read_objects(self, shard, request).await
+        self.client.request_objects(self, shard, request).await
     }
 
     fn transport(&self) -> Result<Transport, FeedRefusal> {

@@ -211,11 +211,11 @@ impl Replicant {
     }
 
     /// Reads streams, queues or the delayed messages.
-    pub async fn read_objects(
+    pub async fn request_objects(
         &self,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, FeedRefusal> {
-        self.log.read_objects(request).await
+        self.log.request_objects(request).await
     }
 
     /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the

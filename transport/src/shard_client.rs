@@ -448,7 +448,7 @@ impl ShardClient {
         }
     }
 
-    pub async fn read_objects(
+    pub async fn request_objects(
         &self,
         cores: &impl LogCores,
         shard: u8,
@@ -456,7 +456,11 @@ impl ShardClient {
     ) -> Result<ObjectResponse, FeedRefusal> {
         let hedge = match request {
             ObjectRequest::Seek(..) | ObjectRequest::Stats(_) => RECENT_READ_HEDGE,
-            ObjectRequest::Read(_) | ObjectRequest::List(_) => READ_HEDGE,
+            ObjectRequest::Read(_)
+            | ObjectRequest::List(_)
+            | ObjectRequest::ReadSink(..)
+            | ObjectRequest::AwaitSinks(_)
+            | ObjectRequest::CommitSinks(_) => READ_HEDGE,
         };
         let request = LogRequest::Objects { shard, request };
         let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);

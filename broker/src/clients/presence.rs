@@ -1,17 +1,19 @@
 //! Reports that a client has connected or disconnected: in the metrics, in traces and as a client
 //! event under `$SYS`. The cluster itself reports the clients of a node that goes down.
+//!
+//! An event that a stream, queue or sink captures is first stored in the cluster state, and then
+//! published like a will. That command precedes the one which records the disconnect, so if this
+//! node fails, the cluster either has the event or still counts the client as connected.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Timestamp;
-use quorate_model::retained::QoS;
 use quorate_model::session::event::{ClientEvent, ConnectionFields, DisconnectCause, Transition};
-use quorate_model::stable_hash::{ClientHash, stable_hash};
-use quorate_mqtt::message::{Message, MessageMeta};
+use quorate_model::session::will::WillId;
+use quorate_model::state::command::Command;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::time::MonotonicTime;
 
+use crate::internode::proposals::{Continuation, DueWill};
 use crate::shared::Shared;
 use crate::state::session::SessionEntry;
 use crate::state::turn::{Effect, Turn};
@@ -109,7 +111,7 @@ const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
     }
 }
 
-/// Publishes the event if it has subscribers or a trace is active.
+/// Publishes the event if it has subscribers, an object captures it, or a trace is active.
 fn announce(
     entry: &SessionEntry,
     transition: Transition,
@@ -138,19 +140,27 @@ fn announce(
     let topic = event.topic();
     // These lookups bypass the match caches, which a wave of connects would flush.
     let mut is_wanted = shared.tracer.is_active() || shared.router.read().has_match(topic.as_str());
-    shared
-        .control
-        .view(&mut |view| view.for_each_target(&topic, |_| is_wanted = true));
-    if is_wanted {
-        let meta = MessageMeta {
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            expires: MonotonicTime::NEVER,
-            // Keeps one client's events in one shard. It is not the client's own hash, which would
-            // hide them from its No Local subscriptions.
-            publisher: Some(ClientHash(stable_hash(1, event.clientid.as_bytes()))),
-        };
-        let message = Message::new(meta, topic.as_str(), &[], &event.payload());
-        turn.emit(Effect::PublishEvent(Arc::new(message)));
+    let mut objects = Vec::new();
+    shared.control.view(&mut |view| {
+        view.for_each_target(&topic, |_| is_wanted = true);
+        view.catalog().find_matching(topic.as_str(), &mut objects);
+    });
+    if !is_wanted && objects.is_empty() {
+        return;
+    }
+    let id = WillId {
+        client: entry.session.client_id().clone(),
+        kind: event.will_kind(),
+        epoch: entry.epoch,
+    };
+    let event = event.to_will();
+    let due = DueWill::from_stored(id.clone(), &event, turn.now());
+    if objects.is_empty() {
+        turn.emit(Effect::PublishEvent(due.will.message));
+    } else {
+        turn.propose(
+            Command::StoreEvent { id, event },
+            Continuation::Will(Box::new(due)),
+        );
     }
 }

@@ -342,7 +342,7 @@ impl LogClient {
     }
 
     /// Posts the response, or `None` after a failure, to the reactor as the event that `to_event` makes.
-    pub(crate) fn read_objects(
+    pub(crate) fn request_objects(
         &self,
         reactor: ReactorNumber,
         request: ObjectRequest,
@@ -352,7 +352,7 @@ impl LogClient {
         let done = move |response: Result<ObjectResponse, Unavailable>| {
             mailboxes[reactor.index()].push(to_event(response.ok()));
         };
-        self.control.read_objects(request, Box::new(done));
+        self.control.request_objects(request, Box::new(done));
     }
 
     /// Sends a report or a poll for a reactor's groups. The response arrives in its mailbox.

@@ -70,7 +70,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     }
 
     /// Reads or searches a stream, then calls `done` from any thread.
-    fn read_objects(&self, _request: ObjectRequest, done: ObjectCallback) {
+    fn request_objects(&self, _request: ObjectRequest, done: ObjectCallback) {
         done(Err(no_log_error()));
     }
 
@@ -99,7 +99,7 @@ pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + S
 /// Receives the result of [`ControlPlane::fetch_for_group`]: the assignments, oldest first.
 pub type AssignmentCallback = Box<dyn FnOnce(Result<Vec<Assignment>, Unavailable>) + Send>;
 
-/// Receives the result of [`ControlPlane::read_objects`].
+/// Receives the result of [`ControlPlane::request_objects`].
 pub type ObjectCallback = Box<dyn FnOnce(Result<ObjectResponse, Unavailable>) + Send>;
 
 /// Receives the outcome of a proposal.

@@ -2,25 +2,27 @@
 //! new limits, and moving clients to other nodes.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use quorate_conf::Config;
 use quorate_listener::{Expiry, ReloadableTls};
-use quorate_model::access::{Coverage, UserName};
+use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 use quorate_model::session::report::SubscriptionSelector;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{Message, MessageMeta};
-use quorate_mqtt::packet::PublishProperties;
+use quorate_mqtt::packet::{Publication, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{NegotiatedLimits, PendingMessage};
 use quorate_mqtt::time::MonotonicTime;
@@ -29,7 +31,7 @@ use tokio::sync::oneshot;
 use crate::internode::peers::LinkFault;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
-use crate::state::mailbox::{Inspection, PublishRequest, ReactorEvent};
+use crate::state::mailbox::{Inspection, PublishRequest, ReactorEvent, SourceBatch};
 use crate::state::session::{SessionEntry, Sessions};
 use crate::telemetry::disconnects::Disconnect;
 use crate::telemetry::metrics::Metrics;
@@ -44,6 +46,9 @@ const MAX_REPORTED_FILTER_BYTES: usize = 256 * 1024;
 const MAX_REPORTED_MESSAGES: usize = 20;
 /// Limits how long a search for subscribers occupies a reactor.
 const MAX_SCANNED_FILTERS: usize = 200_000;
+
+/// Resolves to whether the message had subscribers.
+type PublishResult = oneshot::Receiver<Result<bool, ReasonCode>>;
 
 /// A handle to a broker for the admin API. Its futures never complete if a reactor is hung or has
 /// stopped, so callers must apply a timeout.
@@ -249,6 +254,76 @@ impl BrokerAdmin {
         properties: &PublishProperties<'_>,
         payload: &[u8],
     ) -> Result<bool, ReasonCode> {
+        let result = self.submit(topic, (qos, retain), properties, payload, None)?;
+        result.await.unwrap_or(Err(ReasonCode::ServerUnavailable))
+    }
+
+    /// Publishes the messages in order, as a client whose ID and user name are `principal`. Completes
+    /// when their PUBACKs would be sent, or fails with the index of the first that is refused.
+    pub async fn publish_as(
+        &self,
+        principal: &str,
+        messages: &[Publication<'_>],
+    ) -> Result<(), (usize, ReasonCode)> {
+        let (Ok(client), Ok(user)) = (ClientId::new(principal), UserName::new(principal)) else {
+            return Err((0, ReasonCode::NotAuthorized));
+        };
+        let source = Arc::new(SourceBatch {
+            client,
+            author: WillAuthor {
+                user: Some(user),
+                address: Ipv4Addr::UNSPECIFIED.into(),
+                is_stored_user: false,
+                is_granted: false,
+            },
+            is_refused: AtomicBool::new(false),
+        });
+        let mut results = Vec::with_capacity(messages.len());
+        let mut outcome = Ok(());
+        for (index, message) in messages.iter().enumerate() {
+            match self.submit_for_source(message, &source) {
+                Ok(result) => results.push(result),
+                Err(reason) => {
+                    outcome = Err((index, reason));
+                    break;
+                }
+            }
+        }
+        for (index, result) in results.into_iter().enumerate() {
+            let result = result.await.unwrap_or(Err(ReasonCode::ServerUnavailable));
+            result.map_err(|reason| (index, reason))?;
+        }
+        outcome
+    }
+
+    fn submit_for_source(
+        &self,
+        message: &Publication<'_>,
+        source: &Arc<SourceBatch>,
+    ) -> Result<PublishResult, ReasonCode> {
+        let topic = TopicName::new(message.topic).map_err(|_| ReasonCode::TopicNameInvalid)?;
+        if reserved_prefix(message.topic).is_some() {
+            return Err(ReasonCode::TopicNameInvalid);
+        }
+        let flags = (message.qos, message.retain);
+        self.submit(
+            &topic,
+            flags,
+            &message.properties,
+            message.payload,
+            Some(Arc::clone(source)),
+        )
+    }
+
+    /// Checks the limits, and passes the message to a reactor.
+    fn submit(
+        &self,
+        topic: &TopicName,
+        (qos, retain): (QoS, bool),
+        properties: &PublishProperties<'_>,
+        payload: &[u8],
+        source: Option<Arc<SourceBatch>>,
+    ) -> Result<PublishResult, ReasonCode> {
         let shared = &self.0;
         let topic = topic.as_str();
         let mut encoded = Vec::new();
@@ -274,19 +349,27 @@ impl BrokerAdmin {
         }
         let expiry = |seconds| shared.clock.now().plus_seconds(seconds);
         let expires = properties.expiry_s.map_or(MonotonicTime::NEVER, expiry);
+        let publisher = source
+            .as_ref()
+            .map(|source| ClientHash::from_client(&source.client));
         let meta = MessageMeta {
             qos,
             retain,
             expires,
-            publisher: None,
+            publisher,
         };
         let message = Arc::new(Message::new(meta, topic, &encoded, payload));
         let size = message.memory_size();
         let (reply, result) = oneshot::channel();
-        // Always the same reactor, so that consecutive messages stay in order.
-        let event = ReactorEvent::Publish(PublishRequest { message, reply });
-        shared.mailboxes[0].push_with_size(event, size);
-        result.await.unwrap_or(Err(ReasonCode::ServerUnavailable))
+        // Each publisher always uses the same reactor, so that its messages stay in order.
+        let reactor = publisher.map_or(0, |hash| hash.0 as usize % shared.mailboxes.len());
+        let event = ReactorEvent::Publish(PublishRequest {
+            message,
+            reply,
+            source,
+        });
+        shared.mailboxes[reactor].push_with_size(event, size);
+        Ok(result)
     }
 
     /// Sets the values of topics under `$SYS/broker/`, and sends the changed ones to this node's

@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the rows that follow the messages of the object shard.
-    fn read_objects(&mut self) -> Result<ObjectTables, BackupError> {
+    fn request_objects(&mut self) -> Result<ObjectTables, BackupError> {
         let mut objects = ObjectTables::default();
         let has_rows = |record: &mut Record| matches!(record, Record::Objects(_));
         while let Some(Record::Objects(rows)) = self.peeked.take_if(has_rows) {
@@ -139,7 +139,7 @@ pub(crate) fn check(next: NextRecord<'_>) -> Result<Contents, BackupError> {
     for shard in 0..shard_count(&state) {
         reader.read_shard(shard, |_, _| Ok(()))?;
     }
-    reader.read_objects()?;
+    reader.request_objects()?;
     reader.finish()
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn write_stores(
         write(copied_end, MessageBatch::empty(end))?;
         let mut objects = ObjectTables::default();
         if state.view().log_layout().map(LogLayout::object_shard) == Some(shard) {
-            objects = reader.read_objects()?;
+            objects = reader.request_objects()?;
             objects.rebuild(state.view().catalog(), plan.time);
         }
         let initial =

@@ -255,7 +255,7 @@ impl LogServer {
     ) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
         let shard = self.shard(shard)?;
-        let response = objects::read::serve(self.peers.core(), &shard, request).await?;
+        let response = objects::read::serve(self, &shard, request).await?;
         Ok(LogResponse::Objects(response))
     }
 
@@ -437,12 +437,12 @@ impl LogServer {
         self.client.catch_up(self, read).await
     }
 
-    pub(crate) async fn read_objects(
+    pub(crate) async fn request_objects(
         &self,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, FeedRefusal> {
         let shard = object_shard(self.peers.core()).ok_or_else(no_shard)?;
-        self.client.read_objects(self, shard, request).await
+        self.client.request_objects(self, shard, request).await
     }
 
     /// Returns the number of messages that `action` has applied to.

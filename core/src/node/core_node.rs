@@ -530,12 +530,12 @@ impl CoreNode {
     }
 
     /// Reads streams, queues or the delayed messages.
-    pub async fn read_objects(
+    pub async fn request_objects(
         &self,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.read_objects(request).await
+        active.log_server.request_objects(request).await
     }
 
     /// Retries, purges or cancels the object's messages in `range`, and returns their number. Retries

@@ -97,7 +97,7 @@ pub struct GroupReport {
     pub held: Option<Vec<(Offset, u64)>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FailedAttempt {
     pub offset: Offset,
     /// Starts at 1, and makes an attempt count once however often it is reported.

@@ -2,17 +2,21 @@
 
 use std::sync::{Arc, OnceLock};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use super::connector::{MAX_CONNECTOR_BYTES, Options};
 use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
 use crate::digest::RowHasher;
 use crate::ids::{Digest, ObjectId, Timestamp};
+use crate::session::event::selects_disconnects;
 use crate::table::{Row, Schema, SingleRow, Table};
 use crate::topic::index::FilterIndex;
 
 pub const MAX_OBJECTS: usize = 10_000;
+/// How many of those may be sinks or sources.
+pub const MAX_CONNECTORS: usize = 1_000;
 
 /// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +26,9 @@ pub struct Catalog {
     pub(crate) statuses: Table<Statuses>,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
+    connectors: OrdSet<ObjectId>,
+    /// The objects that capture the `disconnected` events of any client.
+    capturing_disconnects: OrdSet<ObjectId>,
     /// Built by the first match after a change of `objects`.
     by_topic: Arc<OnceLock<FilterIndex<Vec<ObjectId>>>>,
 }
@@ -30,10 +37,10 @@ pub struct Catalog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectStatus {
     pub fill: Fill,
-    /// A limit has recently removed unacknowledged messages of a queue, or those of a stream before
-    /// their maximum age.
+    /// A limit has recently removed unacknowledged messages of a queue or sink, or those of a stream
+    /// before their maximum age.
     pub is_dropping: bool,
-    /// The oldest unacknowledged message has reached the queue's alarm age.
+    /// The oldest unacknowledged message has reached the alarm age.
     pub is_lagging: bool,
     pub has_dead_letters: bool,
     /// Only for the delayed messages: some are stored, so one node must wait for them.
@@ -61,12 +68,16 @@ pub enum CatalogCommand {
     Create {
         name: ObjectName,
         spec: ObjectSpec,
+        /// Empty unless the object is a connector.
+        secrets: Options,
     },
     /// Rejected unless the object still has the `expected` settings.
     Update {
         id: ObjectId,
         expected: ObjectSpec,
         spec: ObjectSpec,
+        /// Empty unless the object is a connector.
+        secrets: Options,
     },
     Delete {
         id: ObjectId,
@@ -81,13 +92,16 @@ pub enum CatalogCommand {
 pub enum CatalogRejection {
     #[error("a {0} named `{1}` exists already")]
     Exists(ObjectKind, ObjectName),
-    #[error("the stream or queue has been deleted")]
+    #[error("the stream, queue, sink or source has been deleted")]
     Deleted,
     #[error("the settings have been changed meanwhile; try again")]
     Changed,
     #[error("whether a queue is ordered cannot be changed; create another queue")]
     FixedSetting,
-    #[error("a cluster can have at most {MAX_OBJECTS} streams and queues")]
+    #[error(
+        "a cluster can have at most {MAX_OBJECTS} streams, queues, sinks and sources, and at \
+         most {MAX_CONNECTORS} of the last two"
+    )]
     TooMany,
     #[error(transparent)]
     Invalid(#[from] InvalidSpec),
@@ -130,6 +144,15 @@ impl Catalog {
     /// In the order of their IDs.
     pub fn iter(&self) -> impl Iterator<Item = &Object> {
         self.objects.iter().map(|(_, object)| object)
+    }
+
+    /// The sinks and sources, in the order of their IDs.
+    pub fn connectors(&self) -> impl Iterator<Item = &Object> {
+        self.connectors.iter().filter_map(|id| self.get(*id))
+    }
+
+    pub(crate) fn captures_disconnects(&self) -> bool {
+        !self.capturing_disconnects.is_empty()
     }
 
     pub fn status(&self, id: ObjectId) -> &ObjectStatus {
@@ -179,7 +202,7 @@ impl Catalog {
         // Only operators choose these filters, so the seed need not be secret.
         let mut index = FilterIndex::new(0);
         for object in self.iter() {
-            for topic in &object.spec.topics {
+            for topic in object.spec.captured_topics() {
                 let ids = index.get_or_insert_filter_with(topic, Vec::new);
                 ids.push(object.id);
             }
@@ -193,13 +216,17 @@ impl Catalog {
         command: CatalogCommand,
         time: Timestamp,
     ) -> Result<CatalogChange, CatalogRejection> {
+        if command.secret_bytes() > MAX_CONNECTOR_BYTES {
+            return Err(InvalidSpec::ConnectorSize.into());
+        }
         match command {
-            CatalogCommand::Create { name, spec } => {
+            CatalogCommand::Create { name, spec, .. } => {
                 spec.check()?;
                 if self.find(spec.kind(), &name).is_some() {
                     return Err(CatalogRejection::Exists(spec.kind(), name));
                 }
-                if self.len() >= MAX_OBJECTS {
+                let connectors = self.connectors.len() + usize::from(spec.connector().is_some());
+                if self.len() >= MAX_OBJECTS || connectors > MAX_CONNECTORS {
                     return Err(CatalogRejection::TooMany);
                 }
                 Ok(CatalogChange::ObjectSet(Object {
@@ -209,14 +236,16 @@ impl Catalog {
                     spec,
                 }))
             }
-            CatalogCommand::Update { id, expected, spec } => {
+            CatalogCommand::Update {
+                id, expected, spec, ..
+            } => {
                 spec.check()?;
                 let object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
                 if object.spec != expected {
                     return Err(CatalogRejection::Changed);
                 }
                 let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
-                if order(&spec) != order(&expected) {
+                if spec.kind() != expected.kind() || order(&spec) != order(&expected) {
                     return Err(CatalogRejection::FixedSetting);
                 }
                 Ok(CatalogChange::ObjectSet(Object { spec, ..object }))
@@ -238,6 +267,19 @@ impl Catalog {
                 self.last_id.set(Some(self.last_id().max(object.id)));
                 let name = (object.spec.kind(), object.name.clone());
                 self.by_name.insert(name, object.id);
+                if object.spec.connector().is_some() {
+                    self.connectors.insert(object.id);
+                }
+                if object
+                    .spec
+                    .captured_topics()
+                    .iter()
+                    .any(selects_disconnects)
+                {
+                    self.capturing_disconnects.insert(object.id);
+                } else {
+                    self.capturing_disconnects.remove(&object.id);
+                }
                 self.objects.insert(object.id, object);
                 self.by_topic = Arc::default();
             }
@@ -246,6 +288,8 @@ impl Catalog {
                     self.by_name.remove(&(object.spec.kind(), object.name));
                 }
                 self.statuses.remove(&id);
+                self.connectors.remove(&id);
+                self.capturing_disconnects.remove(&id);
                 self.by_topic = Arc::default();
             }
             CatalogChange::StatusSet(id, status) => {
@@ -284,6 +328,17 @@ impl Catalog {
 }
 
 impl CatalogCommand {
+    pub const fn secrets(&self) -> Option<&Options> {
+        match self {
+            Self::Create { secrets, .. } | Self::Update { secrets, .. } => Some(secrets),
+            Self::Delete { .. } | Self::SetStatus { .. } => None,
+        }
+    }
+
+    fn secret_bytes(&self) -> usize {
+        self.secrets().map_or(0, Options::encoded_bytes)
+    }
+
     /// An upper bound on the encoded size.
     pub(crate) fn encoded_bytes(&self) -> usize {
         let contents = match self {
@@ -292,7 +347,7 @@ impl CatalogCommand {
             Self::Delete { .. } => 0,
             Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
         };
-        512 + contents
+        512 + contents + self.secret_bytes()
     }
 }
 

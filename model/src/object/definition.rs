@@ -1,4 +1,4 @@
-//! The name and settings of a stream or queue.
+//! The name and settings of an object.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES};
 use crate::digest::RowHasher;
 use crate::ids::{ObjectId, Timestamp};
 use crate::text::Text;
@@ -46,6 +47,8 @@ validated_text!(ObjectName, ArchivedObjectName, check_name, InvalidName);
 pub enum ObjectKind {
     Stream,
     Queue,
+    Sink,
+    Source,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -59,7 +62,8 @@ pub struct Object {
 /// The settings that an operator chooses.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectSpec {
-    /// The object captures each message that matches any of these, once.
+    /// The object captures each message that matches any of these, once. A source captures none:
+    /// these are its subscriptions on the other broker, and its limits are unused.
     pub topics: Vec<TopicFilter>,
     /// Limits the topics and records of its messages, including dead letters.
     pub max_bytes: u64,
@@ -76,10 +80,12 @@ pub enum Overflow {
     Refuse,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Mode {
     Stream,
     Queue(DeliveryPolicy),
+    Sink(Box<ConnectorSpec>),
+    Source(Box<ConnectorSpec>),
 }
 
 /// How an object's messages are given to its consumers.
@@ -113,6 +119,8 @@ pub enum InvalidSpec {
     MaxAttempts,
     #[error("the backoff must not exceed the maximum backoff, nor that 24h")]
     Backoff,
+    #[error("the settings of a sink or source must not exceed {MAX_CONNECTOR_BYTES} bytes")]
+    ConnectorSize,
 }
 
 impl fmt::Display for ObjectKind {
@@ -120,6 +128,8 @@ impl fmt::Display for ObjectKind {
         formatter.write_str(match self {
             Self::Stream => "stream",
             Self::Queue => "queue",
+            Self::Sink => "sink",
+            Self::Source => "source",
         })
     }
 }
@@ -142,56 +152,100 @@ impl ObjectId {
 }
 
 impl ObjectSpec {
-    /// The default settings. A queue loses nothing by default.
-    pub const fn new(kind: ObjectKind, topics: Vec<TopicFilter>) -> Self {
-        let max_bytes = 1 << 30;
-        match kind {
-            ObjectKind::Stream => Self {
-                topics,
-                max_bytes,
-                max_age_ms: Some(7 * DAY_MS),
-                overflow: Overflow::DropOldest,
-                mode: Mode::Stream,
-            },
-            ObjectKind::Queue => Self {
-                topics,
-                max_bytes,
-                max_age_ms: None,
-                overflow: Overflow::Refuse,
-                mode: Mode::Queue(DeliveryPolicy::DEFAULT),
-            },
+    /// The default settings, with which only a stream loses messages.
+    pub fn new(kind: ObjectKind, topics: Vec<TopicFilter>) -> Self {
+        let mode = match kind {
+            ObjectKind::Stream => Mode::Stream,
+            ObjectKind::Queue => Mode::Queue(DeliveryPolicy::DEFAULT),
+            ObjectKind::Sink => Mode::Sink(Box::new(ConnectorSpec {
+                alarm_age_ms: DeliveryPolicy::DEFAULT.alarm_age_ms,
+                ..ConnectorSpec::default()
+            })),
+            ObjectKind::Source => Mode::Source(Box::default()),
+        };
+        let mut spec = Self {
+            topics,
+            max_bytes: 1 << 30,
+            max_age_ms: None,
+            overflow: Overflow::Refuse,
+            mode,
+        };
+        if kind == ObjectKind::Stream {
+            spec.max_age_ms = Some(7 * DAY_MS);
+            spec.overflow = Overflow::DropOldest;
         }
+        spec
     }
 
     pub const fn kind(&self) -> ObjectKind {
         match self.mode {
             Mode::Stream => ObjectKind::Stream,
             Mode::Queue(_) => ObjectKind::Queue,
+            Mode::Sink(_) => ObjectKind::Sink,
+            Mode::Source(_) => ObjectKind::Source,
         }
     }
 
-    /// `None` for a stream.
+    /// `None` unless this is a queue.
     pub const fn policy(&self) -> Option<DeliveryPolicy> {
         match self.mode {
-            Mode::Stream => None,
             Mode::Queue(policy) => Some(policy),
+            Mode::Stream | Mode::Sink(_) | Mode::Source(_) => None,
         }
+    }
+
+    pub fn connector(&self) -> Option<&ConnectorSpec> {
+        match &self.mode {
+            Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
+            Mode::Stream | Mode::Queue(_) => None,
+        }
+    }
+
+    pub fn connector_mut(&mut self) -> Option<&mut ConnectorSpec> {
+        match &mut self.mode {
+            Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
+            Mode::Stream | Mode::Queue(_) => None,
+        }
+    }
+
+    pub fn alarm_age_ms(&self) -> Option<u64> {
+        match &self.mode {
+            Mode::Queue(policy) => policy.alarm_age_ms,
+            Mode::Sink(connector) => connector.alarm_age_ms,
+            Mode::Stream | Mode::Source(_) => None,
+        }
+    }
+
+    pub(super) fn captured_topics(&self) -> &[TopicFilter] {
+        if self.kind() == ObjectKind::Source {
+            return &[];
+        }
+        &self.topics
     }
 
     pub fn check(&self) -> Result<(), InvalidSpec> {
-        if !(1..=MAX_TOPICS).contains(&self.topics.len()) || self.topic_bytes() > MAX_TOPIC_BYTES {
+        let lacks_topics = self.topics.is_empty() && self.kind() != ObjectKind::Source;
+        if lacks_topics || self.topics.len() > MAX_TOPICS || self.topic_bytes() > MAX_TOPIC_BYTES {
             return Err(InvalidSpec::Topics);
         }
-        for topic in &self.topics {
+        for topic in self.captured_topics() {
             if topic.share_group().is_some() || reserved_prefix(topic.as_str()).is_some() {
                 return Err(InvalidSpec::ReservedTopic(topic.clone()));
             }
+        }
+        if self.connector_bytes() > MAX_CONNECTOR_BYTES {
+            return Err(InvalidSpec::ConnectorSize);
         }
         if self.max_bytes < MIN_SIZE_LIMIT {
             return Err(InvalidSpec::MaxBytes);
         }
         check_age(self.max_age_ms)?;
+        check_age(self.alarm_age_ms())?;
         self.policy().map_or(Ok(()), DeliveryPolicy::check)
+    }
+
+    fn connector_bytes(&self) -> usize {
+        self.connector().map_or(0, ConnectorSpec::encoded_bytes)
     }
 
     fn topic_bytes(&self) -> usize {
@@ -200,7 +254,7 @@ impl ObjectSpec {
 
     /// An upper bound on the encoded size, together with a name.
     pub(crate) fn encoded_bytes(&self) -> usize {
-        256 + MAX_NAME_BYTES + 16 * self.topics.len() + self.topic_bytes()
+        256 + MAX_NAME_BYTES + 16 * self.topics.len() + self.topic_bytes() + self.connector_bytes()
     }
 
     pub(super) fn hash(&self, hasher: &mut RowHasher) {
@@ -211,6 +265,10 @@ impl ObjectSpec {
         hasher.write_u64(self.max_bytes);
         hasher.write_option(self.max_age_ms);
         hasher.write_u64(self.overflow as u64);
+        hasher.write_u64(self.kind() as u64);
+        if let Some(connector) = self.connector() {
+            connector.hash(hasher);
+        }
         if let Some(policy) = self.policy() {
             hasher.write_u64(u64::from(policy.is_ordered));
             hasher.write_u64(policy.ack_timeout_ms);
@@ -261,6 +319,6 @@ impl DeliveryPolicy {
         if !(self.backoff_ms..=DAY_MS).contains(&self.max_backoff_ms) {
             return Err(InvalidSpec::Backoff);
         }
-        check_age(self.alarm_age_ms)
+        Ok(())
     }
 }

@@ -1,20 +1,24 @@
-//! *Objects*: the streams and queues that operators create. The delayed messages belong to one
-//! more, which is built in.
+//! *Objects*: the streams, queues, sinks and sources that operators create. The delayed messages
+//! belong to one more, which is built in.
 //!
 //! This module defines them. Their messages and progress are in the object shard of the message
 //! log. See `docs/design/streams-and-queues.md`.
 //!
 //! - `definition`: names and settings.
+//! - `connector`: the settings and secrets of sinks and sources.
 //! - `catalog`: the objects in the view, and the commands that change them.
 //! - `syntax`: the topics with which MQTT clients use them.
 
 pub(crate) mod catalog;
+pub(crate) mod connector;
 mod definition;
 mod syntax;
 
 pub use catalog::{
-    Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_OBJECTS, ObjectStatus,
+    Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
+    ObjectStatus,
 };
+pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
 pub use definition::{
     DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind, ObjectName, ObjectSpec,
     Overflow,

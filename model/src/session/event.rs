@@ -8,11 +8,14 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
+use crate::retained::{Message, QoS};
+use crate::session::will::{Will, WillKind};
 use crate::text::is_discouraged;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-const DISCONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/disconnected";
+pub const CONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/connected";
+pub const DISCONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/disconnected";
 /// A longer client ID is cut in the topic, so that the topic is valid however it is escaped.
 const MAX_TOPIC_ID_CHARS: usize = 4_096;
 
@@ -135,6 +138,31 @@ impl ClientEvent<'_> {
             Transition::Disconnected { .. } => "/disconnected",
         };
         TopicName::unchecked(&topic)
+    }
+
+    pub const fn will_kind(&self) -> WillKind {
+        match self.transition {
+            Transition::Connected { .. } => WillKind::ConnectedEvent,
+            Transition::Disconnected { .. } => WillKind::DisconnectedEvent,
+        }
+    }
+
+    /// The form in which the cluster state keeps the event until it has been published.
+    pub fn to_will(&self) -> Will {
+        Will {
+            topic: self.topic(),
+            message: Message {
+                qos: QoS::AtLeastOnce,
+                payload: self.payload(),
+                properties: Vec::new(),
+                expires: None,
+            },
+            retain: false,
+            delay_s: 0,
+            expiry_s: None,
+            author: None,
+            is_persistent: false,
+        }
     }
 
     pub fn payload(&self) -> Vec<u8> {

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! A taken will is offered again until it has been removed. Another node can take it only once its
-//! publisher is down. The `node_down` event of a client needs the same guarantee, so it is stored
-//! as a taken will of the kind [`WillKind::NodeDownEvent`].
+//! publisher is down. The `node_down` event of a client needs the same guarantee, and so does any
+//! client event that an object captures. Those are therefore stored as taken wills.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -65,9 +65,10 @@ pub struct WillId {
 pub enum WillKind {
     /// The will that the client sent in its CONNECT.
     Client,
-    /// The `disconnected` event of a client whose node went down. It is created as a taken will of
-    /// that node. Unlike the client's own will, it does not delay the client's next claim.
-    NodeDownEvent,
+    /// An event is created as a taken will of the client's node. Unlike the client's own will, it
+    /// does not delay the client's next claim.
+    ConnectedEvent,
+    DisconnectedEvent,
 }
 
 impl WillId {

@@ -22,7 +22,8 @@ use crate::cluster::member::Member;
 use crate::cluster::rebalance::RebalanceProgress;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, Timestamp,
+    TokenId,
 };
 use crate::object::CatalogCommand;
 use crate::quota::Quotas;
@@ -363,8 +364,20 @@ pub enum Command {
     },
     /// Records that a node is fenced, so that no other node need wait for it.
     SuspendLease(Box<Suspension>),
-    /// Changes a stream or queue.
+    /// Changes a stream, queue, sink or source.
     Catalog(Box<CatalogCommand>),
+    /// Keeps a client event until it has been published, like a will that the origin has taken.
+    StoreEvent {
+        #[rkyv(with = AsBox)]
+        id: WillId,
+        #[rkyv(with = AsBox)]
+        event: Will,
+    },
+    /// Records how far a source has published its messages.
+    SaveSourcePosition {
+        source: ObjectId,
+        position: String,
+    },
 }
 
 impl Command {
@@ -379,7 +392,7 @@ impl Command {
         }
     }
 
-    /// Whether the command only records how far consumers have read the message log.
+    /// Whether the command only records how far consumers or sources have read.
     pub const fn is_cursor_commit(&self) -> bool {
         matches!(
             self,
@@ -387,6 +400,7 @@ impl Command {
                 | Self::CommitReactorCursor { .. }
                 | Self::CommitReportedCursors { .. }
                 | Self::AdvanceCursors { .. }
+                | Self::SaveSourcePosition { .. }
         )
     }
 
@@ -401,6 +415,7 @@ impl Command {
                     | Self::ClaimSession { .. }
                     | Self::Release { .. }
                     | Self::LeaveSession { .. }
+                    | Self::StoreEvent { .. }
                     | Self::TakeWill { .. }
                     | Self::RemoveWill { .. }
                     | Self::Barrier

@@ -105,6 +105,8 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Access(command) => {
             SLACK_BYTES * 8 + command.edits().iter().map(Edit::bytes).sum::<usize>()
         }
+        Command::StoreEvent { id, event } => SLACK_BYTES + id.client.as_str().len() + event.bytes(),
+        Command::SaveSourcePosition { position, .. } => position.len(),
         Command::Catalog(command) => command.encoded_bytes(),
         Command::Admin(command) => SLACK_BYTES * 8 + command.text_bytes(),
         Command::Audit { record, .. } => SLACK_BYTES * 8 + record.text_bytes(),

@@ -1,6 +1,6 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
 //! applied requests, join tokens, certificate authorities, the event history, wills, persistent
-//! sessions, logged groups, operator accounts and the audit log.
+//! sessions, logged groups, the secrets of connectors, operator accounts and the audit log.
 //!
 //! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
 //! incarnation, but lookups find no owner. Entries release a bounded number at a time.
@@ -14,7 +14,7 @@ use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::{MAX_EVENTS, MAX_SHARDS};
-use crate::retained::{Message, QoS};
+use crate::object::connector::ConnectorStates;
 use crate::session::PersistentSession;
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
@@ -78,6 +78,7 @@ pub(super) struct CoreRows {
     pub(super) operators: Table<Operators>,
     pub(super) audit_log: Table<AuditLog>,
     pub(super) publish_audit_log: Table<PublishAuditLog>,
+    pub(super) connectors: Table<ConnectorStates>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
     /// The entry that last changed `voters`. Not covered by the digest.
@@ -109,6 +110,7 @@ impl CoreRows {
             self.operators.digest(),
             self.audit_log.digest(),
             self.publish_audit_log.digest(),
+            self.connectors.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -128,6 +130,7 @@ impl CoreRows {
         self.operators.validate();
         self.audit_log.validate();
         self.publish_audit_log.validate();
+        self.connectors.validate();
     }
 
     /// The newest audit entry, in either table, whose ID is at most `id`.
@@ -323,12 +326,17 @@ impl CoreTables {
         view: &ViewTables,
         time: Timestamp,
     ) {
+        let is_wanted =
+            view.routes.has_disconnect_subscribers() || view.catalog.captures_disconnects();
         if let Some(owner) = &client.owner
             && owner.is_connected
-            && view.routes.has_disconnect_subscribers()
+            && is_wanted
         {
             let (id, will) = node_down_event(&client.id, owner, view, time);
-            self.set_taken_will(id, will);
+            // The owner may have stored its own event, which has the true reason.
+            if !self.rows.taken_wills.contains(&id) {
+                self.set_taken_will(id, will);
+            }
         }
     }
 
@@ -495,29 +503,15 @@ fn node_down_event(
             reason: DisconnectCause::NodeDown.name(),
         },
     };
-    let will = Will {
-        topic: event.topic(),
-        message: Message {
-            qos: QoS::AtLeastOnce,
-            payload: event.payload(),
-            properties: Vec::new(),
-            expires: None,
-        },
-        retain: false,
-        delay_s: 0,
-        expiry_s: None,
-        author: None,
-        is_persistent: false,
-    };
     let taken = TakenWill {
-        will,
+        will: event.to_will(),
         publisher: owner.origin(),
         next_offer: time,
         waiters: Box::default(),
     };
     let id = WillId {
         client: client.clone(),
-        kind: WillKind::NodeDownEvent,
+        kind: WillKind::DisconnectedEvent,
         epoch: owner.epoch,
     };
     (id, taken)

@@ -51,7 +51,8 @@ use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
-use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
+use crate::ids::{Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
+use crate::object::ConnectorState;
 use crate::session::ReactorCursor;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
@@ -571,6 +572,10 @@ impl ClusterState {
     /// The operator accounts in name order.
     pub fn operators(&self) -> impl Iterator<Item = (&UserName, &Operator)> {
         self.core.rows.operators.iter()
+    }
+
+    pub fn connector_state(&self, id: ObjectId) -> Option<&ConnectorState> {
+        self.core.rows.connectors.get(&id)
     }
 
     /// The audit entries with IDs up to `newest`, newest first.

@@ -21,6 +21,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Claim { .. }
         | Command::Release { .. }
         | Command::ClaimWithWill { .. }
+        | Command::StoreEvent { .. }
+        | Command::SaveSourcePosition { .. }
         | Command::TakeWill { .. }
         | Command::RemoveWill { .. }
         | Command::Retain { .. }

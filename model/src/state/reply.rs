@@ -162,6 +162,8 @@ pub enum Rejection {
     ConfigChanged,
     #[error(transparent)]
     Catalog(CatalogRejection),
+    #[error("too many client events are waiting to be published")]
+    NoRoomForEvent,
 }
 
 impl From<Exceeded> for Rejection {

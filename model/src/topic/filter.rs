@@ -120,7 +120,7 @@ pub(crate) fn pattern_is_wildcard(pattern: &str) -> bool {
 }
 
 /// Whether `topic` matches the valid `pattern`.
-fn pattern_matches(pattern: &str, topic: &str) -> bool {
+pub fn pattern_matches(pattern: &str, topic: &str) -> bool {
     // A leading wildcard does not match the `$` topics, which are reserved for the server.
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
         return false;

@@ -24,7 +24,7 @@ use quorate_model::message_log::{
     Addressees, Compaction, FetchedMessage, LoggedFor, MessageBatchWriter, MessageWriter,
     PublishId, ShardCommand, ShardState, StoredMessage, UnreleasedId,
 };
-use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec};
+use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
 use quorate_model::protocol::feed::{
     self, FeedReport, FeedResponse, FeedStart, FeedUpdate, Heartbeat,
 };
@@ -207,6 +207,7 @@ fn batch() -> Batch {
         Command::Catalog(Box::new(CatalogCommand::Create {
             name: ObjectName::new("jobs").unwrap(),
             spec: ObjectSpec::new(ObjectKind::Queue, vec![TopicFilter::new("jobs/#").unwrap()]),
+            secrets: Options::default(),
         })),
         Command::RaiseAlarm(LogAlarm::FullDisk(NodeId::new(1))),
         Command::RaiseAlarm(LogAlarm::LargeBacklog(Box::new(LargeBacklog {

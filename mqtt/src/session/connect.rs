@@ -12,7 +12,7 @@ use super::will::Will;
 use crate::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER};
 use crate::codec::{PublishHead, encode_within, min_suback_bytes};
 use crate::limits::Limits;
-use crate::packet::{ConnAck, Connect, LastWill, Packet, ServerCapabilities};
+use crate::packet::{CLUSTER_PROPERTY, ConnAck, Connect, LastWill, Packet, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
@@ -76,6 +76,8 @@ pub struct ConnectParams {
     pub will: Option<Box<Will>>,
     /// The MQTT 5 Authentication Method, if the client asked for enhanced authentication.
     pub auth_method: Option<Box<str>>,
+    /// The CONNECT has the [`CLUSTER_PROPERTY`].
+    pub requests_cluster_id: bool,
     overrides: ConnAckOverrides,
 }
 
@@ -160,6 +162,8 @@ impl ConnectParams {
         if connect.request_response_information {
             overrides.response_information = response_information(&client_id, limits);
         }
+        let mut user_properties = connect.user_properties.iter();
+        let requests_cluster_id = user_properties.any(|(name, _)| name == CLUSTER_PROPERTY);
         Ok(Self {
             negotiated: negotiate_limits(connect, keep_alive_s, limits),
             client_id,
@@ -167,6 +171,7 @@ impl ConnectParams {
             session_expiry_s,
             will,
             auth_method: connect.auth_method.map(Into::into),
+            requests_cluster_id,
             overrides,
         })
     }

@@ -32,7 +32,7 @@ import { column, countColumn, list, searchField } from './table.js';
 
 const NEARLY_FULL_PERCENT = 80;
 const OBJECT_ALARMS = ['object_full', 'object_dropping', 'no_disk_for_objects'];
-const QUEUE_ALARMS = ['queue_lagging', 'queue_dead_letters'];
+const QUEUE_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([
   ['full', 'Publishes that match its topic filters are refused until it has room.'],
@@ -112,7 +112,7 @@ export function objectAlarmLinks(alarm, summary) {
   // An alarm names its object only in the summary.
   const [, kind, name] = summary.match(/^The (stream|queue) "([^"]+)"/) ?? [];
   if (name) {
-    const view = alarm === 'queue_dead_letters' ? 'dead-letters' : '';
+    const view = alarm === 'object_dead_letters' ? 'dead-letters' : '';
     return [link(`/${kind}`, { name, view }, `Show ${kind}`)];
   }
   const lists = QUEUE_ALARMS.includes(alarm) ? ['queues'] : ['streams', 'queues'];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::{FromRequestParts, State};
@@ -11,9 +11,11 @@ use quorate_admin::STALE_HEADER;
 use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_broker::{BrokerAdmin, Committed};
 use quorate_conf::Config;
+use quorate_connectors::{Status, Workers};
 use quorate_core::{CoreNode, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord, PUBLISH_ACTION};
 use quorate_model::ids::{NodeId, Revision, Timestamp};
+use quorate_model::object::Object;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
@@ -65,6 +67,8 @@ pub(crate) struct LocalNode {
     pub(super) publishes: PublishTally,
     pub(super) quorum: QuorumContact,
     pub(super) stats: StatsHistory,
+    /// Runs sinks and sources. Never set on a core that serves no clients.
+    pub(crate) workers: OnceLock<Arc<Workers>>,
 }
 
 /// As a handler's argument, whether its reads of a core's state may be served without a quorum.
@@ -113,6 +117,7 @@ impl LocalNode {
             started_at: Instant::now(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),
+            workers: OnceLock::new(),
         }
     }
 
@@ -121,6 +126,13 @@ impl LocalNode {
             Problem::new(Code::Unavailable, "the node is not serving MQTT clients")
                 .with_hint("run `quorate cluster status` to see which nodes are ready")
         })
+    }
+
+    pub(super) fn worker_statuses(&self) -> Vec<(Object, Status)> {
+        self.workers
+            .get()
+            .map(|workers| workers.statuses())
+            .unwrap_or_default()
     }
 
     /// The time on the wall clocks of most cores.

@@ -3,7 +3,7 @@
 //! A query and its response are JSON, so responses can use the admin API's types. Any member may
 //! send any query that is not *privileged*: none reveals a secret, or a message that the member
 //! could not subscribe to. Only cores may send the privileged ones, which change how a node
-//! behaves.
+//! behaves. `ConnectorState` does reveal secrets, and so checks its sender itself.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_admin::api::{
-    Code, DrainRequest, Problem, PublishRequest, SubscriberQuery, TraceRequest,
+    Code, DrainRequest, ObjectSettings, ObjectType, Problem, PublishRequest, SubscriberQuery,
+    TraceRequest,
 };
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
@@ -94,6 +95,14 @@ pub(super) enum Query {
         address: Option<IpAddr>,
         target: String,
     },
+    /// `Vec<(u64, WorkerInfo)>`, by object ID
+    Workers,
+    /// `()`, once the worker of this sink or source has adopted its settings
+    SettleWorker { id: u64 },
+    /// Privileged: `()`
+    TestConnection(ObjectType, Box<ObjectSettings>),
+    /// To a core: `(Options, String)`, the secrets and position of one of the sender's connectors
+    ConnectorState { id: u64, secrets_version: u32 },
     /// To a core: the response of `node` to `query`
     Relay { node: u64, query: Box<Self> },
 }
@@ -102,7 +111,10 @@ impl Query {
     pub(super) const fn is_privileged(&self) -> bool {
         matches!(
             self,
-            Self::Drain(_) | Self::MoveClients { .. } | Self::CheckConfig(_)
+            Self::Drain(_)
+                | Self::MoveClients { .. }
+                | Self::CheckConfig(_)
+                | Self::TestConnection(..)
         )
     }
 }
@@ -276,8 +288,11 @@ impl Members {
     /// Serves `Query::Relay`.
     pub(super) async fn relay(&self, node: NodeId, query: &Query) -> Bytes {
         // The target would take this core for the sender.
-        let is_audit = matches!(query, Query::Audit { .. } | Query::AuditPublish { .. });
-        if query.is_privileged() || is_audit || matches!(query, Query::Relay { .. }) {
+        let needs_sender = matches!(
+            query,
+            Query::Audit { .. } | Query::AuditPublish { .. } | Query::ConnectorState { .. }
+        );
+        if query.is_privileged() || needs_sender || matches!(query, Query::Relay { .. }) {
             return Bytes::new();
         }
         self.call(node, query, QUERY_TIMEOUT)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_model::admin::PUBLISH_ACTION;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, ObjectId};
 use quorate_transport::KnownPeer;
 
 use super::caller::Caller;
@@ -10,6 +10,7 @@ use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{clients, publish, routes, subscribers, trace};
 use super::monitoring::report;
+use super::objects::workers;
 use super::{config, drain};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -79,6 +80,17 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             node.audit(&caller, PUBLISH_ACTION, target).await;
             encode(&Ok(()))
         }
+        Query::Workers => encode(&Ok(workers::local_statuses(node))),
+        Query::SettleWorker { id } => {
+            encode(&workers::settle_locally(node, ObjectId::new(id)).await)
+        }
+        Query::TestConnection(kind, settings) => {
+            encode(&workers::test_locally(node, kind, &settings).await)
+        }
+        Query::ConnectorState {
+            id,
+            secrets_version,
+        } => encode(&workers::stored_state(node, from, ObjectId::new(id), secrets_version).await),
         Query::Relay {
             node: target,
             query,

@@ -18,6 +18,8 @@ use super::node::NodeCommand;
 use super::objects::apply::ApplyArgs;
 use super::objects::delayed::DelayedCommand;
 use super::objects::queues::QueueCommand;
+use super::objects::sinks::SinkCommand;
+use super::objects::sources::SourceCommand;
 use super::objects::streams::StreamCommand;
 use super::operators::OperatorCommand;
 use super::pub_sub::publish::PubArgs;
@@ -88,12 +90,18 @@ pub(super) enum Command {
     /// Manage work queues and their dead letters
     #[command(subcommand, arg_required_else_help = true)]
     Queue(QueueCommand),
+    /// Deliver messages to webhooks, PostgreSQL, Kafka and other MQTT brokers
+    #[command(subcommand, arg_required_else_help = true)]
+    Sink(SinkCommand),
+    /// Fetch messages from Kafka and other MQTT brokers
+    #[command(subcommand, arg_required_else_help = true)]
+    Source(SourceCommand),
     /// List and cancel the messages published to $delayed/SECONDS/TOPIC
     #[command(subcommand, arg_required_else_help = true)]
     Delayed(DelayedCommand),
-    /// Create and update the streams and queues that a file declares
+    /// Create and update the streams, queues, sinks and sources that a file declares
     Apply(ApplyArgs),
-    /// Print the streams and queues as a file for `quorate apply`
+    /// Print the streams, queues, sinks and sources as a file for `quorate apply`
     Export,
     /// Follow the packets, ACL decisions and drops of a client or topic on all nodes
     Trace(TraceArgs),

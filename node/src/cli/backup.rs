@@ -147,7 +147,7 @@ pub(super) fn describe_data(data: &DataSummary) -> String {
     } = data;
     format!(
         "{users} users, {rules} rules, {retained} retained messages, {sessions} sessions, \
-         {objects} streams and queues, {messages} stored messages"
+         {objects} streams, queues and connectors, {messages} stored messages"
     )
 }
 

@@ -45,7 +45,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use self::args::{Cli, Command};
-use self::objects::{apply, delayed, queues, streams};
+use self::objects::{apply, delayed, queues, sinks, sources, streams};
 use crate::process::block_on;
 use crate::terminal::{ColorChoice, Failure, Output};
 
@@ -88,6 +88,8 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Retained(command) => block_on(retained::run(global.client()?, command, output)),
         Command::Stream(command) => block_on(streams::run(global.client()?, command, output)),
         Command::Queue(command) => block_on(queues::run(global.client()?, command, output)),
+        Command::Sink(command) => block_on(sinks::run(global, command, output)),
+        Command::Source(command) => block_on(sources::run(global.client()?, command, output)),
         Command::Delayed(command) => block_on(delayed::run(global.client()?, command, output)),
         Command::Apply(args) => block_on(apply::run(global.client()?, args, output)),
         Command::Export => block_on(apply::export(global.client()?, output)),

@@ -13,7 +13,7 @@ use quorate_transport::sleep_aligned;
 use quorate_wiring::ClusterHandle;
 
 use crate::live_config::LiveConfig;
-use crate::process::{admin_connection_limit, open_file_limit};
+use crate::process::{admin_connection_limit, connector_socket_limit, open_file_limit};
 
 /// The limit can be changed from outside, and the cluster decides the number of shards.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,6 +84,11 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
     let mut reserve = FIXED_RESERVE + PER_THREAD * threads + 2 * listeners.len() as u64;
     // The admin API has a server for its socket and one for TCP.
     reserve += 2 * admin_connection_limit(Some(limit)) as u64;
+    let mut has_connectors = false;
+    cluster.view(|view| has_connectors = view.catalog().connectors().next().is_some());
+    if has_connectors {
+        reserve += connector_socket_limit(Some(limit)) as u64;
+    }
     if config.auth_http.url.is_some() {
         reserve += u64::from(config.auth_http.max_requests);
     }

@@ -177,11 +177,11 @@ impl ControlPlane for ClusterControlPlane {
         });
     }
 
-    fn read_objects(&self, request: ObjectRequest, callback: ObjectCallback) {
+    fn request_objects(&self, request: ObjectRequest, callback: ObjectCallback) {
         let cluster = self.cluster.clone();
         // Detached: the timeout of the request bounds the task.
         self.spawn(async move {
-            let result = cluster.read_objects(request).await;
+            let result = cluster.request_objects(request).await;
             if result.is_err() {
                 tokio::time::sleep(OBJECT_RETRY_DELAY).await;
             }

@@ -132,13 +132,13 @@ impl ClusterHandle {
     }
 
     /// Tries each replica of the object shard once.
-    pub async fn read_objects(
+    pub async fn request_objects(
         &self,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, Unavailable> {
         match self {
-            Self::Core(node) => node.read_objects(request).await.map_err(unavailable),
-            Self::Replicant(node) => node.read_objects(request).await.map_err(unavailable),
+            Self::Core(node) => node.request_objects(request).await.map_err(unavailable),
+            Self::Replicant(node) => node.request_objects(request).await.map_err(unavailable),
         }
     }
 

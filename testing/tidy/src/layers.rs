@@ -11,6 +11,9 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("sync", ""),
     ("crypto", ""),
     ("mqtt", "model"),
+    ("client", "model mqtt"),
+    ("rules", "model"),
+    ("connectors", "model mqtt conf client rules"),
     ("raft-store", "model"),
     ("transport", "model"),
     ("conf", "model"),
@@ -24,7 +27,8 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("wiring", "model transport broker core replicant"),
     (
         "node",
-        "model mqtt raft-store transport conf auth admin discovery core replicant broker wiring",
+        "model mqtt raft-store transport conf auth admin discovery core replicant broker wiring \
+         client connectors",
     ),
 ];
 
@@ -60,7 +64,7 @@ const FOR_TESTS: &str = "checkers faults test-support";
 const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core"), ("sled", "raft-store")];
 
 /// Crates without clocks, randomness, I/O or tasks, and the external crates that provide those.
-const PURE: &str = "model mqtt checkers";
+const PURE: &str = "model mqtt rules checkers";
 const IMPURE: &str =
     "tokio futures mio socket2 quinn hyper rustls ring rand getrandom libc rustix tracing";
 

@@ -25,7 +25,8 @@ use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
-use quorate_mqtt::packet::Packet;
+use quorate_mqtt::codec::UserProperties;
+use quorate_mqtt::packet::{CLUSTER_PROPERTY, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
@@ -719,7 +720,11 @@ impl ClaimHandler<'_> {
             .as_ref()
             .is_some_and(|previous| previous.will.delay_s == 0 || !session_present);
         let limits = &self.shared.limits.get();
-        let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
+        let mut connack = params.connack(session_present, final_auth_data.as_deref(), limits);
+        let mut user_properties = Vec::new();
+        if params.requests_cluster_id {
+            connack.diagnostics.user_properties = self.cluster_id_property(&mut user_properties);
+        }
         let connack = Packet::ConnAck(connack);
         trace_packet(&self.shared.tracer, TraceKind::Sent, &client, &connack);
         self.connections.send(key, &params.negotiated, &connack);
@@ -776,6 +781,15 @@ impl ClaimHandler<'_> {
             self.settle_will(&client, previous, is_will_due);
         }
         Some(session)
+    }
+
+    fn cluster_id_property<'b>(&self, buffer: &'b mut Vec<u8>) -> UserProperties<'b> {
+        let mut cluster_id = None;
+        self.shared.control.view(&mut |view| {
+            cluster_id = view.cluster().map(|cluster| cluster.id.to_string());
+        });
+        let property = cluster_id.as_deref().map(|id| (CLUSTER_PROPERTY, id));
+        UserProperties::build(property, buffer)
     }
 
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does

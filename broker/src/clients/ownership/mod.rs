@@ -544,6 +544,9 @@ impl OwnershipHandler<'_> {
     /// and the request is then retried later.
     pub(crate) fn on_will_result(&mut self, will: DueWill, reply: Option<&Reply>) {
         match reply {
+            Some(Reply::Rejected(Rejection::NoRoomForEvent)) => {
+                self.turn.emit(Effect::PublishEvent(will.will.message));
+            }
             Some(Reply::Rejected(rejection)) => {
                 let client = &will.will.client;
                 tracing::debug!(%client, %rejection, "will not published: request rejected");

@@ -11,10 +11,8 @@ use std::sync::Arc;
 use quorate_model::ids::{Epoch, Revision};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId, WillKind};
-use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::{Message, SessionNumber};
-use quorate_mqtt::session::Will;
 
 use crate::internode::proposals::{ClientWill, Continuation, DueWill};
 use crate::state::session::SessionEntry;
@@ -178,30 +176,15 @@ pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
 /// is due and has not been published. A node that is shutting down leaves it to another.
 pub(crate) fn request_orphaned_will(id: WillId, will: &StoredWill, turn: &mut Turn) {
     if !turn.is_draining() {
-        request_will(from_stored(id, will, turn), turn);
+        request_will(DueWill::from_stored(id, will, turn.now()), turn);
     }
 }
 
 /// Publishes the will of a client's previous connection, which this node received with a claim.
 pub(crate) fn publish_previous_will(client: &ClientId, previous: &PreviousWill, turn: &mut Turn) {
     let id = WillId::of_client(client.clone(), previous.epoch);
-    let will = from_stored(id, &previous.will, turn);
+    let will = DueWill::from_stored(id, &previous.will, turn.now());
     turn.emit(Effect::PublishWill(will));
-}
-
-fn from_stored(id: WillId, will: &StoredWill, turn: &Turn) -> DueWill {
-    // The hash puts the will into the same shard of the log as the client's other messages.
-    let publisher = (id.kind == WillKind::Client).then(|| ClientHash::from_client(&id.client));
-    DueWill {
-        epoch: id.epoch,
-        will: ClientWill {
-            client: id.client,
-            kind: id.kind,
-            author: will.author.clone(),
-            is_persistent: will.is_persistent,
-            message: Arc::new(Will::message_from_stored(will, turn.now(), publisher)),
-        },
-    }
 }
 
 #[cfg(test)]

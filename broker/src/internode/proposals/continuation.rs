@@ -5,12 +5,14 @@ use std::sync::Arc;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::{WillId, WillKind};
+use quorate_model::session::will::{Will as StoredWill, WillId, WillKind};
+use quorate_model::stable_hash::{ClientHash, stable_hash};
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::Message;
-use quorate_mqtt::session::AckToken;
+use quorate_mqtt::session::{AckToken, Will};
+use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
 use crate::util::PreciseTime;
@@ -99,6 +101,26 @@ pub(crate) struct DueWill {
 }
 
 impl DueWill {
+    pub(crate) fn from_stored(id: WillId, will: &StoredWill, now: MonotonicTime) -> Self {
+        // The hash keeps a will with its client's other messages, and a client's events together.
+        // Events do not have the client's own, which would hide them from its No Local subscriptions.
+        let publisher = if id.kind == WillKind::Client {
+            ClientHash::from_client(&id.client)
+        } else {
+            ClientHash(stable_hash(1, id.client.as_str().as_bytes()))
+        };
+        Self {
+            epoch: id.epoch,
+            will: ClientWill {
+                client: id.client,
+                kind: id.kind,
+                author: will.author.clone(),
+                is_persistent: will.is_persistent,
+                message: Arc::new(Will::message_from_stored(will, now, Some(publisher))),
+            },
+        }
+    }
+
     pub(crate) fn id(&self) -> WillId {
         WillId {
             client: self.will.client.clone(),
@@ -124,7 +146,7 @@ impl ClientWill {
     pub(crate) const fn publisher(&self) -> Option<&ClientId> {
         match self.kind {
             WillKind::Client => Some(&self.client),
-            WillKind::NodeDownEvent => None,
+            WillKind::ConnectedEvent | WillKind::DisconnectedEvent => None,
         }
     }
 }

@@ -86,10 +86,8 @@ pub(crate) fn resolve(
             let is_partial = captured.any(|topics| coverage(topics) != Coverage::All);
             is_partial.then_some(Denial::QueueTopics)
         }
-        (ObjectKind::Stream, Some(topics)) => {
-            (coverage(topics) == Coverage::None).then_some(Denial::StreamTopics)
-        }
-        (ObjectKind::Stream, None) => {
+        (_, Some(topics)) => (coverage(topics) == Coverage::None).then_some(Denial::StreamTopics),
+        (_, None) => {
             let is_denied = captured.all(|topics| coverage(topics) == Coverage::None);
             is_denied.then_some(Denial::StreamTopics)
         }

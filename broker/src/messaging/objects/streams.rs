@@ -325,7 +325,7 @@ impl StreamHandler<'_> {
         });
         self.shared
             .log
-            .read_objects(self.turn.reactor(), request, move |response| {
+            .request_objects(self.turn.reactor(), request, move |response| {
                 // A failed read is repeated like one that has found nothing.
                 let batch = match response {
                     Some(ObjectResponse::Read(batch)) => batch,

@@ -1,5 +1,5 @@
 //! Publishes *detached* messages, which come from no session: the wills that this node has taken,
-//! client events, and requests of the admin API.
+//! client events, and the requests of the admin API and of sources.
 //!
 //! At any QoS, they need the same confirmations as a QoS 1 publish. A will is then removed from the
 //! cluster state in place of the PUBACK. A will that fails is requested from the cluster again.
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Offset};
+use quorate_model::session::will::WillKind;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
@@ -25,7 +26,7 @@ use crate::internode::proposals::ClientWill;
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::forwarding::ForwardHandler;
-use crate::state::mailbox::PublishRequest;
+use crate::state::mailbox::{PublishRequest, SourceBatch};
 use crate::state::turn::Effect;
 use crate::util::handler;
 use crate::util::ids::PendingAckId;
@@ -162,35 +163,63 @@ impl PublishHandler<'_> {
     }
 
     pub(crate) fn publish_request(&mut self, request: PublishRequest) {
-        let PublishRequest { message, reply } = request;
-        if self.turn.is_fenced() || self.turn.is_draining() {
-            let _ = reply.send(Err(ReasonCode::ServerUnavailable));
-            return;
-        }
-        let mut message = MessageRef::from_shared(&message);
-        let (topic, due) = match self.split_delay(message.topic) {
-            Ok(split) => split,
-            Err(reason) => {
-                let _ = reply.send(Err(reason));
-                return;
-            }
-        };
-        if due.is_some() {
-            message = MessageRef::new(message.meta, topic, message.properties, message.payload);
-        }
+        let PublishRequest {
+            message,
+            reply,
+            source,
+        } = request;
         let waiter = Waiter::Request {
             reply,
             is_matched: false,
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0);
+        if let Err(reason) = self.start_request(&message, source.as_deref(), ack_id) {
+            self.fail_with(ack_id, reason);
+        }
+        let is_refused = self.publishes.pending_acks.get_mut(ack_id).is_none();
+        if is_refused && let Some(source) = source {
+            source.is_refused.store(true, Ordering::Relaxed);
+        }
+        self.confirm(ack_id);
+    }
+
+    fn start_request(
+        &mut self,
+        message: &Arc<Message>,
+        source: Option<&SourceBatch>,
+        ack_id: PendingAckId,
+    ) -> Result<(), ReasonCode> {
+        let follows_refusal =
+            source.is_some_and(|source| source.is_refused.load(Ordering::Relaxed));
+        if follows_refusal || self.turn.is_fenced() || self.turn.is_draining() {
+            return Err(ReasonCode::ServerUnavailable);
+        }
+        // A source's message is attributed and authorised like a will.
+        let authored = source.map(|source| ClientWill {
+            client: source.client.clone(),
+            kind: WillKind::Client,
+            author: Some(Box::new(source.author.clone())),
+            is_persistent: false,
+            message: Arc::clone(message),
+        });
+        if let Some(authored) = &authored
+            && !self.is_still_authorized(authored)
+        {
+            return Err(ReasonCode::NotAuthorized);
+        }
+        let mut message = MessageRef::from_shared(message);
+        let (topic, due) = self.split_delay(message.topic)?;
+        if due.is_some() {
+            message = MessageRef::new(message.meta, topic, message.properties, message.payload);
+        }
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_request: true,
             due,
             ..PublishOrigin::default()
         };
-        self.publish(&message, &origin, None);
-        self.confirm(ack_id);
+        self.publish(&message, &origin, authored.as_ref());
+        Ok(())
     }
 
     /// Makes the message wait for the peers, the log and the retained store, as far as `plan`

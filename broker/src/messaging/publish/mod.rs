@@ -130,7 +130,7 @@ struct PublishOrigin {
     is_persistent: bool,
     /// Collects the confirmations of a detached message, which has no `publisher`.
     detached_ack: Option<PendingAckId>,
-    /// The message comes from the admin API or has been delayed, and can therefore be refused.
+    /// The message comes from the admin API or a source, or has been delayed, so it can be refused.
     is_request: bool,
     /// The message is only stored, and published at this cluster time.
     due: Option<Timestamp>,
@@ -277,14 +277,16 @@ impl PublishHandler<'_> {
     ) {
         let shared = self.shared;
         let now = self.turn.now();
-        let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
+        let will_publisher = will.and_then(ClientWill::publisher);
+        let is_event = origin.session.is_none() && will_publisher.is_none() && !origin.is_request;
         let is_delayed = origin.due.is_some();
         self.turn.counters().published +=
             u64::from(!origin.is_delivered && !is_event && !is_delayed);
         let retain = (message.meta.retain && !is_delayed).then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);
             let publisher = entry.map(|entry| entry.session.client_id());
-            let publisher = publisher.or_else(|| will?.publisher());
+            // The author of a delayed message may be connected to any node by now.
+            let publisher = publisher.or(will_publisher).filter(|_| !origin.is_request);
             retained::retain_command(
                 shared,
                 message,
@@ -663,7 +665,8 @@ impl PublishHandler<'_> {
         self.turn.propose(command, continuation);
     }
 
-    /// A retransmission is acknowledged instead if there are `shards`, and they all have it.
+    /// A retransmission is acknowledged instead if all `shards` have it. They are the result of
+    /// `shards_proving_acceptance`, which is empty for any other message.
     fn refuse(&mut self, origin: &PublishOrigin, refusal: Refusal, shards: &[u8]) {
         if refusal == Refusal::OverRetainedQuota {
             self.count_not_retained();

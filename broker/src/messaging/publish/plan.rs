@@ -72,7 +72,7 @@ impl Refusal {
             Self::Temporary => "a queue is full, or the node has not loaded the cluster state",
             Self::OverRetainedQuota => "over the quota for retained messages",
             Self::BacklogFull => "the message log has no room for one of its subscribers",
-            Self::ObjectFull => "a stream or queue is full, or too many messages are delayed",
+            Self::ObjectFull => "a stream, queue or sink is full, or too much is delayed",
             Self::TooLargeForLog => "too large for the message log",
         }
     }

@@ -122,7 +122,7 @@ impl SubscribeHandler<'_> {
         let to_event = move |response| ReactorEvent::SeekDone(Box::new((seek, response)));
         self.shared
             .log
-            .read_objects(self.turn.reactor(), request, to_event);
+            .request_objects(self.turn.reactor(), request, to_event);
     }
 
     /// `response` is `None` if the request has failed. It is repeated until the SUBSCRIBE times out.

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use quorate_auth::Verdict;
 use quorate_listener::Socket;
+use quorate_model::access::WillAuthor;
 use quorate_model::ids::{ObjectId, Offset, Revision};
 use quorate_model::message_log::objects::{ObjectResponse, StreamBatch};
 use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
@@ -194,6 +196,17 @@ pub(crate) type PublishReply = oneshot::Sender<Result<bool, ReasonCode>>;
 pub(crate) struct PublishRequest {
     pub(crate) message: Arc<Message>,
     pub(crate) reply: PublishReply,
+    /// `None` for a request of the admin API.
+    pub(crate) source: Option<Arc<SourceBatch>>,
+}
+
+/// What the requests for consecutive messages of a source have in common.
+#[derive(Debug)]
+pub(crate) struct SourceBatch {
+    pub(crate) client: ClientId,
+    pub(crate) author: WillAuthor,
+    /// One has been refused. The later ones are refused too, so that they do not overtake it.
+    pub(crate) is_refused: AtomicBool,
 }
 
 /// A message handed from one reactor to another for delivery.

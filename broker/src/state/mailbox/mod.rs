@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(crate) use event::{
     AcceptedSocket, Dispatch, GroupResponse, Inspection, PublishReply, PublishRequest,
-    ReactorEvent, Recipient, Seek, StreamReadId,
+    ReactorEvent, Recipient, Seek, SourceBatch, StreamReadId,
 };
 use foldhash::fast::FixedState;
 use mio::Waker;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Timestamp};
-use quorate_model::message_log::objects::{ObjectCheckpoint, ObjectCommand, ObjectTables};
+use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
 use quorate_model::object::{Catalog, CatalogCommand, Fill, Object, ObjectStatus};
 use quorate_model::quota::Quotas;
@@ -20,7 +20,7 @@ use quorate_model::state::command::Command;
 use tokio::time::Instant;
 
 use super::limits::{self, Removal};
-use super::snapshot::{ObjectSnapshot, SeekTarget};
+use super::snapshot::ObjectSnapshot;
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
@@ -162,18 +162,7 @@ impl Leader<'_> {
         if !outcomes.objects.is_empty() {
             let snapshot = ObjectSnapshot::of(self.shard)?;
             let collected = Arc::clone(&outcomes);
-            let build = move || {
-                let mut commands = Vec::new();
-                for outcomes in &collected.objects {
-                    let checkpoint = ObjectCheckpoint {
-                        cursor: snapshot.seek(outcomes.id, SeekTarget::Offset(outcomes.cursor))?,
-                        unacked: outcomes.unacked.clone(),
-                        acked: outcomes.acked.clone(),
-                    };
-                    commands.push((outcomes.id, ObjectCommand::Checkpoint(checkpoint)));
-                }
-                Ok::<_, IndexError>(commands)
-            };
+            let build = move || snapshot.checkpoints(&collected.objects);
             self.commit(self.shard.offload(build).await?).await?;
         }
         fetch::on_outcomes_committed(core, self.shard, term, &outcomes).await;

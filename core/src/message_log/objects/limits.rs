@@ -4,7 +4,7 @@
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::limits::Resource;
 use quorate_model::message_log::objects::{ObjectTables, Progress};
-use quorate_model::object::{Fill, Object, ObjectStatus, Overflow};
+use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus, Overflow};
 use quorate_model::quota::Quotas;
 
 use super::snapshot::SeekTarget;
@@ -101,9 +101,9 @@ fn by_dead_letters(id: ObjectId, tables: &ObjectTables) -> Option<Removal> {
 
 /// Whether an operator must hear of the removal. A stream is meant to lose messages to its age
 /// limit, or to its size limit if that is the only one.
-pub(super) const fn is_alarming(object: &Object, removal: &Removal) -> bool {
-    let is_queue = object.spec.policy().is_some();
-    is_queue || !removal.is_expiry && object.spec.max_age_ms.is_some()
+pub(super) fn is_alarming(object: &Object, removal: &Removal) -> bool {
+    let is_stream = object.spec.kind() == ObjectKind::Stream;
+    !is_stream || !removal.is_expiry && object.spec.max_age_ms.is_some()
 }
 
 /// Leaves `is_dropping` as it is.
@@ -115,7 +115,7 @@ pub(super) fn status(
 ) -> ObjectStatus {
     let stats = tables.stats(object.id);
     let age_ms = stats.oldest.map_or(0, |oldest| now.millis_since(oldest));
-    let alarm_age_ms = object.spec.policy().and_then(|policy| policy.alarm_age_ms);
+    let alarm_age_ms = object.spec.alarm_age_ms();
     ObjectStatus {
         fill: match object.spec.overflow {
             Overflow::DropOldest => Fill::HasRoom,

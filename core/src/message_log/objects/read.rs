@@ -16,9 +16,11 @@ use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::{timeout, timeout_at};
 
+use super::sinks;
 use super::snapshot::{ObjectSnapshot, SeekTarget};
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
+use crate::message_log::server::LogServer;
 use crate::message_log::tail::idle_deadline;
 use crate::state::core::Core;
 
@@ -35,10 +37,11 @@ const MAX_SCANNED_BYTES: usize = 8 << 20;
 const ATTEMPTS: usize = 3;
 
 pub(in crate::message_log) async fn serve(
-    core: &Core,
+    log: &LogServer,
     shard: &Shard,
     request: &ObjectRequest,
 ) -> Result<ObjectResponse, FeedRefusal> {
+    let core = log.peers.core();
     match request {
         ObjectRequest::Seek(id, start) => {
             catch_up(core, shard).await?;
@@ -51,7 +54,14 @@ pub(in crate::message_log) async fn serve(
             check_count(request.streams.len())?;
             let mut request = request.clone();
             if request.waits {
-                request.streams = wait_for_messages(core, shard, &request.streams).await;
+                let streams = request.streams.iter();
+                let ends = streams
+                    .map(|(id, position)| (*id, position.offset))
+                    .collect();
+                let ready = wait_for_objects(core, shard, &ends).await;
+                request
+                    .streams
+                    .retain(|(id, _)| ready.binary_search(id).is_ok());
             }
             if request.streams.is_empty() {
                 return Ok(ObjectResponse::Read(StreamBatch::default()));
@@ -74,10 +84,22 @@ pub(in crate::message_log) async fn serve(
             let listing = query(shard, move |shard, snapshot| list(shard, snapshot, request));
             listing.await.map(ObjectResponse::List)
         }
+        ObjectRequest::ReadSink(sink, from) => {
+            let batch = sinks::read(core, shard, *sink, *from).await?;
+            Ok(ObjectResponse::ReadSink(batch))
+        }
+        ObjectRequest::AwaitSinks(ends) => {
+            let ready = sinks::wait(core, shard, ends).await?;
+            Ok(ObjectResponse::AwaitSinks(ready))
+        }
+        ObjectRequest::CommitSinks(outcomes) => {
+            sinks::commit(log, shard, outcomes).await?;
+            Ok(ObjectResponse::CommitSinks)
+        }
     }
 }
 
-fn check_count(objects: usize) -> Result<(), FeedRefusal> {
+pub(super) fn check_count(objects: usize) -> Result<(), FeedRefusal> {
     if objects > MAX_OBJECTS {
         return Err(FeedRefusal::malformed("too many objects in a request"));
     }
@@ -85,7 +107,7 @@ fn check_count(objects: usize) -> Result<(), FeedRefusal> {
 }
 
 /// Waits until this replica has every message that has been acknowledged.
-async fn catch_up(core: &Core, shard: &Shard) -> Result<(), FeedRefusal> {
+pub(super) async fn catch_up(core: &Core, shard: &Shard) -> Result<(), FeedRefusal> {
     // If the leader has failed, a quiescent follower has yet to notice.
     shard.replica.group().quiescence.record_request();
     let limit = core.config().timing.with_latency(CATCH_UP_TIMEOUT);
@@ -103,31 +125,28 @@ fn in_cluster_time(core: &Core, start: StreamStart) -> StreamStart {
     StreamStart::Time(clock_offset.to_cluster(time))
 }
 
-/// Returns those of `streams` that have a next message, or none at the idle deadline.
-async fn wait_for_messages(
+/// Returns the objects that have grown beyond their `ends`, in ascending order, or none at the idle
+/// deadline.
+pub(super) async fn wait_for_objects(
     core: &Core,
     shard: &Shard,
-    streams: &[(ObjectId, StreamPosition)],
-) -> Vec<(ObjectId, StreamPosition)> {
+    ends: &BTreeMap<ObjectId, StreamOffset>,
+) -> Vec<ObjectId> {
     let deadline = idle_deadline(core);
     let mut applied = shard.replica.watch_applied();
-    let positions: BTreeMap<ObjectId, StreamPosition> = streams.iter().copied().collect();
     let mut seen: Option<ObjectTables> = None;
     loop {
         applied.borrow_and_update();
         let tables = shard.objects();
-        let has_message = |(id, position): &(ObjectId, StreamPosition)| {
-            let progress = tables.progress(*id);
-            progress.is_some_and(|progress| progress.next_offset() > position.offset)
+        let has_grown = |id: &ObjectId| {
+            let known = tables.progress(*id).zip(ends.get(id));
+            known.is_some_and(|(progress, end)| progress.next_offset() > *end)
         };
-        let ready: Vec<_> = match &seen {
-            None => streams.iter().copied().filter(has_message).collect(),
-            Some(seen) => {
-                let changed = seen.changed_ids(&tables);
-                let changed = changed.filter_map(|id| Some((id, *positions.get(&id)?)));
-                changed.filter(has_message).collect()
-            }
+        let mut ready: Vec<_> = match &seen {
+            None => ends.keys().copied().filter(has_grown).collect(),
+            Some(seen) => seen.changed_ids(&tables).filter(has_grown).collect(),
         };
+        ready.sort_unstable();
         seen = Some(tables);
         if !ready.is_empty() {
             return ready;
@@ -138,7 +157,7 @@ async fn wait_for_messages(
     }
 }
 
-async fn query<T: Send + 'static>(
+pub(super) async fn query<T: Send + 'static>(
     shard: &Shard,
     query: impl Fn(&Shard, &ObjectSnapshot) -> Result<T, IndexError> + Send + Sync + 'static,
 ) -> Result<T, FeedRefusal> {
@@ -291,7 +310,7 @@ fn read(
 
 /// Reads the messages at `offsets` that match `topics`, until `limit` is reached. Returns them and
 /// their offsets. The batch's `next` is where reading has stopped.
-fn load(
+pub(super) fn load(
     shard: &Shard,
     offsets: &[Offset],
     topics: Option<&TopicFilter>,
@@ -343,7 +362,7 @@ fn list(
         let following = select(snapshot, ListRequest { from, ..request }, Amount::one(1))?;
         next = following.first().copied();
     }
-    let row = |offset: &Offset| snapshot.tables.pending(request.object, *offset).copied();
+    let row = |offset: &Offset| snapshot.tables.pending(request.object, *offset).cloned();
     Ok(Listing {
         batch,
         pending: returned.iter().map(row).collect(),
@@ -367,6 +386,9 @@ fn select(
         return Ok(rows.map(|(offset, _)| offset).collect());
     }
     let mut offsets: Vec<Offset> = tables.retriable_from(object, from).take(count).collect();
+    if request.selection == Selection::Retries {
+        return Ok(offsets);
+    }
     let progress = snapshot.progress(object);
     if offsets.len() < count && progress.after_cursor().messages > 0 {
         let from = from.max(progress.cursor.offset);

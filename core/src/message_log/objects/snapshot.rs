@@ -6,7 +6,9 @@
 
 use quorate_model::ids::{ObjectId, Offset, Revision, Timestamp};
 use quorate_model::message_log::BacklogSize;
-use quorate_model::message_log::objects::{Amount, ObjectCursor, ObjectTables, Progress};
+use quorate_model::message_log::objects::{
+    Amount, ObjectCheckpoint, ObjectCommand, ObjectCursor, ObjectOutcomes, ObjectTables, Progress,
+};
 use quorate_model::state::ReadPosition;
 
 use crate::message_log::Shard;
@@ -110,6 +112,28 @@ impl ObjectSnapshot {
             }
         }
         Ok(self.end(&progress))
+    }
+
+    /// The commands that commit `outcomes`.
+    pub(super) fn checkpoints(
+        &self,
+        outcomes: &[ObjectOutcomes],
+    ) -> Result<Vec<(ObjectId, ObjectCommand)>, IndexError> {
+        let mut commands = Vec::new();
+        for object in outcomes {
+            let checkpoint = ObjectCheckpoint {
+                cursor: self.seek(object.id, SeekTarget::Offset(object.cursor))?,
+                unacked: object.unacked.clone(),
+                acked: object.acked.clone(),
+            };
+            commands.push((object.id, ObjectCommand::Checkpoint(checkpoint)));
+        }
+        Ok(commands)
+    }
+
+    pub(super) fn has_message_from(&self, id: ObjectId, from: Offset) -> Result<bool, IndexError> {
+        let first = self.offsets_from(id, from, Amount::one(1))?;
+        Ok(!first.is_empty())
     }
 
     /// The offsets of the object's next messages: at least one if there is any, and no more once

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
-use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
 use quorate_model::message_log::{
     FetchedMessage, GroupReport, Placement, Record, delivery_cost, delivery_cost_of_size,
 };
@@ -25,7 +25,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use super::consumers::{ConsumerId, Consumers, GroupId};
-use super::schedule::{ObjectOutcomes, Schedule};
+use super::schedule::Schedule;
 
 /// The scan pauses for a group that has this many messages queued.
 pub(super) const MAX_QUEUED: usize = 8_192;
@@ -248,7 +248,7 @@ impl GroupDeliveryState {
             let Some(schedule) = &mut self.schedule else {
                 break;
             };
-            if schedule.on_failed(*attempt, self.next, now) {
+            if schedule.on_failed(attempt.clone(), self.next, now) {
                 self.release(offset);
                 self.queue.remove(&offset);
             } else if report.held.is_none() {

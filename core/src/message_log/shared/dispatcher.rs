@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
-use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
 use quorate_model::message_log::{
     Assignment, ConsumerReport, FetchedMessage, GroupDelivery, MessageBatch, MessageBatchWriter,
 };
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use super::consumers::{Consumer, ConsumerId, Consumers, GroupId};
 use super::delivery_state::GroupDeliveryState;
-use super::schedule::{ObjectOutcomes, Schedule};
+use super::schedule::Schedule;
 
 /// How long a new leader waits for a node with members that does not register its groups.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);

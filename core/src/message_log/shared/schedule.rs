@@ -14,7 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
-use quorate_model::message_log::objects::{Failure, ObjectTables, Pending, message_size};
+use quorate_model::message_log::objects::{
+    Failure, ObjectOutcomes, ObjectTables, Pending, message_size,
+};
 use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
 use quorate_model::object::DeliveryPolicy;
 
@@ -39,15 +41,6 @@ pub(super) struct Schedule {
     /// These two are as of the latest `refresh`.
     now: Timestamp,
     pending_count: u64,
-}
-
-/// What the consumers of one object have done. The fields are as in `ObjectCheckpoint`.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ObjectOutcomes {
-    pub(crate) id: ObjectId,
-    pub(crate) cursor: Offset,
-    pub(crate) unacked: Vec<(Offset, Pending)>,
-    pub(crate) acked: Vec<Offset>,
 }
 
 impl Schedule {
@@ -97,10 +90,10 @@ impl Schedule {
     }
 
     fn load(&mut self, offset: Offset, row: Pending) {
-        self.loaded.insert(offset, row);
         if self.policy.is_ordered {
             self.by_publisher.insert((row.key, offset));
         }
+        self.loaded.insert(offset, row);
     }
 
     /// Returns the publisher's next message, which may have become ready.
@@ -139,26 +132,23 @@ impl Schedule {
         scanned_to: Offset,
         now: Timestamp,
     ) -> bool {
-        let FailedAttempt {
-            offset,
-            number,
-            failure,
-        } = attempt;
+        let FailedAttempt { offset, number, .. } = attempt;
         if offset >= scanned_to {
-            self.unscanned_failures.insert(offset, attempt);
+            self.unscanned_failures.insert(offset, attempt.clone());
         }
         let row = self.loaded.get_mut(&offset);
         let Some(row) = row.filter(|row| row.failed_attempts < number) else {
             return false;
         };
         row.failed_attempts = number;
-        row.last_failure = Some(failure);
-        row.due = if row.failed_attempts < self.policy.max_attempts && failure != Failure::Expired {
+        let has_expired = attempt.failure == Failure::Expired;
+        row.last_failure = Some(attempt.failure);
+        row.due = if row.failed_attempts < self.policy.max_attempts && !has_expired {
             now.plus_millis(self.policy.backoff_ms_after(row.failed_attempts))
         } else {
             Timestamp::NEVER
         };
-        self.failed.insert(offset, *row);
+        self.failed.insert(offset, row.clone());
         self.settled_end = self.settled_end.max(offset.next());
         // In an ordered queue, even a dead letter holds the others back until it is committed. The
         // next leader could otherwise deliver it after them.
@@ -183,7 +173,9 @@ impl Schedule {
             return None;
         }
         let mut unacked = self.failed.clone();
-        unacked.extend(self.loaded.range(stored..cursor));
+        for (offset, row) in self.loaded.range(stored..cursor) {
+            unacked.insert(*offset, row.clone());
+        }
         Some(ObjectOutcomes {
             id: self.id,
             cursor,
@@ -233,7 +225,7 @@ impl Schedule {
         };
         for offset in &new {
             if let Some(row) = tables.pending(id, *offset) {
-                self.load(*offset, *row);
+                self.load(*offset, row.clone());
             }
         }
         if self.policy.is_ordered {

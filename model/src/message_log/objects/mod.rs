@@ -20,8 +20,8 @@ mod tables;
 mod tests;
 
 pub use requests::{
-    ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, SeekError, Selection,
-    StreamBatch, StreamPart, StreamPosition, StreamRead,
+    ListRequest, Listing, ObjectOutcomes, ObjectRequest, ObjectResponse, ObjectStats, SeekError,
+    Selection, SinkBatch, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
 pub(super) use tables::Appended;

@@ -1,5 +1,5 @@
-//! The requests that read objects. Any replica of the object shard serves them. All but
-//! [`ObjectRequest::Read`] are linearizable.
+//! The requests about objects. Any replica of the object shard serves them. Seeks, statistics and
+//! listings are linearizable.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
@@ -16,6 +16,14 @@ pub enum ObjectRequest {
     Read(StreamRead),
     Stats(Vec<ObjectId>),
     List(ListRequest),
+    /// Reads a sink's next messages, from its cursor or from the offset if that is later. Without an
+    /// offset, the read is linearizable.
+    ReadSink(ObjectId, Option<Offset>),
+    /// Waits up to half a second until some of these sinks have retries, or have grown beyond the given
+    /// [`SinkBatch::end`].
+    AwaitSinks(Vec<(ObjectId, StreamOffset)>),
+    /// Commits a checkpoint for each of these sinks. Repeating the request is harmless.
+    CommitSinks(Vec<ObjectOutcomes>),
 }
 
 /// Each variant responds to the request of the same name.
@@ -26,6 +34,35 @@ pub enum ObjectResponse {
     /// In the order of the request.
     Stats(Vec<ObjectStats>),
     List(Listing),
+    ReadSink(SinkBatch),
+    AwaitSinks(Vec<ObjectId>),
+    CommitSinks,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct SinkBatch {
+    pub batch: MessageBatch,
+    /// The replica has messages after the batch.
+    pub has_more: bool,
+    /// The sink has pending messages other than dead letters. They must be delivered first.
+    pub has_retries: bool,
+    /// The batch is empty because the sink has too many dead letters.
+    pub is_blocked: bool,
+    /// Increases with each message that the sink captures.
+    pub end: StreamOffset,
+}
+
+impl SinkBatch {
+    pub const MAX_MESSAGES: u32 = 2_048;
+}
+
+/// What the consumers of one object have done. The fields are as in `ObjectCheckpoint`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectOutcomes {
+    pub id: ObjectId,
+    pub cursor: Offset,
+    pub unacked: Vec<(Offset, Pending)>,
+    pub acked: Vec<Offset>,
 }
 
 /// Where a reader is in a stream.
@@ -117,6 +154,8 @@ pub enum Selection {
     /// The messages that are yet to be acknowledged or published.
     Waiting,
     DeadLetters,
+    /// The pending messages other than dead letters.
+    Retries,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

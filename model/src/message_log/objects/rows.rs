@@ -2,12 +2,14 @@
 
 use std::fmt;
 use std::ops::{Add, Sub};
+use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use crate::table::Schema;
+use crate::text::Text;
 
 /// A number of messages, and the sum of their [`message_size`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -41,7 +43,7 @@ pub struct Progress {
 }
 
 /// A message before its object's cursor that has not been acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Pending {
     pub time: Timestamp,
     pub bytes: u32,
@@ -54,7 +56,7 @@ pub struct Pending {
 }
 
 /// Why an attempt to deliver a message has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Failure {
     TimedOut,
     /// With this MQTT reason code.
@@ -64,6 +66,8 @@ pub enum Failure {
     NotAuthorized,
     /// Its Message Expiry Interval has passed, so no further attempt can succeed.
     Expired,
+    /// A sink's rule or target has rejected it for this reason.
+    Sink(#[rkyv(with = Text)] Arc<str>),
 }
 
 /// What a message counts towards its object's size limit.
@@ -158,6 +162,7 @@ impl fmt::Display for Failure {
             Self::Rejected(code) => {
                 return write!(formatter, "rejected with reason code 0x{code:02X}");
             }
+            Self::Sink(reason) => reason,
             Self::Expired => "its message expiry interval has passed",
             Self::TimedOut => "not acknowledged in time",
             Self::Disconnected => "the consumer disconnected",
@@ -210,17 +215,24 @@ impl Schema for PendingRows {
         hasher.write_u64(pending.key);
         hasher.write_u64(pending.due.get());
         hasher.write_u64(u64::from(pending.failed_attempts));
-        hasher.write_option(pending.last_failure.map(|failure| match failure {
-            Failure::Rejected(code) => u64::from(code),
+        hasher.write_option(pending.last_failure.as_ref().map(|failure| match failure {
+            Failure::Rejected(code) => u64::from(*code),
             Failure::TimedOut => 256,
             Failure::Disconnected => 257,
             Failure::TooLarge => 258,
             Failure::NotAuthorized => 259,
             Failure::Expired => 260,
+            Failure::Sink(_) => 261,
         }));
+        if let Some(Failure::Sink(reason)) = &pending.last_failure {
+            hasher.write_str(reason);
+        }
     }
 
-    fn row_bytes(_: &Self::Key, _: &Pending) -> usize {
-        96
+    fn row_bytes(_: &Self::Key, pending: &Pending) -> usize {
+        match &pending.last_failure {
+            Some(Failure::Sink(reason)) => 96 + reason.len(),
+            _ => 96,
+        }
     }
 }

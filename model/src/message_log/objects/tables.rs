@@ -289,7 +289,7 @@ impl ObjectTables {
             let is_newer =
                 stored.is_some_and(|stored| stored.failed_attempts < pending.failed_attempts);
             if is_newer || passed.contains(offset) {
-                self.set_pending(id, *offset, Some(*pending));
+                self.set_pending(id, *offset, Some(pending.clone()));
             }
         }
         for offset in &checkpoint.acked {
@@ -340,7 +340,7 @@ impl ObjectTables {
         self.pending_from(id, range.start)
             .take_while(|(offset, _)| *offset < range.end)
             .take(Self::ROWS_PER_COMMAND)
-            .map(|(offset, pending)| (offset, *pending))
+            .map(|(offset, pending)| (offset, pending.clone()))
             .collect()
     }
 
@@ -351,12 +351,12 @@ impl ObjectTables {
         offset: Offset,
         new: Option<Pending>,
     ) -> Option<Pending> {
-        let old = match new {
-            Some(new) => self.pending.insert((id, offset), new),
+        let old = match &new {
+            Some(new) => self.pending.insert((id, offset), new.clone()),
             None => self.pending.remove(&(id, offset)),
         };
         let mut totals = self.totals(id);
-        if let Some(old) = old {
+        if let Some(old) = &old {
             let amount = Amount::one(old.bytes);
             self.by_due.remove(&(id, old.due, offset));
             totals.all = totals.all - amount;

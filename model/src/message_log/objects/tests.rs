@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::{ObjectId, Offset, Timestamp};
 use crate::message_log::{Addressees, LoggedFor, StoredMessage};
-use crate::object::{Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectSpec};
+use crate::object::{Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
 use crate::samples::filter;
 
 const ID: ObjectId = ObjectId::new(1);
@@ -103,6 +103,7 @@ fn restore_keeps_the_offsets_of_a_stream_and_reuses_none() {
     let create = CatalogCommand::Create {
         name: ObjectName::new("s").unwrap(),
         spec: ObjectSpec::new(ObjectKind::Stream, vec![filter("t")]),
+        secrets: Options::default(),
     };
     catalog.apply(catalog.decide(create, NOW).unwrap());
     let mut backup = ObjectTables::default();

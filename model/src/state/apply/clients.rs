@@ -25,6 +25,8 @@ use crate::state::clients::Client;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
 
+/// Bounds the memory of the events while they cannot be published, at about 200 MB.
+const MAX_STORED_EVENTS: usize = 250_000;
 const MAX_WILLS_PER_OFFER: usize = 1_000;
 /// A will that is still in the state this long after it was offered or taken is offered again.
 const WILL_REOFFER_DELAY_MS: u64 = 3_000;
@@ -311,6 +313,23 @@ pub(super) fn take_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResult 
         None => (remove_stored_will(tx, id)?.will, Box::default()),
     };
     assign_will(tx, id.clone(), will, waiters);
+    Ok(Reply::Done)
+}
+
+/// Stores a client event as a will that the requesting node has taken.
+pub(super) fn store_event(tx: &mut Transaction<'_>, id: &WillId, event: &Will) -> CommandResult {
+    if id.kind == WillKind::Client {
+        return Err(Rejection::NoSuchWill);
+    }
+    let taken_wills = &tx.core.rows.taken_wills;
+    if taken_wills.contains(id) {
+        // The cluster has announced the loss of this connection already.
+        return take_will(tx, id);
+    }
+    if taken_wills.len() >= MAX_STORED_EVENTS || event.bytes() > MAX_CLAIM_BYTES {
+        return Err(Rejection::NoRoomForEvent);
+    }
+    assign_will(tx, id.clone(), event.clone(), Box::default());
     Ok(Reply::Done)
 }
 

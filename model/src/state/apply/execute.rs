@@ -175,6 +175,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             drops_messages,
         } => sessions::advance_cursors(tx, *shard, readers, *drops_messages),
         Command::Access(command) => access::execute(tx, command).map_err(Rejection::Access),
+        Command::StoreEvent { id, event } => clients::store_event(tx, id, event),
+        Command::SaveSourcePosition { source, position } => {
+            catalog::save_source_position(tx, *source, position)
+        }
         Command::Catalog(command) => catalog::execute(tx, command),
         Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
         Command::Audit {

@@ -26,7 +26,7 @@ use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
-use crate::object::{Object, ObjectStatus};
+use crate::object::{ConnectorState, Object, ObjectStatus};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
@@ -96,6 +96,7 @@ pub(in crate::state) enum Chunk<H> {
     Objects(Vec<(ObjectId, Object)>),
     ObjectStatuses(Vec<(ObjectId, ObjectStatus)>),
     LastObjectId(ObjectId),
+    Connectors(Vec<(ObjectId, ConnectorState)>),
 }
 
 /// The parts of the state that are not tables.

@@ -152,6 +152,7 @@ fn chunks<H>(
         .chain(row_batches(&core.operators).map(Chunk::Operators))
         .chain(row_batches(&core.audit_log).map(Chunk::AuditLog))
         .chain(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog))
+        .chain(row_batches(&core.connectors).map(Chunk::Connectors))
         .chain([Chunk::End { digest }])
 }
 

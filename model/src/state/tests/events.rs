@@ -119,7 +119,7 @@ fn event_id_does_not_address_the_will_of_the_same_connection() {
     let epoch = cluster.epoch_of("w").unwrap();
     let will_id = WillId::of_client(client("w"), epoch);
     let id = WillId {
-        kind: WillKind::NodeDownEvent,
+        kind: WillKind::DisconnectedEvent,
         ..will_id.clone()
     };
     cluster.rejects(Command::TakeWill { id: id.clone() }, &Rejection::NoSuchWill);

@@ -22,7 +22,9 @@ use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp, TokenId,
 };
-use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus};
+use quorate_model::object::{
+    CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
+};
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
@@ -481,6 +483,7 @@ fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
     let create = ("[ab]", filter()).prop_map(|(name, filter)| CatalogCommand::Create {
         name: ObjectName::new(name).unwrap(),
         spec: ObjectSpec::new(ObjectKind::Queue, vec![filter]),
+        secrets: Options::default(),
     });
     let set_status = (id(), any::<bool>()).prop_map(|(id, is_lagging)| {
         let status = ObjectStatus {
@@ -523,7 +526,7 @@ fn reader() -> impl Strategy<Value = ReaderId> {
 }
 
 fn will_id() -> impl Strategy<Value = WillId> {
-    let kind = prop_oneof![4 => Just(WillKind::Client), 1 => Just(WillKind::NodeDownEvent)];
+    let kind = prop_oneof![4 => Just(WillKind::Client), 1 => Just(WillKind::DisconnectedEvent)];
     (client(), kind, epoch()).prop_map(|(client, kind, epoch)| WillId {
         client,
         kind,

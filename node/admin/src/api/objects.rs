@@ -1,19 +1,22 @@
 //! Streams, queues and delayed messages: `/api/v1/streams`, `/api/v1/queues`, `/api/v1/delayed`
-//! and `/api/v1/declarations`. An *object* is a stream or a queue.
+//! and `/api/v1/declarations`. An *object* is a stream, a queue, a sink or a source.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{MessageProperties, Payload};
+use super::{ConnectorInfo, MessageProperties, OptionValue, Payload, Secret};
 
-/// A `stream` or a `queue`. Each kind has its own names.
+/// A `stream`, `queue`, `sink` or `source`. Each kind has its own names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectType {
     Stream,
     Queue,
+    Sink,
+    Source,
 }
 
 /// What a full stream or queue does: remove its oldest messages (`drop-oldest`), or `refuse` the
@@ -35,21 +38,21 @@ pub enum SizeSetting {
     Text(String),
 }
 
-/// The settings of a stream or queue. An omitted one gets its default on creation, and stays as it
+/// The settings of an object. An omitted one gets its default on creation, and stays as it
 /// is in an update. Durations are written like `250ms`, `30s` or `7d`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectSettings {
     /// Up to 128 letters, digits, `_`, `-` or `.`. Required on creation, and fixed afterwards.
     pub name: Option<String>,
-    /// The topic filters to capture. Required on creation.
+    /// The topic filters to capture, unless `sql` names them. For an MQTT source, its subscriptions.
     pub topics: Option<Vec<String>>,
     /// Size limit, such as `1GB` (the default), or a JSON number of bytes.
     #[schema(value_type = Option<String>)]
     pub max_bytes: Option<SizeSetting>,
-    /// Age at which a message is removed, or `off`. Default: `7d` for streams, `off` for queues.
+    /// Age at which a message is removed, or `off`. Default: `7d` for streams, otherwise `off`.
     pub max_age: Option<String>,
-    /// Default: `drop-oldest` for streams, `refuse` for queues.
+    /// Default: `drop-oldest` for streams, otherwise `refuse`.
     pub overflow: Option<OverflowPolicy>,
     /// Queues only: whether to keep each publisher's order (default false). Fixed after creation.
     pub ordered: Option<bool>,
@@ -61,14 +64,24 @@ pub struct ObjectSettings {
     pub backoff: Option<String>,
     /// Queues only: longest wait before a retry (default `1m`, or `backoff` if that is longer).
     pub max_backoff: Option<String>,
-    /// Queues only: age of a waiting message that raises an alarm, or `off` (default `15m`).
+    /// Queues and sinks: age of a waiting message that raises an alarm, or `off` (default `15m`).
     pub alarm_age: Option<String>,
+    /// Sinks and sources only: the server's URL. Its credentials and query become `options`.
+    #[serde(alias = "to", alias = "from")]
+    #[schema(value_type = Option<String>)]
+    pub url: Option<Secret>,
+    /// Sinks only: the rule that selects and reshapes the messages. An empty string removes it.
+    pub sql: Option<String>,
+    /// Sinks and sources only: the options that `/api/v1/connector-kinds` lists. An empty string
+    /// restores the default, and `***` keeps a stored secret.
+    #[schema(value_type = Option<Object>)]
+    pub options: Option<BTreeMap<String, OptionValue>>,
 }
 
-/// One page of the streams or queues, sorted by name.
+/// One page of the objects, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ObjectPage {
-    /// The streams or queues on this page.
+    /// The objects on this page.
     pub items: Vec<ObjectInfo>,
     /// Total number of selected ones across all pages.
     pub total: u64,
@@ -76,7 +89,7 @@ pub struct ObjectPage {
     pub next: Option<String>,
 }
 
-/// A stream or queue.
+/// A stream, queue, sink or source. The limits do not apply to a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ObjectInfo {
     /// An ID that is never reused, even if the name is.
@@ -95,11 +108,14 @@ pub struct ObjectInfo {
     pub max_age: String,
     /// What happens at the size limit.
     pub overflow: OverflowPolicy,
-    /// How a queue delivers its messages; null for a stream.
+    /// How a queue delivers its messages; null for the other kinds.
     pub delivery: Option<DeliverySettings>,
-    /// Any of `full`, `dropping`, `lagging` and `dead_letters`; empty if it needs no attention.
+    /// Null unless it is a sink or source.
+    pub connector: Option<ConnectorInfo>,
+    /// Any of `paused`, `failing`, `starting`, `full`, `dropping`, `lagging` and `dead_letters`; empty
+    /// if it needs no attention.
     pub status: Vec<String>,
-    /// What it holds; null if the message log did not respond.
+    /// What it holds; null for a source, or if the message log did not respond.
     pub stats: Option<ObjectStatistics>,
 }
 
@@ -123,7 +139,7 @@ pub struct DeliverySettings {
 /// What a stream or queue holds. A queue's acknowledgements show after a fraction of a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ObjectStatistics {
-    /// Number of messages, apart from dead letters. For a queue, this is its consumers' lag.
+    /// Number of messages, apart from dead letters. For a queue or sink, this is its lag.
     pub messages: u64,
     /// Number of dead letters.
     pub dead_letters: u64,
@@ -241,7 +257,7 @@ pub struct MessageCount {
 pub struct ApplyOptions {
     /// Return the plan, and change nothing
     pub dry_run: bool,
-    /// Delete the streams and queues that the file does not declare
+    /// Delete the objects that the file does not declare
     pub prune: bool,
     /// With `prune`, delete them even if they hold messages
     pub force: bool,
@@ -254,11 +270,11 @@ pub struct ApplyPlan {
     pub changes: Vec<PlannedChange>,
     /// Number of declarations that were in effect already.
     pub unchanged: u64,
-    /// Number of streams and queues that are kept although the file does not declare them.
+    /// Number of objects that are kept although the file does not declare them.
     pub undeclared: u64,
 }
 
-/// A change to one stream or queue.
+/// A change to one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedChange {
     /// What is done.
@@ -280,7 +296,7 @@ pub enum ChangeAction {
     Delete,
 }
 
-/// The cluster's streams and queues.
+/// The cluster's objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Declarations {
     /// A file for `quorate apply`, without the settings that have their defaults.
@@ -292,6 +308,8 @@ impl fmt::Display for ObjectType {
         formatter.write_str(match self {
             Self::Stream => "stream",
             Self::Queue => "queue",
+            Self::Sink => "sink",
+            Self::Source => "source",
         })
     }
 }

@@ -59,7 +59,7 @@ pub struct DataSummary {
     pub retained: u64,
     /// Number of persistent sessions.
     pub sessions: u64,
-    /// Number of streams and queues.
+    /// Number of streams, queues, sinks and sources.
     pub objects: u64,
     /// Number of messages in the message log.
     pub messages: u64,

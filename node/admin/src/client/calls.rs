@@ -39,11 +39,15 @@ fn object_path(kind: ObjectType, name: &str) -> String {
     format!("/api/v1/{kind}s/{}", escape(name))
 }
 
-fn dead_letters_path(queue: &str, id: Option<u64>) -> String {
-    let queue = object_path(ObjectType::Queue, queue);
+fn with_test_options(path: String, test: TestOptions) -> String {
+    with_parameters(path, &[("no_test", test.no_test.then_some("true"))])
+}
+
+fn dead_letters_path(kind: ObjectType, name: &str, id: Option<u64>) -> String {
+    let object = object_path(kind, name);
     match id {
-        Some(id) => format!("{queue}/dead-letters/{id}"),
-        None => format!("{queue}/dead-letters"),
+        Some(id) => format!("{object}/dead-letters/{id}"),
+        None => format!("{object}/dead-letters"),
     }
 }
 
@@ -545,8 +549,10 @@ impl AdminClient {
         &self,
         kind: ObjectType,
         settings: &ObjectSettings,
+        test: TestOptions,
     ) -> Result<ObjectInfo, ClientError> {
-        self.post(&format!("/api/v1/{kind}s"), settings).await
+        let path = with_test_options(format!("/api/v1/{kind}s"), test);
+        self.post(&path, settings).await
     }
 
     pub async fn show_object(
@@ -562,9 +568,10 @@ impl AdminClient {
         kind: ObjectType,
         name: &str,
         settings: &ObjectSettings,
+        test: TestOptions,
     ) -> Result<ObjectInfo, ClientError> {
         let body = serde_json::to_vec(settings).map_err(|error| self.invalid_response(error))?;
-        let path = object_path(kind, name);
+        let path = with_test_options(object_path(kind, name), test);
         self.call(Method::PATCH, &path, body, WRITE_TIMEOUT).await
     }
 
@@ -577,6 +584,18 @@ impl AdminClient {
     ) -> Result<(), ClientError> {
         let path = format!("{}?force={force}", object_path(kind, name));
         self.delete(&path).await
+    }
+
+    /// Pauses or resumes a sink or source.
+    pub async fn set_paused(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        is_paused: bool,
+    ) -> Result<ObjectInfo, ClientError> {
+        let action = if is_paused { "pause" } else { "resume" };
+        let path = format!("{}/{action}", object_path(kind, name));
+        self.post(&path, &NoParameters {}).await
     }
 
     pub async fn read_stream(
@@ -596,41 +615,45 @@ impl AdminClient {
         self.get(&with_parameters(path, &parameters)).await
     }
 
-    pub async fn list_queue_messages(
+    pub async fn list_waiting_messages(
         &self,
-        queue: &str,
+        kind: ObjectType,
+        name: &str,
         page: &PageRequest,
     ) -> Result<StoredMessagePage, ClientError> {
-        let path = format!("{}/messages", object_path(ObjectType::Queue, queue));
+        let path = format!("{}/messages", object_path(kind, name));
         self.get(&paged(&path, page)).await
     }
 
     pub async fn list_dead_letters(
         &self,
-        queue: &str,
+        kind: ObjectType,
+        name: &str,
         page: &PageRequest,
     ) -> Result<StoredMessagePage, ClientError> {
-        self.get(&paged(&dead_letters_path(queue, None), page))
+        self.get(&paged(&dead_letters_path(kind, name, None), page))
             .await
     }
 
     /// Retries the dead letter `id`, or else all.
     pub async fn retry_dead_letters(
         &self,
-        queue: &str,
+        kind: ObjectType,
+        name: &str,
         id: Option<u64>,
     ) -> Result<MessageCount, ClientError> {
-        let path = format!("{}/retry", dead_letters_path(queue, id));
+        let path = format!("{}/retry", dead_letters_path(kind, name, id));
         self.post(&path, &NoParameters {}).await
     }
 
     /// Deletes the dead letter `id`, or else all.
     pub async fn purge_dead_letters(
         &self,
-        queue: &str,
+        kind: ObjectType,
+        name: &str,
         id: Option<u64>,
     ) -> Result<MessageCount, ClientError> {
-        self.delete(&dead_letters_path(queue, id)).await
+        self.delete(&dead_letters_path(kind, name, id)).await
     }
 
     pub async fn list_delayed(&self, page: &PageRequest) -> Result<StoredMessagePage, ClientError> {

@@ -209,7 +209,7 @@ fn message_info(
     }
 }
 
-pub(in crate::admin) fn properties(encoded: &[u8]) -> MessageProperties {
+pub(crate) fn properties(encoded: &[u8]) -> MessageProperties {
     let mut buffer = Vec::new();
     let properties = parse_properties(encoded, &mut buffer).unwrap_or_default();
     let user_property = |(name, value): (&str, &str)| UserProperty {

@@ -30,7 +30,7 @@ use utoipa_axum::routes;
 
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
-use super::{expiry, local_alarms, objects};
+use super::{connectors, expiry, local_alarms, objects};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::process::{ResourceUsage, open_file_count};
@@ -41,6 +41,7 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
         node_metrics(scrape, &node);
         expiry::metrics(scrape, &node);
         objects::metrics(scrape, &node);
+        connectors::metrics(scrape, &node);
         if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
             scrape.family(
                 "quorate_clock_skew_seconds",

@@ -7,6 +7,7 @@
 
 mod alarm;
 mod alarms;
+mod connectors;
 mod expiry;
 mod local_alarms;
 mod metrics;

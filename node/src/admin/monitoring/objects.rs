@@ -1,4 +1,4 @@
-//! The metrics and alarms of streams, queues and delayed messages.
+//! The metrics and alarms of streams, queues, sinks and delayed messages.
 
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -9,7 +9,7 @@ use quorate_core::CoreNode;
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::message_log::objects::ObjectStats;
-use quorate_model::object::{Catalog, Fill, Object, ObjectStatus};
+use quorate_model::object::{Catalog, Fill, Object, ObjectKind, ObjectStatus};
 
 use super::alarm::alarm;
 use super::scrape::Scrape;
@@ -43,21 +43,25 @@ const CONDITIONS: [Condition; 4] = [
         action: make_room,
     },
     Condition {
-        alarm: "queue_lagging",
+        alarm: "object_lagging",
         severity: Warning,
         holds: |status| status.is_lagging,
         summary: "has an unacknowledged message that has reached its alarm age",
-        action: |Object { name, .. }| {
-            format!("Start or add consumers. `quorate queue show {name}` counts them.")
+        action: |Object { name, spec, .. }| match spec.kind() {
+            ObjectKind::Sink => {
+                format!("`quorate sink show {name}` shows its state and last error.")
+            }
+            _ => format!("Start or add consumers. `quorate queue show {name}` counts them."),
         },
     },
     Condition {
-        alarm: "queue_dead_letters",
+        alarm: "object_dead_letters",
         severity: Warning,
         holds: |status| status.has_dead_letters,
         summary: "has dead letters",
-        action: |Object { name, .. }| {
-            format!("Run `quorate queue dead-letters {name}`, then add `--retry` or `--purge`.")
+        action: |Object { name, spec, .. }| {
+            let kind = spec.kind();
+            format!("Run `quorate {kind} dead-letters {name}`, then add `--retry` or `--purge`.")
         },
     },
 ];
@@ -68,6 +72,11 @@ fn make_room(object: &Object) -> String {
         format!(
             "Add consumers, purge its dead letters, or raise its limits with \
              `quorate queue update {name}`."
+        )
+    } else if object.spec.kind() == ObjectKind::Sink {
+        format!(
+            "Restore its target, purge its dead letters, or raise its limits with \
+             `quorate sink update {name}`."
         )
     } else {
         format!("Raise `--max-bytes` or lower `--max-age` with `quorate stream update {name}`.")
@@ -119,8 +128,8 @@ impl Condition {
             alarms.push(alarm(
                 self.alarm,
                 self.severity,
-                format!("Each of {others} more streams or queues {}", self.summary),
-                "`quorate stream list` and `quorate queue list` show the status of each.",
+                format!("Each of {others} more objects {}", self.summary),
+                "`quorate stream list`, `queue list` and `sink list` show the status of each.",
             ));
         }
         alarms
@@ -165,32 +174,32 @@ type Metric = (&'static str, &'static str, fn(&Row<'_>) -> u64);
 const GAUGES: [Metric; 8] = [
     (
         "quorate_object_messages",
-        "Number of messages in a stream or queue, apart from dead letters. A queue's lag.",
+        "Number of messages in a stream, or the lag of a queue or sink, without dead letters.",
         |row| row.stats.held.messages - row.stats.dead_letters,
     ),
     (
         "quorate_object_dead_letters",
-        "Number of dead letters in a queue.",
+        "Number of dead letters in a queue or sink.",
         |row| row.stats.dead_letters,
     ),
     (
         "quorate_object_size_bytes",
-        "Size of the messages and dead letters of a stream or queue, in bytes.",
+        "Size of the messages and dead letters of a stream, queue or sink, in bytes.",
         |row| row.stats.held.bytes,
     ),
     (
         "quorate_object_limit_bytes",
-        "Size limit of a stream or queue, in bytes.",
+        "Size limit of a stream, queue or sink, in bytes.",
         |row| row.max_bytes,
     ),
     (
         "quorate_object_oldest_age_seconds",
-        "Age of the oldest message of a stream or queue, apart from dead letters; 0 without any.",
+        "Age of the oldest message of a stream, queue or sink, apart from dead letters, or 0.",
         |row| row.age_ms / 1_000,
     ),
     (
         "quorate_object_full",
-        "Whether a stream or queue refuses publishes at its size limit (1) or not (0).",
+        "Whether a stream, queue or sink refuses publishes at its size limit (1) or not (0).",
         |row| u64::from(row.status.fill != Fill::HasRoom),
     ),
     (
@@ -201,7 +210,7 @@ const GAUGES: [Metric; 8] = [
     ),
     (
         "quorate_object_lagging",
-        "Whether a queue's oldest message has reached its alarm age (1) or not (0).",
+        "Whether a message of a queue or sink has reached its alarm age (1) or not (0).",
         |row| u64::from(row.status.is_lagging),
     ),
 ];
@@ -209,17 +218,17 @@ const GAUGES: [Metric; 8] = [
 const COUNTERS: [Metric; 3] = [
     (
         "quorate_object_appended_total",
-        "Total messages that a stream or queue has captured.",
+        "Total messages that a stream, queue or sink has captured.",
         |row| row.stats.appended,
     ),
     (
         "quorate_object_dropped_total",
-        "Total messages that the size limit of a stream or queue has removed.",
+        "Total messages that the size limit of a stream, queue or sink has removed.",
         |row| row.stats.dropped,
     ),
     (
         "quorate_object_expired_total",
-        "Total messages that the age limit of a stream or queue has removed.",
+        "Total messages that the age limit of a stream, queue or sink has removed.",
         |row| row.stats.expired,
     ),
 ];
@@ -233,6 +242,9 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     let now = node.cluster.clock().now();
     let mut rows = Vec::new();
     for object in catalog.iter() {
+        if object.spec.kind() == ObjectKind::Source {
+            continue;
+        }
         let stats = tables.stats(object.id);
         rows.push(Row {
             labels: [

@@ -19,7 +19,7 @@ use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
 use super::alarm::backlog_alarm;
-use super::{expiry, local_alarms};
+use super::{connectors, expiry, local_alarms};
 use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
@@ -112,6 +112,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let mut alarms = expiry::local_alarms(node);
     let is_leader = status.leader == Some(status.node);
     alarms.extend(local_alarms::clock(&node.cluster, is_leader));
+    alarms.extend(connectors::local_alarms(node));
     alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     let mut report = Report {

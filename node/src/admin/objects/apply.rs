@@ -18,8 +18,8 @@ use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
 
-/// Keeps a Raft entry near 1 MB even if every change is of the largest size.
-const MAX_BATCH_CHANGES: usize = 64;
+/// Keeps a Raft entry within its limit even if every change is of the largest size.
+const MAX_BATCH_CHANGES: usize = 24;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -27,7 +27,7 @@ pub(super) fn router() -> Router {
         .routes(routes!(import_declarations))
 }
 
-/// Get all streams and queues as a file of declarations.
+/// Get all streams, queues, sinks and sources as a file of declarations, without secrets.
 #[utoipa::path(
     get, path = "/api/v1/declarations", tag = "streams and queues",
     responses((status = OK, body = Declarations), Problem)
@@ -38,10 +38,10 @@ async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarati
     Ok(Json(Declarations { toml }))
 }
 
-/// Create and update the streams and queues that a TOML file declares, or none if it has an error.
+/// Create and update the objects that a TOML file declares, or none if it has an error.
 ///
-/// Each `[[stream]]` or `[[queue]]` table has the fields of `ObjectSettings`. An omitted setting
-/// means its default.
+/// Each `[[stream]]`, `[[queue]]`, `[[sink]]` or `[[source]]` table has the fields of
+/// `ObjectSettings`. An omitted setting means its default. No connection is tested.
 #[utoipa::path(
     post, path = "/api/v1/declarations/import", tag = "streams and queues",
     params(ApplyOptions),
@@ -73,8 +73,8 @@ async fn apply(
     declared: &DeclaredObjects,
     options: ApplyOptions,
 ) -> Result<ApplyPlan, Problem> {
-    let before = catalog::current(node).await?;
-    let plan = declared.plan(before.iter(), options.prune)?;
+    let (before, secrets) = catalog::current_with_secrets(node).await?;
+    let plan = declared.plan(before.iter(), &secrets, options.prune)?;
     if options.dry_run {
         return Ok(plan.into_info());
     }
@@ -91,8 +91,9 @@ async fn apply(
         commit(node, caller, batch).await?;
     }
     // Only the outcome counts: a change is also rejected if another core has applied the same file.
-    let (after, revision) = node.view(|view| (view.catalog().clone(), view.revision()))?;
-    let remaining = declared.plan(after.iter(), options.prune)?;
+    let (after, secrets) = catalog::current_with_secrets(node).await?;
+    let revision = node.view(|view| view.revision())?;
+    let remaining = declared.plan(after.iter(), &secrets, options.prune)?;
     if let Some(Change { info, .. }) = remaining.changes.first() {
         let error = format!(
             "{} `{}` conflicts with a concurrent change",

@@ -1,4 +1,4 @@
-//! Lists, creates, updates and deletes streams and queues.
+//! Lists, creates, updates and deletes objects of any kind.
 //!
 //! Reads use this node's view. A change returns only once the visibility watermark has passed it,
 //! so a new object captures every publish that is acknowledged afterwards.
@@ -6,16 +6,19 @@
 use std::time::Duration;
 
 use quorate_admin::PageRequest;
-use quorate_admin::api::{Code, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics, Problem};
-use quorate_model::message_log::objects::ObjectStats;
-use quorate_model::object::{Catalog, Fill, Object, ObjectKind, ObjectStatus};
+use quorate_admin::api::{
+    Code, ConnectorInfo, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics,
+    Problem, TestOptions, WorkerInfo, WorkerState,
+};
+use quorate_model::message_log::objects::{ObjectStats, PendingAction};
+use quorate_model::object::{Catalog, CatalogCommand, Fill, Object, ObjectKind, ObjectStatus};
 use quorate_model::state::command::Command;
 use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
-use super::declarations::Change;
-use super::{messages, settings};
+use super::declarations::{Change, StoredSecrets};
+use super::{messages, settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::LocalNode;
@@ -39,6 +42,23 @@ pub(super) fn local(node: &LocalNode) -> Result<Catalog, Problem> {
 /// Includes all committed changes. Needs a core and a quorum.
 pub(super) async fn current(node: &LocalNode) -> Result<Catalog, Problem> {
     node.read(|state| state.view().catalog().clone()).await
+}
+
+/// Like `current`.
+pub(super) async fn current_with_secrets(
+    node: &LocalNode,
+) -> Result<(Catalog, StoredSecrets), Problem> {
+    node.read(|state| {
+        let catalog = state.view().catalog();
+        let mut secrets = StoredSecrets::new();
+        for object in catalog.connectors() {
+            if let Some(stored) = state.connector_state(object.id) {
+                secrets.insert(object.id, stored.secrets.clone());
+            }
+        }
+        (catalog.clone(), secrets)
+    })
+    .await
 }
 
 pub(super) fn find(catalog: &Catalog, kind: ObjectKind, name: &str) -> Result<Object, Problem> {
@@ -65,9 +85,7 @@ pub(super) async fn list(
     objects.retain(|object| object.name.as_str() >= from);
     objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let next = page.truncate(&mut objects, |object| object.name.to_string());
-    let mut stats = available_stats(node, &objects).await.into_iter();
-    let describe = |object| object_info(node, &catalog, object, stats.next());
-    let items = objects.into_iter().map(describe).collect();
+    let items = describe(node, &catalog, &objects).await;
     Ok(ObjectPage { items, total, next })
 }
 
@@ -78,8 +96,23 @@ pub(super) async fn show(
 ) -> Result<ObjectInfo, Problem> {
     let catalog = local(node)?;
     let object = find(&catalog, kind, name)?;
-    let stats = available_stats(node, &[&object]).await.pop();
-    Ok(object_info(node, &catalog, &object, stats))
+    let mut infos = describe(node, &catalog, &[&object]).await;
+    Ok(infos.remove(0))
+}
+
+async fn describe(node: &LocalNode, catalog: &Catalog, objects: &[&Object]) -> Vec<ObjectInfo> {
+    let stats = available_stats(node, objects);
+    let (stats, mut workers) = tokio::join!(stats, workers::statuses(node, objects));
+    let mut stats = stats.into_iter();
+    let mut infos = Vec::new();
+    for object in objects {
+        let stats = stats
+            .next()
+            .filter(|_| object.spec.kind() != ObjectKind::Source);
+        let connector = connector_info(node, object, workers.remove(&object.id.get()));
+        infos.push(object_info(node, catalog, object, stats, connector));
+    }
+    infos
 }
 
 pub(super) async fn create(
@@ -87,9 +120,21 @@ pub(super) async fn create(
     caller: &Caller,
     kind: ObjectKind,
     settings: &ObjectSettings,
+    test: TestOptions,
 ) -> Result<ObjectInfo, Problem> {
     let (name, spec) = settings::parse_new(kind, settings)?;
-    commit(node, caller, Change::create(name.clone(), spec)).await?;
+    let change = Change::create(name.clone(), spec)?;
+    // A test can create a table, so it is skipped if the creation is going to be rejected.
+    let exists = local(node)?.find(kind, &name).is_some();
+    if !test.no_test
+        && !exists
+        && let CatalogCommand::Create { spec, secrets, .. } = &change.command
+    {
+        workers::test_connection(node, &name, spec, secrets).await?;
+    }
+    commit(node, caller, change).await?;
+    let object = find(&local(node)?, kind, name.as_str())?;
+    workers::settle(node, &object).await;
     show(node, kind, name.as_str()).await
 }
 
@@ -99,14 +144,77 @@ pub(super) async fn update(
     kind: ObjectKind,
     name: &str,
     settings: &ObjectSettings,
+    test: TestOptions,
 ) -> Result<ObjectInfo, Problem> {
     if settings.name.as_deref().is_some_and(|new| new != name) {
         return Err(Problem::usage(format!("a {kind} cannot be renamed")));
     }
-    let object = find(&current(node).await?, kind, name)?;
-    let spec = settings::merge(object.spec.clone(), settings)?;
-    commit(node, caller, Change::update(&object, spec)?).await?;
+    let (catalog, stored) = current_with_secrets(node).await?;
+    let object = find(&catalog, kind, name)?;
+    let draft = settings::merge(object.spec.clone(), settings)?;
+    let change = Change::update(&object, draft, &stored)?;
+    // The limits must be adjustable while the target is down.
+    let affects_connection =
+        settings.url.is_some() || settings.sql.is_some() || settings.options.is_some();
+    if !test.no_test
+        && affects_connection
+        && let CatalogCommand::Update { spec, secrets, .. } = &change.command
+    {
+        workers::test_connection(node, &object.name, spec, secrets).await?;
+    }
+    commit(node, caller, change).await?;
+    workers::settle(node, &object).await;
     show(node, kind, name).await
+}
+
+pub(super) async fn set_paused(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    name: &str,
+    is_paused: bool,
+) -> Result<ObjectInfo, Problem> {
+    let (catalog, mut stored) = current_with_secrets(node).await?;
+    let object = find(&catalog, kind, name)?;
+    let mut spec = object.spec.clone();
+    if let Some(connector) = spec.connector_mut() {
+        connector.is_paused = is_paused;
+    }
+    let command = Command::Catalog(Box::new(CatalogCommand::Update {
+        id: object.id,
+        expected: object.spec.clone(),
+        spec,
+        secrets: stored.remove(&object.id).unwrap_or_default(),
+    }));
+    let verb = if is_paused { "pause" } else { "resume" };
+    let action = format!("{kind}.{verb}");
+    let (revision, _) = node
+        .commit(caller, &action, name.to_owned(), command)
+        .await?;
+    confirm(node, revision).await?;
+    workers::settle(node, &object).await;
+    show(node, kind, name).await
+}
+
+/// Retries or purges the dead letter `id` of a queue or sink, or else all.
+pub(super) async fn resolve(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    name: &str,
+    action: PendingAction,
+    id: Option<&str>,
+) -> Result<MessageCount, Problem> {
+    let object = find(&current(node).await?, kind, name)?;
+    let resolved = messages::resolve(node, caller, object.id, name, action, id).await?;
+    if let Some(id) = id
+        && resolved.count == 0
+    {
+        let error = format!("{kind} `{name}` has no dead letter with the ID {id}");
+        let hint = format!("run `quorate {kind} dead-letters {name}` to see the IDs");
+        return Err(Problem::new(Code::NotFound, error).with_hint(hint));
+    }
+    Ok(resolved)
 }
 
 pub(super) async fn delete(
@@ -120,7 +228,9 @@ pub(super) async fn delete(
     if !options.force {
         require_empty(node, &[&object]).await?;
     }
-    commit(node, caller, Change::delete(&object)).await
+    commit(node, caller, Change::delete(&object)).await?;
+    workers::settle(node, &object).await;
+    Ok(())
 }
 
 /// Guards against an operator's mistake. It cannot exclude a publish before the deletion commits.
@@ -162,6 +272,7 @@ fn object_info(
     catalog: &Catalog,
     object: &Object,
     stats: Option<ObjectStats>,
+    connector: Option<ConnectorInfo>,
 ) -> ObjectInfo {
     let spec = &object.spec;
     let now = node.cluster.clock().now();
@@ -176,7 +287,8 @@ fn object_info(
         max_age: settings::format_age(spec.max_age_ms),
         overflow: settings::overflow_info(spec.overflow),
         delivery: spec.policy().map(settings::delivery_info),
-        status: status_info(catalog.status(object.id)),
+        status: status_info(catalog.status(object.id), connector.as_ref()),
+        connector,
         stats: stats.map(|stats| ObjectStatistics {
             messages: stats.held.messages - stats.dead_letters,
             dead_letters: stats.dead_letters,
@@ -191,8 +303,36 @@ fn object_info(
     }
 }
 
-fn status_info(status: &ObjectStatus) -> Vec<String> {
+fn connector_info(
+    node: &LocalNode,
+    object: &Object,
+    worker: Option<WorkerInfo>,
+) -> Option<ConnectorInfo> {
+    let connector = object.spec.connector()?;
+    let options = connector.options.iter();
+    Some(ConnectorInfo {
+        url: connector.url.clone(),
+        sql: connector.sql.clone(),
+        options: options
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+        alarm_age: settings::format_age(connector.alarm_age_ms),
+        paused: connector.is_paused,
+        node: workers::node_of(node, &object.name).map(node.node_names()),
+        worker,
+    })
+}
+
+fn status_info(status: &ObjectStatus, connector: Option<&ConnectorInfo>) -> Vec<String> {
+    let state = connector.map(|connector| match &connector.worker {
+        _ if connector.paused => WorkerState::Paused,
+        Some(worker) => worker.state,
+        None => WorkerState::Starting,
+    });
     let conditions = [
+        ("paused", state == Some(WorkerState::Paused)),
+        ("failing", state == Some(WorkerState::Failing)),
+        ("starting", state == Some(WorkerState::Starting)),
         ("full", status.fill != Fill::HasRoom),
         ("dropping", status.is_dropping),
         ("lagging", status.is_lagging),

@@ -1,20 +1,26 @@
-//! The TOML file that declares streams and queues, and the changes that put it into effect.
+//! The TOML file that declares objects, and the changes that put it into effect.
 
 use std::collections::BTreeMap;
 
 use quorate_admin::api::{ApplyPlan, ChangeAction, Code, ObjectSettings, PlannedChange, Problem};
+use quorate_connectors::definition::{MASK, has_masks};
+use quorate_model::ids::ObjectId;
 use quorate_model::object::{
-    CatalogCommand, CatalogRejection, MAX_OBJECTS, Object, ObjectKind, ObjectName, ObjectSpec,
+    CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, Object, ObjectKind, ObjectName,
+    ObjectSpec, Options,
 };
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::settings::{defaults, differences, kind_info, parse_new};
+use super::settings::{defaults, differences, kind_info, parse_new, seal};
 
 /// Bounds the parser's memory, and leaves over 1 KB for each of `MAX_OBJECTS`.
 const MAX_FILE_BYTES: usize = 16 << 20;
 
-/// A validated file.
+/// The secrets of the sinks and sources.
+pub(super) type StoredSecrets = BTreeMap<ObjectId, Options>;
+
+/// A validated file. Its sinks and sources are drafts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DeclaredObjects(BTreeMap<(ObjectKind, ObjectName), ObjectSpec>);
 
@@ -23,6 +29,8 @@ pub(crate) struct DeclaredObjects(BTreeMap<(ObjectKind, ObjectName), ObjectSpec>
 struct Tables {
     stream: Vec<Spanned<ObjectSettings>>,
     queue: Vec<Spanned<ObjectSettings>>,
+    sink: Vec<Spanned<ObjectSettings>>,
+    source: Vec<Spanned<ObjectSettings>>,
 }
 
 /// A command, with its description for the operator and the audit log.
@@ -54,11 +62,18 @@ impl DeclaredObjects {
         for (kind, tables) in [
             (ObjectKind::Stream, tables.stream),
             (ObjectKind::Queue, tables.queue),
+            (ObjectKind::Sink, tables.sink),
+            (ObjectKind::Source, tables.source),
         ] {
             for table in tables {
                 let invalid = |error: &str| error_at(text, table.span().start, error);
                 let parsed = parse_new(kind, table.get_ref());
                 let (name, spec) = parsed.map_err(|problem| invalid(&problem.error))?;
+                // A draft that refers to stored secrets can be checked only by `plan`.
+                if !has_masks(&spec) {
+                    let sealed = seal(&mut spec.clone(), &Options::default());
+                    sealed.map_err(|problem| invalid(&problem.error))?;
+                }
                 if declared.insert((kind, name.clone()), spec).is_some() {
                     return Err(invalid(&format!("{kind} `{name}` is declared twice")));
                 }
@@ -76,7 +91,7 @@ impl DeclaredObjects {
 
     /// Leaves out the settings that have their defaults.
     pub(super) fn to_toml(&self) -> String {
-        let mut text = String::from("# Streams and queues, for `quorate apply`.\n");
+        let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
         for ((kind, name), spec) in &self.0 {
             let settings = differences(&defaults(*kind), spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
@@ -88,23 +103,37 @@ impl DeclaredObjects {
     pub(super) fn plan<'a>(
         &self,
         existing: impl IntoIterator<Item = &'a Object>,
+        secrets: &StoredSecrets,
         prunes: bool,
     ) -> Result<Plan, Problem> {
         let mut plan = Plan::default();
         let mut missing = self.0.clone();
+        let mut connectors = self.0.values().filter_map(ObjectSpec::connector).count();
         for object in existing {
             match missing.remove(&key(object)) {
-                Some(spec) if spec == object.spec => plan.unchanged += 1,
-                Some(spec) => plan.changes.push(Change::update(object, spec)?),
+                Some(draft) => {
+                    let change = Change::update(object, draft, secrets);
+                    let change = change.map_err(|problem| about(&key(object), problem))?;
+                    if change.info.settings.is_empty() {
+                        plan.unchanged += 1;
+                    } else {
+                        plan.changes.push(change);
+                    }
+                }
                 None if prunes => plan.changes.push(Change::delete(object)),
-                None => plan.undeclared += 1,
+                None => {
+                    plan.undeclared += 1;
+                    connectors += usize::from(object.spec.connector().is_some());
+                }
             }
         }
-        if self.0.len() + plan.undeclared as usize > MAX_OBJECTS {
+        if self.0.len() + plan.undeclared as usize > MAX_OBJECTS || connectors > MAX_CONNECTORS {
             return Err(Problem::usage(CatalogRejection::TooMany));
         }
-        for ((_, name), spec) in missing {
-            plan.changes.push(Change::create(name, spec));
+        for (key, draft) in missing {
+            let change = Change::create(key.1.clone(), draft);
+            plan.changes
+                .push(change.map_err(|problem| about(&key, problem))?);
         }
         Ok(plan)
     }
@@ -112,6 +141,11 @@ impl DeclaredObjects {
 
 fn key(object: &Object) -> (ObjectKind, ObjectName) {
     (object.spec.kind(), object.name.clone())
+}
+
+fn about((kind, name): &(ObjectKind, ObjectName), problem: Problem) -> Problem {
+    let error = format!("{kind} `{name}`: {}", problem.error);
+    Problem { error, ..problem }
 }
 
 fn error_at(text: &str, position: usize, error: &str) -> Problem {
@@ -130,31 +164,50 @@ impl Plan {
 }
 
 impl Change {
-    pub(super) fn create(name: ObjectName, spec: ObjectSpec) -> Self {
-        Self {
-            info: describe(ChangeAction::Create, &name, &defaults(spec.kind()), &spec),
-            command: CatalogCommand::Create { name, spec },
-        }
-    }
-
-    pub(super) fn update(object: &Object, spec: ObjectSpec) -> Result<Self, Problem> {
-        let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
-        if order(&spec) != order(&object.spec) {
-            let error = format!(
-                "queue `{}`: {}",
-                object.name,
-                CatalogRejection::FixedSetting
-            );
-            return Err(Problem::new(Code::Conflict, error));
-        }
+    pub(super) fn create(name: ObjectName, mut spec: ObjectSpec) -> Result<Self, Problem> {
+        let secrets = seal(&mut spec, &Options::default())?;
         Ok(Self {
-            info: describe(ChangeAction::Update, &object.name, &object.spec, &spec),
-            command: CatalogCommand::Update {
-                id: object.id,
-                expected: object.spec.clone(),
+            info: describe(ChangeAction::Create, &name, &defaults(spec.kind()), &spec),
+            command: CatalogCommand::Create {
+                name,
                 spec,
+                secrets,
             },
         })
+    }
+
+    /// A paused connector stays paused. The change lists no settings if it has no effect.
+    pub(super) fn update(
+        object: &Object,
+        mut spec: ObjectSpec,
+        stored: &StoredSecrets,
+    ) -> Result<Self, Problem> {
+        let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
+        if order(&spec) != order(&object.spec) {
+            return Err(Problem::new(
+                Code::Conflict,
+                CatalogRejection::FixedSetting.to_string(),
+            ));
+        }
+        if let Some((new, old)) = spec.connector_mut().zip(object.spec.connector()) {
+            new.is_paused = old.is_paused;
+            new.secrets_version = old.secrets_version;
+        }
+        let stored = stored.get(&object.id).cloned().unwrap_or_default();
+        let secrets = seal(&mut spec, &stored)?;
+        let mut info = describe(ChangeAction::Update, &object.name, &object.spec, &spec);
+        for (name, value) in secrets.iter() {
+            if stored.get(name).is_some_and(|old| old != value) {
+                info.settings.push(format!("options.{name} = \"{MASK}\""));
+            }
+        }
+        let command = CatalogCommand::Update {
+            id: object.id,
+            expected: object.spec.clone(),
+            spec,
+            secrets,
+        };
+        Ok(Self { command, info })
     }
 
     pub(super) fn delete(object: &Object) -> Self {
@@ -197,7 +250,7 @@ fn describe(
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::{ObjectId, Timestamp};
+    use quorate_model::ids::Timestamp;
 
     use super::*;
 
@@ -215,7 +268,7 @@ mod tests {
                 spec,
             });
         }
-        let plan = DeclaredObjects::parse(after)?.plan(&objects, prunes)?;
+        let plan = DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), prunes)?;
         let line = |change: &Change| format!("{} {}", change.audit_action(), change.audit_target());
         Ok(plan.changes.iter().map(line).collect())
     }
@@ -225,7 +278,10 @@ mod tests {
         let text = format!(
             "{STREAM}max_age = 'off'\nmax_bytes = 1001\noverflow = 'refuse'\n\
              {QUEUE}ordered = true\nack_timeout = '1500ms'\nmax_attempts = 2\nbackoff = '0s'\n\
-             max_backoff = '1h'\nalarm_age = 'off'\nmax_bytes = '2GB'\n"
+             max_backoff = '1h'\nalarm_age = 'off'\nmax_bytes = '2GB'\n\
+             [[sink]]\nname = 'a'\nsql = 'SELECT * FROM \"t\"'\nurl = 'http://u:***@h/p?***'\n\
+             options.batch_size = 5\nalarm_age = '1m'\n\
+             [[source]]\nname = 'a'\nurl = 'kafka://h/t?start=earliest'\n"
         );
         let declared = DeclaredObjects::parse(&text).unwrap();
         assert_eq!(DeclaredObjects::parse(&declared.to_toml()), Ok(declared));

@@ -12,6 +12,7 @@ use quorate_model::message_log::objects::{
     ListRequest, ObjectRequest, ObjectResponse, ObjectStats, Pending, PendingAction, Selection,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_model::object::ObjectKind;
 use tokio::time::{sleep, timeout};
 
 use crate::admin::access::try_again;
@@ -33,7 +34,7 @@ pub(super) async fn read(
     let mut reason = String::from("no core responded");
     let attempts = async {
         loop {
-            match node.cluster.read_objects(request.clone()).await {
+            match node.cluster.request_objects(request.clone()).await {
                 Ok(response) => return response,
                 Err(error) => reason = error.reason,
             }
@@ -95,12 +96,12 @@ pub(super) async fn list(
             break;
         }
         bytes += message.topic.len() + message.body.len();
-        messages.push(pending_info(&message, *pending, clock)?);
+        messages.push(pending_info(&message, pending.as_ref(), clock)?);
     }
     Ok(StoredMessagePage {
         messages,
         total: match selection {
-            Selection::Waiting => stats.held.messages - stats.dead_letters,
+            Selection::Waiting | Selection::Retries => stats.held.messages - stats.dead_letters,
             Selection::DeadLetters => stats.dead_letters,
         },
         bytes: stats.held.bytes,
@@ -121,7 +122,11 @@ pub(super) async fn resolve(
         Some(offset) => offset..offset.next(),
         None => Offset::default()..Offset::MAX,
     };
+    let kind = node.view(|view| Some(view.catalog().get(object)?.spec.kind()))?;
+    let is_sink = kind == Some(ObjectKind::Sink);
     let audit_action = match action {
+        PendingAction::RetryDeadLetters if is_sink => "sink.retry",
+        PendingAction::PurgeDeadLetters if is_sink => "sink.purge",
         PendingAction::RetryDeadLetters => "queue.retry",
         PendingAction::PurgeDeadLetters => "queue.purge",
         PendingAction::CancelDelayed => "delayed.cancel",
@@ -154,14 +159,14 @@ fn parse_id(text: &str) -> Result<Offset, Problem> {
 
 fn pending_info(
     message: &FetchedMessage<'_>,
-    pending: Option<Pending>,
+    pending: Option<&Pending>,
     clock: ClockOffset,
 ) -> Result<StoredMessageInfo, Problem> {
     let mut info = message_info(message, clock)?;
     info.id = Some(message.offset.get().to_string());
     info.attempts = Some(pending.map_or(0, |pending| pending.failed_attempts));
     if let Some(pending) = pending {
-        info.reason = pending.last_failure.map(|failure| failure.to_string());
+        info.reason = pending.last_failure.as_ref().map(ToString::to_string);
         if pending.last_failure.is_some() && !pending.is_dead_letter() {
             info.due = Some(clock.format(pending.due));
         }

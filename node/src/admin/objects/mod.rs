@@ -1,7 +1,9 @@
-//! The handlers for streams, queues and delayed messages. See `docs/design/streams-and-queues.md`.
+//! The handlers for streams, queues, sinks, sources and delayed messages. See
+//! `docs/design/streams-and-queues.md` and `docs/design/connectors.md`.
 //!
-//! - `streams`, `queues`, `delayed`, `apply`: the endpoints.
-//! - `catalog`: lists, creates, updates and deletes objects of either kind.
+//! - `streams`, `queues`, `sinks`, `sources`, `rules`, `delayed`, `apply`: the endpoints.
+//! - `catalog`: lists, creates, updates and deletes objects of any kind.
+//! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
 //! - `messages`: reads and changes the object shard.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
 
@@ -11,8 +13,12 @@ pub(super) mod declarations;
 mod delayed;
 mod messages;
 mod queues;
+pub(super) mod rules;
 mod settings;
+mod sinks;
+mod sources;
 mod streams;
+pub(super) mod workers;
 
 use super::local_node::Router;
 
@@ -21,5 +27,8 @@ pub(super) fn router() -> Router {
         .merge(apply::router())
         .merge(delayed::router())
         .merge(queues::router())
+        .merge(rules::router())
+        .merge(sinks::router())
+        .merge(sources::router())
         .merge(streams::router())
 }

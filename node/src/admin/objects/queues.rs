@@ -4,12 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Code, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage,
+    MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
-use quorate_model::message_log::objects::PendingAction::{
-    self, PurgeDeadLetters, RetryDeadLetters,
-};
+use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Queue;
 use utoipa_axum::routes;
@@ -17,7 +15,7 @@ use utoipa_axum::routes;
 use super::catalog::{self, DeleteOptions};
 use super::messages;
 use crate::admin::caller::Caller;
-use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::local_node::{HandlerState, Router};
 use crate::admin::search::Search;
 
 pub(super) fn router() -> Router {
@@ -56,7 +54,7 @@ async fn create_queue(
     caller: Caller,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
-    let info = catalog::create(&node, &caller, Queue, &settings).await?;
+    let info = catalog::create(&node, &caller, Queue, &settings, TestOptions::default()).await?;
     Ok((StatusCode::CREATED, Json(info)))
 }
 
@@ -88,7 +86,15 @@ async fn update_queue(
     PathParam(name): PathParam<String>,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<Json<ObjectInfo>, Problem> {
-    let info = catalog::update(&node, &caller, Queue, &name, &settings).await?;
+    let info = catalog::update(
+        &node,
+        &caller,
+        Queue,
+        &name,
+        &settings,
+        TestOptions::default(),
+    )
+    .await?;
     Ok(Json(info))
 }
 
@@ -151,7 +157,8 @@ async fn retry_dead_letters(
     caller: Caller,
     PathParam(name): PathParam<String>,
 ) -> Result<Json<MessageCount>, Problem> {
-    resolve(&node, &caller, &name, RetryDeadLetters, None).await
+    let count = catalog::resolve(&node, &caller, Queue, &name, RetryDeadLetters, None).await?;
+    Ok(Json(count))
 }
 
 /// Deliver one dead letter again, with a new set of attempts.
@@ -168,7 +175,8 @@ async fn retry_dead_letter(
     caller: Caller,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    resolve(&node, &caller, &name, RetryDeadLetters, Some(&id)).await
+    let count = catalog::resolve(&node, &caller, Queue, &name, RetryDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
 }
 
 /// Delete all of a queue's dead letters.
@@ -182,7 +190,8 @@ async fn purge_dead_letters(
     caller: Caller,
     PathParam(name): PathParam<String>,
 ) -> Result<Json<MessageCount>, Problem> {
-    resolve(&node, &caller, &name, PurgeDeadLetters, None).await
+    let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, None).await?;
+    Ok(Json(count))
 }
 
 /// Delete one dead letter.
@@ -199,24 +208,6 @@ async fn purge_dead_letter(
     caller: Caller,
     PathParam((name, id)): PathParam<(String, String)>,
 ) -> Result<Json<MessageCount>, Problem> {
-    resolve(&node, &caller, &name, PurgeDeadLetters, Some(&id)).await
-}
-
-async fn resolve(
-    node: &LocalNode,
-    caller: &Caller,
-    name: &str,
-    action: PendingAction,
-    id: Option<&str>,
-) -> Result<Json<MessageCount>, Problem> {
-    let queue = catalog::find(&catalog::current(node).await?, Queue, name)?;
-    let resolved = messages::resolve(node, caller, queue.id, name, action, id).await?;
-    if let Some(id) = id
-        && resolved.count == 0
-    {
-        let error = format!("queue `{name}` has no dead letter with the ID {id}");
-        let hint = format!("run `quorate queue dead-letters {name}` to see the IDs");
-        return Err(Problem::new(Code::NotFound, error).with_hint(hint));
-    }
-    Ok(Json(resolved))
+    let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
 }

@@ -1,13 +1,18 @@
 //! Converts between an object's settings as operators write them, and as the catalog stores them.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_admin::api::{
-    DeliverySettings, ObjectSettings, ObjectType, OverflowPolicy, Problem, SizeSetting,
+    DeliverySettings, ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Problem, Secret,
+    SizeSetting,
 };
 use quorate_conf::{ByteSize, HumanDuration, HumanDurationError};
-use quorate_model::object::{DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec, Overflow};
+use quorate_connectors::{captured_filters, definition};
+use quorate_model::object::{
+    ConnectorSpec, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec, Options, Overflow,
+};
 use quorate_model::topic::filter::TopicFilter;
 use toml::Value;
 
@@ -21,7 +26,7 @@ pub(super) fn parse_filter(text: &str) -> Result<TopicFilter, Problem> {
     TopicFilter::new(text).map_err(|error| invalid("topic filter", text, error))
 }
 
-pub(super) const fn defaults(kind: ObjectKind) -> ObjectSpec {
+pub(super) fn defaults(kind: ObjectKind) -> ObjectSpec {
     ObjectSpec::new(kind, Vec::new())
 }
 
@@ -36,14 +41,16 @@ pub(super) fn parse_new(
     Ok((parse_name(name)?, merge(defaults(kind), settings)?))
 }
 
-/// Overrides `spec` with the given settings, and validates the result.
+/// Overrides `spec` with the given settings, and validates the result. That of a sink or source is a
+/// draft, which must still be sealed.
 pub(super) fn merge(
     mut spec: ObjectSpec,
     settings: &ObjectSettings,
 ) -> Result<ObjectSpec, Problem> {
+    let kind = spec.kind();
+    reject_foreign_settings(kind, settings)?;
     if let Some(topics) = &settings.topics {
-        let filters = topics.iter().map(|topic| parse_filter(topic));
-        spec.topics = filters.collect::<Result<_, _>>()?;
+        spec.topics = parse_topics(kind, topics)?;
     }
     if let Some(size) = &settings.max_bytes {
         spec.max_bytes = parse_size(size)?;
@@ -59,10 +66,82 @@ pub(super) fn merge(
     }
     match &mut spec.mode {
         Mode::Queue(policy) => merge_policy(policy, settings)?,
-        Mode::Stream => reject_queue_settings(settings)?,
+        Mode::Sink(connector) | Mode::Source(connector) => {
+            merge_connector(connector, kind, settings)?
+        }
+        Mode::Stream => {}
+    }
+    if let Some(sql) = spec
+        .connector()
+        .and_then(|connector| connector.sql.as_deref())
+    {
+        if settings.topics.is_some() {
+            return Err(Problem::usage(
+                "a sink with a rule takes its topics from FROM; give either topics or a rule",
+            ));
+        }
+        spec.topics = definition::rule_topics(sql).map_err(Problem::usage)?;
     }
     spec.check().map_err(Problem::usage)?;
     Ok(spec)
+}
+
+/// Validates a draft, masks its secrets and returns them.
+pub(super) fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Problem> {
+    definition::seal(draft, stored).map_err(Problem::usage)
+}
+
+/// A source's filters are those of another broker, so they are taken as they are.
+fn parse_topics(kind: ObjectKind, topics: &[String]) -> Result<Vec<TopicFilter>, Problem> {
+    let mut filters = Vec::new();
+    for topic in topics {
+        if kind == ObjectKind::Source {
+            filters.push(parse_filter(topic)?);
+        } else {
+            filters.extend(captured_filters(topic).map_err(Problem::usage)?);
+        }
+    }
+    Ok(filters)
+}
+
+fn merge_connector(
+    draft: &mut ConnectorSpec,
+    kind: ObjectKind,
+    settings: &ObjectSettings,
+) -> Result<(), Problem> {
+    if let Some(url) = &settings.url {
+        definition::set_url(draft, kind, url.expose()).map_err(Problem::usage)?;
+    }
+    for (name, value) in settings.options.iter().flatten() {
+        definition::set_option(draft, name, &value.expose());
+    }
+    if let Some(sql) = &settings.sql {
+        draft.sql = (!sql.is_empty()).then(|| sql.clone());
+    }
+    if let Some(text) = &settings.alarm_age {
+        draft.alarm_age_ms = parse_age("alarm_age", text)?;
+    }
+    Ok(())
+}
+
+/// The settings that decide whether a sink or source can connect, including its secrets.
+pub(super) fn connection_settings(spec: &ObjectSpec, secrets: &Options) -> Option<ObjectSettings> {
+    let connector = spec.connector()?;
+    let mut options = BTreeMap::new();
+    for (name, value) in connector.options.iter().chain(secrets.iter()) {
+        options.insert(
+            name.to_owned(),
+            OptionValue::Text(Secret::new(value.to_owned())),
+        );
+    }
+    let topics = spec.topics.iter().map(ToString::to_string).collect();
+    Some(ObjectSettings {
+        topics: connector.sql.is_none().then_some(topics),
+        url: Some(Secret::new(connector.url.clone())),
+        sql: connector.sql.clone(),
+        options: Some(options),
+        ..ObjectSettings::default()
+    })
 }
 
 fn merge_policy(policy: &mut DeliveryPolicy, settings: &ObjectSettings) -> Result<(), Problem> {
@@ -84,17 +163,29 @@ fn merge_policy(policy: &mut DeliveryPolicy, settings: &ObjectSettings) -> Resul
     Ok(())
 }
 
-fn reject_queue_settings(settings: &ObjectSettings) -> Result<(), Problem> {
-    for (key, is_given) in [
-        ("ordered", settings.ordered.is_some()),
-        ("ack_timeout", settings.ack_timeout.is_some()),
-        ("max_attempts", settings.max_attempts.is_some()),
-        ("backoff", settings.backoff.is_some()),
-        ("max_backoff", settings.max_backoff.is_some()),
-        ("alarm_age", settings.alarm_age.is_some()),
+fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Result<(), Problem> {
+    use ObjectKind::{Queue, Sink, Source, Stream};
+    let queues = (&[Queue][..], "queues");
+    let sinks = (&[Sink][..], "sinks");
+    let consumed = (&[Queue, Sink][..], "queues and sinks");
+    let connectors = (&[Sink, Source][..], "sinks and sources");
+    let stored = (&[Stream, Queue, Sink][..], "streams, queues and sinks");
+    for (key, is_given, (kinds, names)) in [
+        ("max_bytes", settings.max_bytes.is_some(), stored),
+        ("max_age", settings.max_age.is_some(), stored),
+        ("overflow", settings.overflow.is_some(), stored),
+        ("ordered", settings.ordered.is_some(), queues),
+        ("ack_timeout", settings.ack_timeout.is_some(), queues),
+        ("max_attempts", settings.max_attempts.is_some(), queues),
+        ("backoff", settings.backoff.is_some(), queues),
+        ("max_backoff", settings.max_backoff.is_some(), queues),
+        ("alarm_age", settings.alarm_age.is_some(), consumed),
+        ("url", settings.url.is_some(), connectors),
+        ("options", settings.options.is_some(), connectors),
+        ("sql", settings.sql.is_some(), sinks),
     ] {
-        if is_given {
-            return Err(Problem::usage(format!("`{key}` applies only to queues")));
+        if is_given && !kinds.contains(&kind) {
+            return Err(Problem::usage(format!("`{key}` applies only to {names}")));
         }
     }
     Ok(())
@@ -145,6 +236,17 @@ pub(super) const fn kind_info(kind: ObjectKind) -> ObjectType {
     match kind {
         ObjectKind::Stream => ObjectType::Stream,
         ObjectKind::Queue => ObjectType::Queue,
+        ObjectKind::Sink => ObjectType::Sink,
+        ObjectKind::Source => ObjectType::Source,
+    }
+}
+
+pub(super) const fn parse_kind(kind: ObjectType) -> ObjectKind {
+    match kind {
+        ObjectType::Stream => ObjectKind::Stream,
+        ObjectType::Queue => ObjectKind::Queue,
+        ObjectType::Sink => ObjectKind::Sink,
+        ObjectType::Source => ObjectKind::Source,
     }
 }
 
@@ -168,12 +270,26 @@ pub(super) fn delivery_info(policy: DeliveryPolicy) -> DeliverySettings {
 
 /// The settings of `new` that differ from those of `old`, each as a line of TOML.
 pub(super) fn differences(old: &ObjectSpec, new: &ObjectSpec) -> Vec<String> {
-    let old = toml_values(old);
-    let changed = toml_values(new)
-        .into_iter()
-        .filter(|pair| !old.contains(pair));
-    changed
-        .map(|(key, value)| format!("{key} = {value}"))
+    let old_values = toml_values(old);
+    let mut lines = Vec::new();
+    for pair @ (key, value) in &toml_values(new) {
+        if !old_values.contains(pair) {
+            lines.push(format!("{key} = {value}"));
+        }
+    }
+    if let Some((old, new)) = old.connector().zip(new.connector()) {
+        lines.extend(option_differences(&old.options, &new.options));
+    }
+    lines
+}
+
+fn option_differences(old: &Options, new: &Options) -> Vec<String> {
+    let changed = new
+        .iter()
+        .filter(|(name, value)| old.get(name) != Some(value));
+    let removed = old.iter().filter(|(name, _)| new.get(name).is_none());
+    let all = changed.chain(removed.map(|(name, _)| (name, "")));
+    all.map(|(name, value)| format!("options.{name} = {}", Value::from(value)))
         .collect()
 }
 
@@ -196,6 +312,19 @@ fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
             ("backoff", delivery.backoff.into()),
             ("max_backoff", delivery.max_backoff.into()),
             ("alarm_age", delivery.alarm_age.into()),
+        ]);
+    }
+    if let Some(connector) = spec.connector() {
+        if connector.sql.is_some() {
+            values.retain(|(key, _)| *key != "topics");
+        }
+        values.extend([
+            (
+                "sql",
+                Value::from(connector.sql.as_deref().unwrap_or_default()),
+            ),
+            ("url", connector.url.as_str().into()),
+            ("alarm_age", format_age(connector.alarm_age_ms).into()),
         ]);
     }
     values

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    ObjectInfo, ObjectPage, ObjectSettings, Problem, StreamPage, StreamQuery,
+    ObjectInfo, ObjectPage, ObjectSettings, Problem, StreamPage, StreamQuery, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_conf::HumanDuration;
@@ -62,7 +62,7 @@ async fn create_stream(
     caller: Caller,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
-    let info = catalog::create(&node, &caller, Stream, &settings).await?;
+    let info = catalog::create(&node, &caller, Stream, &settings, TestOptions::default()).await?;
     Ok((StatusCode::CREATED, Json(info)))
 }
 
@@ -92,7 +92,15 @@ async fn update_stream(
     PathParam(name): PathParam<String>,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<Json<ObjectInfo>, Problem> {
-    let info = catalog::update(&node, &caller, Stream, &name, &settings).await?;
+    let info = catalog::update(
+        &node,
+        &caller,
+        Stream,
+        &name,
+        &settings,
+        TestOptions::default(),
+    )
+    .await?;
     Ok(Json(info))
 }
 

@@ -1,4 +1,4 @@
-//! `quorate apply` and `quorate export`: streams and queues as a TOML file.
+//! `quorate apply` and `quorate export`: objects as a TOML file.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ pub(in crate::cli) struct ApplyArgs {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Delete the streams and queues that the file does not declare, with their messages
+    /// Delete the objects that the file does not declare, with their messages
     #[arg(long)]
     prune: bool,
     /// Do not ask for confirmation before deleting

@@ -1,10 +1,10 @@
-//! What `quorate stream` and `quorate queue` share: creating, listing, updating and deleting.
+//! What the commands for all kinds of object share: creating, listing, updating and deleting.
 
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use quorate_admin::api::{
-    Code, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy, SizeSetting,
-    SubscriberQuery,
+    Code, ConnectorInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy,
+    SizeSetting, SubscriberQuery, TestOptions, WorkerState,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -33,10 +33,10 @@ pub(in crate::cli) struct SettingArgs {
     /// Size limit, such as 500MB [initially: 1GB]
     #[arg(long, value_name = "SIZE")]
     max_bytes: Option<String>,
-    /// Age at which messages are removed, or off [initially: 7d for a stream, off for a queue]
+    /// Age at which messages are removed, or off [initially: 7d for a stream, otherwise off]
     #[arg(long, value_name = "DURATION")]
     max_age: Option<String>,
-    /// What to do at the size limit [initially: drop-oldest for a stream, refuse for a queue]
+    /// What to do at the size limit [initially: drop-oldest for a stream, otherwise refuse]
     #[arg(long, value_name = "POLICY")]
     overflow: Option<Overflow>,
 }
@@ -59,10 +59,10 @@ pub(in crate::cli) struct ListArgs {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DeleteArgs {
     #[command(flatten)]
-    target: NameArgs,
-    /// Do not ask for confirmation if it holds messages
+    pub(super) target: NameArgs,
+    /// Do not ask for confirmation
     #[arg(long, short)]
-    yes: bool,
+    pub(super) yes: bool,
 }
 
 impl SettingArgs {
@@ -92,16 +92,26 @@ impl Catalog<'_> {
         &self,
         args: NameArgs,
         mut settings: ObjectSettings,
+        test: TestOptions,
     ) -> Result<(), Failure> {
         let kind = self.kind;
         let name = &args.name;
-        if settings.topics.is_none() {
+        if settings.topics.is_none() && settings.sql.is_none() && kind != ObjectType::Source {
             let error = format!("a {kind} needs a topic filter to capture");
             return Err(Failure::usage(error, "add --topic FILTER"));
         }
         settings.name = Some(name.clone());
-        let info = self.client.create_object(kind, &settings).await?;
-        let text = format!("created {kind} {name}; clients subscribe to ${kind}/{name}");
+        let info = self.client.create_object(kind, &settings, test).await?;
+        self.warn_if_failing(&info);
+        let text = match kind {
+            ObjectType::Stream | ObjectType::Queue => {
+                format!("created {kind} {name}; clients subscribe to ${kind}/{name}")
+            }
+            ObjectType::Sink => format!("created sink {name}"),
+            ObjectType::Source => {
+                format!("created source {name}; it publishes as the user source:{name}")
+            }
+        };
         self.output.outcome(args.json, &info, &text)
     }
 
@@ -109,6 +119,7 @@ impl Catalog<'_> {
         &self,
         args: NameArgs,
         settings: ObjectSettings,
+        test: TestOptions,
     ) -> Result<(), Failure> {
         let kind = self.kind;
         let name = &args.name;
@@ -116,9 +127,40 @@ impl Catalog<'_> {
             let hint = format!("run `quorate {kind} update --help` to see the settings");
             return Err(Failure::usage("no setting to change", hint));
         }
-        let info = self.client.update_object(kind, name, &settings).await?;
+        let info = self
+            .client
+            .update_object(kind, name, &settings, test)
+            .await?;
+        self.warn_if_failing(&info);
         let text = format!("updated {kind} {name}");
         self.output.outcome(args.json, &info, &text)
+    }
+
+    pub(super) async fn set_paused(&self, args: NameArgs, is_paused: bool) -> Result<(), Failure> {
+        let info = self
+            .client
+            .set_paused(self.kind, &args.name, is_paused)
+            .await?;
+        self.warn_if_failing(&info);
+        let verb = if is_paused { "paused" } else { "resumed" };
+        let text = format!("{verb} {} {}", self.kind, args.name);
+        self.output.outcome(args.json, &info, &text)
+    }
+
+    fn warn_if_failing(&self, info: &ObjectInfo) {
+        let worker = info
+            .connector
+            .as_ref()
+            .and_then(|connector| connector.worker.as_ref());
+        if let Some(worker) = worker
+            && worker.state == WorkerState::Failing
+            && let Some(error) = &worker.last_error
+        {
+            self.output.warning(&format!(
+                "the {} fails, and will keep trying: {error}",
+                self.kind
+            ));
+        }
     }
 
     pub(super) async fn delete(&self, args: DeleteArgs) -> Result<(), Failure> {
@@ -146,7 +188,7 @@ impl Catalog<'_> {
         let table = table(self.kind, &page.items);
         let if_empty = format!("no {}s", self.kind);
         self.output.list(args.page.json, &page, &table, &if_empty)?;
-        if page.items.iter().any(|info| info.stats.is_none()) {
+        if self.kind != ObjectType::Source && page.items.iter().any(|info| info.stats.is_none()) {
             self.output.warning(NO_STATISTICS);
         }
         args.page
@@ -160,8 +202,10 @@ impl Catalog<'_> {
         lines.push(("status", status(&info)));
         match &info.stats {
             Some(stats) => lines.extend(statistics_lines(stats)),
+            None if self.kind == ObjectType::Source => {}
             None => self.output.warning(NO_STATISTICS),
         }
+        lines.extend(info.connector.iter().flat_map(worker_lines));
         if self.kind == ObjectType::Queue && !args.json {
             lines.push(("consumers", self.consumers(&args.name).await));
         }
@@ -187,28 +231,47 @@ impl Catalog<'_> {
 }
 
 fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
-    let mut table = Table::new(items)
-        .left("NAME", |info| &info.name)
-        .right("MESSAGES", statistic(|stats| stats.messages.to_string()));
-    if kind == ObjectType::Queue {
-        table = table.right("DEAD", statistic(|stats| stats.dead_letters.to_string()));
+    let mut table = Table::new(items).left("NAME", |info| &info.name);
+    if kind != ObjectType::Source {
+        let heading = if kind == ObjectType::Sink {
+            "LAG"
+        } else {
+            "MESSAGES"
+        };
+        table = table.right(heading, statistic(|stats| stats.messages.to_string()));
+        if kind != ObjectType::Stream {
+            table = table.right("DEAD", statistic(|stats| stats.dead_letters.to_string()));
+        }
+        table = table
+            .right(
+                "SIZE",
+                statistic(|stats| HumanBytes(stats.bytes).to_string()),
+            )
+            .right("LIMIT", |info| HumanBytes(info.max_bytes))
+            .right("OLDEST", statistic(oldest_age));
     }
-    table
-        .right(
-            "SIZE",
-            statistic(|stats| HumanBytes(stats.bytes).to_string()),
-        )
-        .right("LIMIT", |info| HumanBytes(info.max_bytes))
-        .right("OLDEST", statistic(oldest_age))
-        .left("STATUS", |info| {
-            let tone = if info.status.is_empty() {
-                Tone::Plain
-            } else {
-                Tone::Warning
-            };
-            Cell::new(&status(info), tone)
-        })
-        .left("TOPICS", |info| info.topics.join(", "))
+    table = table.left("STATUS", |info| {
+        let tone = if info.status.is_empty() {
+            Tone::Plain
+        } else {
+            Tone::Warning
+        };
+        Cell::new(&status(info), tone)
+    });
+    if matches!(kind, ObjectType::Sink | ObjectType::Source) {
+        table = table
+            .left("NODE", |info| {
+                Cell::optional(
+                    info.connector
+                        .as_ref()
+                        .and_then(|connector| connector.node.as_ref()),
+                )
+            })
+            .left("URL", |info| {
+                Cell::optional(info.connector.as_ref().map(|connector| &connector.url))
+            });
+    }
+    table.left("TOPICS", |info| info.topics.join(", "))
 }
 
 fn statistic(text: fn(&ObjectStatistics) -> String) -> impl Fn(&ObjectInfo) -> Cell {
@@ -235,16 +298,27 @@ fn oldest_age(stats: &ObjectStatistics) -> String {
     }
 }
 
-fn setting_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
+fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
     let mut lines = vec![
         ("name", info.name.clone()),
         ("ID", info.id.to_string()),
         ("created", info.created.clone()),
         ("topics", info.topics.join(", ")),
+    ];
+    if let Some(connector) = &info.connector {
+        lines.extend(connector_lines(connector));
+    }
+    if info.kind == ObjectType::Source {
+        return lines;
+    }
+    lines.extend([
         ("max bytes", HumanBytes(info.max_bytes).to_string()),
         ("max age", info.max_age.clone()),
         ("overflow", info.overflow.to_string()),
-    ];
+    ]);
+    if let Some(connector) = &info.connector {
+        lines.push(("alarm age", connector.alarm_age.clone()));
+    }
     if let Some(delivery) = info.delivery.clone() {
         let ordered = if delivery.ordered { "yes" } else { "no" };
         lines.extend([
@@ -274,5 +348,48 @@ fn statistics_lines(stats: &ObjectStatistics) -> Vec<(&'static str, String)> {
         ("dropped", stats.dropped.to_string()),
         ("expired", stats.expired.to_string()),
     ]);
+    lines
+}
+
+fn connector_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
+    let mut lines = vec![("URL", connector.url.clone())];
+    if let Some(sql) = &connector.sql {
+        lines.push((
+            "rule",
+            sql.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+        ));
+    }
+    for (name, value) in &connector.options {
+        let text = if value.contains("-----BEGIN ") {
+            String::from("(PEM)")
+        } else {
+            value.replace('\n', "; ")
+        };
+        lines.push((name, text));
+    }
+    lines
+}
+
+fn worker_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
+    let mut lines = vec![(
+        "node",
+        connector.node.clone().unwrap_or_else(|| "none".into()),
+    )];
+    let Some(worker) = &connector.worker else {
+        return lines;
+    };
+    lines.extend([
+        ("delivered", worker.delivered.to_string()),
+        ("skipped", worker.skipped.to_string()),
+        ("rejected", worker.rejected.to_string()),
+        ("failures", worker.failures.to_string()),
+    ]);
+    if let Some((time, error)) = worker
+        .last_error_at
+        .as_ref()
+        .zip(worker.last_error.as_ref())
+    {
+        lines.push(("last error", format!("{time} {error}")));
+    }
     lines
 }

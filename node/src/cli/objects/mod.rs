@@ -1,7 +1,12 @@
-//! The commands for streams, queues and delayed messages. `streams` and `queues` share `catalog`.
+//! The commands for streams, queues, sinks, sources and delayed messages. The first four share
+//! `catalog`, queues and sinks share `messages`, and sinks and sources share `connector_flags`.
 
 pub(super) mod apply;
 mod catalog;
+mod connector_flags;
 pub(super) mod delayed;
+mod messages;
 pub(super) mod queues;
+pub(super) mod sinks;
+pub(super) mod sources;
 pub(super) mod streams;

@@ -1,14 +1,12 @@
 //! `quorate queue`: manages queues and their dead letters.
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use quorate_admin::AdminClient;
-use quorate_admin::api::{ObjectSettings, ObjectType, StoredMessagePage};
+use quorate_admin::api::{ObjectSettings, ObjectType, TestOptions};
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
-use crate::cli::access::count;
-use crate::cli::page::PageArgs;
-use crate::cli::prompt::confirm;
-use crate::terminal::{Cell, Failure, Output, Table, preview};
+use super::messages::{self, DeadLetterArgs, MessageArgs};
+use crate::terminal::{Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum QueueCommand {
@@ -37,12 +35,7 @@ pub(in crate::cli) enum QueueCommand {
     /// Delete a queue and its messages
     Delete(DeleteArgs),
     /// List a queue's unacknowledged messages, without consuming them
-    Messages {
-        /// Queue name
-        name: String,
-        #[command(flatten)]
-        page: PageArgs,
-    },
+    Messages(MessageArgs),
     /// List, retry or purge the messages that have used up their attempts
     DeadLetters(DeadLetterArgs),
 }
@@ -66,27 +59,6 @@ pub(in crate::cli) struct QueueSettingArgs {
     /// Age of an unacknowledged message that raises an alarm, or off [initially: 15m]
     #[arg(long, value_name = "DURATION")]
     alarm_age: Option<String>,
-}
-
-#[derive(Debug, Args)]
-#[command(group(ArgGroup::new("action").conflicts_with_all(["from", "limit"])))]
-pub(in crate::cli) struct DeadLetterArgs {
-    /// Queue name
-    name: String,
-    /// Deliver them again, each with a new set of attempts
-    #[arg(long, group = "action")]
-    retry: bool,
-    /// Delete them
-    #[arg(long, group = "action")]
-    purge: bool,
-    /// Retry or purge only this one
-    #[arg(long, requires = "action")]
-    id: Option<u64>,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
-    #[command(flatten)]
-    page: PageArgs,
 }
 
 impl QueueSettingArgs {
@@ -120,59 +92,19 @@ pub(in crate::cli) async fn run(
         } => {
             let mut settings = settings.into_settings();
             settings.ordered = Some(ordered);
-            queues.create(target, settings).await
+            queues
+                .create(target, settings, TestOptions::default())
+                .await
         }
         QueueCommand::List(args) => queues.list(args).await,
         QueueCommand::Show(args) => queues.show(args).await,
         QueueCommand::Update { target, settings } => {
-            queues.update(target, settings.into_settings()).await
+            queues
+                .update(target, settings.into_settings(), TestOptions::default())
+                .await
         }
         QueueCommand::Delete(args) => queues.delete(args).await,
-        QueueCommand::Messages { name, page: args } => {
-            let page = client.list_queue_messages(&name, &args.request()).await?;
-            print(&page, &args, "no messages", output)
-        }
-        QueueCommand::DeadLetters(args) => dead_letters(&client, &args, output).await,
+        QueueCommand::Messages(args) => messages::list(&queues, &args).await,
+        QueueCommand::DeadLetters(args) => messages::dead_letters(&queues, &args).await,
     }
-}
-
-async fn dead_letters(
-    client: &AdminClient,
-    args: &DeadLetterArgs,
-    output: &Output,
-) -> Result<(), Failure> {
-    let name = &args.name;
-    let (verb, resolved) = if args.retry {
-        ("retried", client.retry_dead_letters(name, args.id).await?)
-    } else if args.purge {
-        let question = match args.id {
-            Some(id) => format!("Delete dead letter {id} of queue {name}?"),
-            None => format!("Delete all dead letters of queue {name}?"),
-        };
-        confirm(&question, args.yes)?;
-        ("purged", client.purge_dead_letters(name, args.id).await?)
-    } else {
-        let page = client.list_dead_letters(name, &args.page.request()).await?;
-        return print(&page, &args.page, "no dead letters", output);
-    };
-    let text = format!("{verb} {}", count(resolved.count, "dead letter"));
-    output.outcome(args.page.json, &resolved, &text)
-}
-
-fn print(
-    page: &StoredMessagePage,
-    args: &PageArgs,
-    if_empty: &str,
-    output: &Output,
-) -> Result<(), Failure> {
-    let table = Table::new(&page.messages)
-        .right("ID", |message| Cell::optional(message.id.as_ref()))
-        .left("TIME", |message| &message.time)
-        .left("TOPIC", |message| &message.topic)
-        .right("ATTEMPTS", |message| Cell::optional(message.attempts))
-        .left("REASON", |message| Cell::optional(message.reason.as_ref()))
-        .left("PAYLOAD", |message| preview(&message.payload));
-    output.list(args.json, page, &table, if_empty)?;
-    args.hint_next(page.total, page.next.as_deref(), output);
-    Ok(())
 }

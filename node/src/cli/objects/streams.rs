@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_admin::api::{Code, ObjectType, Problem, StoredMessageInfo, StreamPage, StreamQuery};
+use quorate_admin::api::{
+    Code, ObjectType, Problem, StoredMessageInfo, StreamPage, StreamQuery, TestOptions,
+};
 use quorate_admin::{AdminClient, PageRequest};
 use tokio::time::sleep;
 
@@ -73,7 +75,9 @@ pub(in crate::cli) async fn run(
     };
     match command {
         StreamCommand::Create { target, settings } => {
-            streams.create(target, settings.into_settings()).await
+            streams
+                .create(target, settings.into_settings(), TestOptions::default())
+                .await
         }
         StreamCommand::Read(args) => tokio::select! {
             result = read(&client, &args, output) => result,
@@ -82,7 +86,9 @@ pub(in crate::cli) async fn run(
         StreamCommand::List(args) => streams.list(args).await,
         StreamCommand::Show(args) => streams.show(args).await,
         StreamCommand::Update { target, settings } => {
-            streams.update(target, settings.into_settings()).await
+            streams
+                .update(target, settings.into_settings(), TestOptions::default())
+                .await
         }
         StreamCommand::Delete(args) => streams.delete(args).await,
     }

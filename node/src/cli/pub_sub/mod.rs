@@ -1,20 +1,24 @@
 //! `quorate pub` and `quorate sub`, which connect to an MQTT listener instead of the admin API.
 //! Their flags follow those of mosquitto's clients.
 
+mod error;
 pub(super) mod publish;
 pub(super) mod subscribe;
+mod tls;
 
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_admin::api::{Problem, Secret};
+use quorate_admin::api::Secret;
+use quorate_client::{Connection, Endpoint};
 use quorate_model::retained::QoS;
 use quorate_model::text::{self, TextError};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::mqtt_client::{Connection, Endpoint, tls_config};
+use self::tls::tls_config;
 use crate::platform::random_seed;
+use crate::terminal::Failure;
 
 const TCP_PORT: u16 = 1883;
 const TLS_PORT: u16 = 8883;
@@ -62,7 +66,7 @@ struct ConnectionArgs {
 
 impl ConnectionArgs {
     /// With a session expiry interval, resumes or creates a persistent session.
-    async fn open(&self, session_expiry_s: Option<u32>) -> Result<Connection, Problem> {
+    async fn open(&self, session_expiry_s: Option<u32>) -> Result<Connection, Failure> {
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let is_tls = self.tls || self.ca.is_some() || identity.is_some();
         let tls = is_tls.then(|| tls_config(self.ca.as_deref(), identity));
@@ -83,7 +87,7 @@ impl ConnectionArgs {
             password: password.filter(|text| !text.is_empty()).map(str::as_bytes),
             ..Connect::new(Version::V5, client_id)
         };
-        Connection::open(&endpoint, connect).await
+        Ok(Connection::open(&endpoint, connect).await?)
     }
 }
 

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use quorate_admin::api::{Code, Problem};
+use quorate_client::{Connection, MAX_PACKET_BYTES};
 use quorate_model::retained::QoS;
 use quorate_model::topic::name::TopicName;
-use quorate_mqtt::packet::PublishProperties;
+use quorate_mqtt::packet::{Publication, PublishProperties};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::{ConnectionArgs, parse_qos};
-use crate::mqtt_client::{Connection, MAX_PACKET_BYTES, Publication};
 use crate::process::interrupted;
 use crate::terminal::Failure;
 
@@ -91,7 +91,8 @@ pub(in crate::cli) async fn run(args: PubArgs) -> Result<(), Failure> {
     };
     let is_complete = connection.is_idle();
     let closed = connection.close().await;
-    result.and(closed)?;
+    result?;
+    closed?;
     if !is_complete {
         let error = "interrupted; the last messages may not have been published";
         return Err(Problem::new(Code::TryAgain, error).into());
@@ -103,7 +104,7 @@ async fn publish_all(
     connection: &mut Connection,
     template: Publication<'_>,
     mut payloads: Receiver<Input>,
-) -> Result<(), Problem> {
+) -> Result<(), Failure> {
     let mut has_input = true;
     while has_input || !connection.is_idle() {
         let wants_input = has_input && connection.can_publish();

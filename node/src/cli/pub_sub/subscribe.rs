@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use quorate_admin::api::{Code, Payload, Problem};
+use quorate_client::{Connection, Message};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
+use quorate_mqtt::packet::SubscriptionOptions;
 use serde_json::json;
 
 use super::{ConnectionArgs, parse_qos};
+use crate::admin::message_properties;
 use crate::cli::duration::{elapsed, parse_duration};
-use crate::mqtt_client::{Connection, Message};
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output};
 
@@ -63,7 +65,7 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
     let mut connection = args.connection.open(session_expiry_s).await?;
     for filter in filters() {
         let qos = args.qos.unwrap_or_else(|| default_qos(filter));
-        connection.subscribe(filter, qos)?;
+        connection.subscribe(filter, SubscriptionOptions::from_qos(qos))?;
     }
     let result = tokio::select! {
         result = receive(&mut connection, &args, output) => result,
@@ -117,13 +119,15 @@ async fn receive(
 fn print(message: &Message, args: &SubArgs, output: &Output) -> Result<(), Failure> {
     if args.json {
         let payload = Payload::new(&message.payload, message.payload.len());
+        let mut properties = message_properties(&message.properties);
+        properties.message_expiry_interval = message.expiry_s;
         return output.json_line(&json!({
             "topic": message.topic,
             "payload": payload.data,
             "payload_encoding": payload.encoding,
             "qos": message.qos as u8,
             "retain": message.retain,
-            "properties": message.properties,
+            "properties": properties,
         }));
     }
     let mut line = Vec::new();

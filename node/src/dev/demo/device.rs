@@ -5,14 +5,16 @@ use std::f64::consts::TAU;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::api::{Code, Problem};
+use quorate_client::{Connection, Endpoint, Error, Message};
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, LastWill, PublishProperties};
+use quorate_mqtt::packet::{
+    Connect, LastWill, Publication, PublishProperties, SubscriptionOptions,
+};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::mqtt_client::{Connection, Endpoint, Message, Publication};
 use crate::platform::random_seed;
 
 const KEEP_ALIVE_S: u16 = 20;
@@ -97,7 +99,7 @@ impl Device {
                     }
                     churn.offline
                 }
-                Err(problem) if is_refusal(&problem) => REFUSED_BACKOFF,
+                Err(error) if is_refusal(&error) => REFUSED_BACKOFF,
                 Err(_) => {
                     let pause = backoff;
                     backoff = MAX_BACKOFF.min(backoff * 2);
@@ -113,7 +115,7 @@ impl Device {
         &self,
         endpoint: &Endpoint,
         started: Instant,
-    ) -> Result<(Connection, Churn), Problem> {
+    ) -> Result<(Connection, Churn), Error> {
         let mut connection = self.connect(endpoint).await?;
         let now = Instant::now();
         let leave_at = now + jitter(self.churn.map_or(Duration::ZERO, |churn| churn.online));
@@ -149,7 +151,7 @@ impl Device {
         }
     }
 
-    async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Problem> {
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Error> {
         let will = self.status_topic.as_deref().map(|topic| LastWill {
             topic,
             payload: OFFLINE,
@@ -167,7 +169,7 @@ impl Device {
         };
         let mut connection = Connection::open(endpoint, connect).await?;
         for (filter, qos) in &self.subscriptions {
-            connection.subscribe(filter, *qos)?;
+            connection.subscribe(filter, SubscriptionOptions::from_qos(*qos))?;
         }
         self.publish_status(&mut connection, ONLINE)?;
         if let Some((topic, config)) = &self.config {
@@ -176,7 +178,7 @@ impl Device {
         Ok(connection)
     }
 
-    fn publish_status(&self, connection: &mut Connection, status: &[u8]) -> Result<(), Problem> {
+    fn publish_status(&self, connection: &mut Connection, status: &[u8]) -> Result<(), Error> {
         match &self.status_topic {
             Some(topic) => retain(connection, topic, status),
             None => Ok(()),
@@ -186,7 +188,7 @@ impl Device {
 
 impl Feed {
     /// Skips the message if the node is not keeping up.
-    fn publish(&self, connection: &mut Connection, load: f64) -> Result<(), Problem> {
+    fn publish(&self, connection: &mut Connection, load: f64) -> Result<(), Error> {
         if !connection.can_publish() {
             return Ok(());
         }
@@ -197,15 +199,22 @@ impl Feed {
             qos: self.qos,
             retain: false,
             properties: json_properties(Some(self.expiry_s)),
-        })
+        })?;
+        Ok(())
     }
 }
 
-fn is_refusal(problem: &Problem) -> bool {
-    matches!(problem.code, Code::NotAllowed | Code::Unauthenticated)
+fn is_refusal(error: &Error) -> bool {
+    let Error::Refused { reason, .. } = error else {
+        return false;
+    };
+    matches!(
+        reason,
+        ReasonCode::BadUserNameOrPassword | ReasonCode::NotAuthorized | ReasonCode::Banned
+    )
 }
 
-fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) -> Result<(), Problem> {
+fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) -> Result<(), Error> {
     if !connection.can_publish() {
         return Ok(());
     }
@@ -215,7 +224,8 @@ fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) -> Result<()
         qos: QoS::AtLeastOnce,
         retain: true,
         properties: json_properties(None),
-    })
+    })?;
+    Ok(())
 }
 
 fn json_properties(expiry_s: Option<u32>) -> PublishProperties<'static> {

@@ -8,11 +8,11 @@ mod fleet;
 
 use std::sync::Arc;
 
+use quorate_client::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::plan::{HOST, Plan};
-use crate::mqtt_client::Endpoint;
 
 /// Starts one task per device. Dropping the set stops them.
 pub(super) fn start(plan: &Plan) -> JoinSet<()> {

@@ -55,7 +55,8 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     let create = format!("backup create {}", file.display());
     cli_with_key(&old.replicants[0], &old.cores[0], &create).expect_success();
     let verified = run(&["backup", "verify", file.to_str().unwrap()]);
-    let summary = "1 users, 1 rules, 1 retained messages, 1 sessions, 1 streams and queues, \
+    let summary = "1 users, 1 rules, 1 retained messages, 1 sessions, \
+                   1 streams, queues and connectors, \
                    201 stored messages";
     assert!(
         verified.expect_success().contains(summary),

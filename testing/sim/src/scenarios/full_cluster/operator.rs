@@ -19,7 +19,7 @@ use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
 use quorate_model::object::{
-    CatalogCommand, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec,
+    CatalogCommand, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec, Options,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -139,7 +139,11 @@ async fn create(node: CoreNode, object: Object) -> Option<()> {
             ..ObjectSpec::new(ObjectKind::Queue, topics)
         },
     };
-    let command = Command::Catalog(Box::new(CatalogCommand::Create { name, spec }));
+    let command = Command::Catalog(Box::new(CatalogCommand::Create {
+        name,
+        spec,
+        secrets: Options::default(),
+    }));
     node.core()?.propose(command).await.ok().map(drop)
 }
 
@@ -220,7 +224,7 @@ async fn list(node: &CoreNode, object: ObjectId, selection: Selection) -> Option
             from,
             limit: 100,
         });
-        let Ok(ObjectResponse::List(listing)) = node.read_objects(request).await else {
+        let Ok(ObjectResponse::List(listing)) = node.request_objects(request).await else {
             sleep(POLL_INTERVAL).await;
             continue;
         };

@@ -12,7 +12,9 @@ use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
     ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
 };
-use quorate_model::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus};
+use quorate_model::object::{
+    CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
+};
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -43,7 +45,11 @@ fn create(sim: &Script, name: &str, spec: ObjectSpec) -> ObjectId {
     let name = ObjectName::new(name).unwrap();
     commit(
         sim,
-        Command::Catalog(Box::new(CatalogCommand::Create { name, spec })),
+        Command::Catalog(Box::new(CatalogCommand::Create {
+            name,
+            spec,
+            secrets: Options::default(),
+        })),
     );
     let mut id = None;
     sim.node(1)
@@ -87,7 +93,7 @@ fn list(sim: &Script, object: ObjectId, selection: Selection) -> Listing {
         limit: 100,
     });
     let node = sim.node(1);
-    match sim.block_on(1, async move { node.read_objects(request).await }) {
+    match sim.block_on(1, async move { node.request_objects(request).await }) {
         Ok(ObjectResponse::List(listing)) => listing,
         other => panic!("{other:?}"),
     }

@@ -1,64 +1,16 @@
-//! The address of an MQTT server, and the TCP or TLS stream to it.
+//! Loads the TLS files that `quorate pub` and `quorate sub` are given.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::Problem;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Endpoint {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) tls: Option<Arc<ClientConfig>>,
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}:{}", self.host, self.port)
-    }
-}
-
-impl Endpoint {
-    pub(super) async fn open(&self) -> Result<Box<dyn Stream>, Problem> {
-        let host = self.host.trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, self.port)).await;
-        let stream = stream.map_err(|error| {
-            let error = format!("cannot connect to {self}: {error}");
-            Problem::new(Code::Unavailable, error)
-                .with_hint("check --host and --port, and that the node is running")
-        })?;
-        // Best effort: this only lowers the latency.
-        let _ = stream.set_nodelay(true);
-        let Some(config) = &self.tls else {
-            return Ok(Box::new(stream));
-        };
-        let name = ServerName::try_from(host.to_owned()).map_err(Problem::usage)?;
-        let connector = TlsConnector::from(Arc::clone(config));
-        let stream = connector.connect(name, stream).await.map_err(|error| {
-            let error = format!("TLS handshake with {self} failed: {error}");
-            Problem::new(Code::Unavailable, error).with_hint(
-                "check that the port is a TLS listener, that its certificate names this host, and \
-                 that --ca is its CA",
-            )
-        })?;
-        Ok(Box::new(stream))
-    }
-}
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Trusts the certificates in `ca`, or the system's roots if it is `None`. `identity` holds the
 /// paths of a client certificate and its private key.
-pub(crate) fn tls_config(
+pub(super) fn tls_config(
     ca: Option<&Path>,
     identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, Problem> {

@@ -1,4 +1,4 @@
-//! One MQTT 5 connection: framing, keep-alive and the QoS 1 and 2 flows.
+//! One MQTT connection: framing, keep-alive and the QoS 1 and 2 flows.
 //!
 //! Requests only append to a buffer. [`Connection::next`] does all I/O, and must be polled for the
 //! connection to stay alive.
@@ -9,13 +9,15 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_admin::api::{MessageProperties, Problem, UserProperty};
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{Frame, Split, split};
-use quorate_mqtt::codec::{SubscriptionIds, UserProperties, decode, encode, encode_within};
+use quorate_mqtt::codec::{
+    SubscriptionIds, UserProperties, decode, encode, encode_within, write_properties,
+};
 use quorate_mqtt::packet::{
-    Acknowledgement, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, Packet, Publish,
-    PublishProperties, Subscribe, SubscribeRequests, SubscriptionOptions,
+    Acknowledgement, CLUSTER_PROPERTY, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest,
+    Packet, Publication, Publish, Subscribe, SubscribeRequests, SubscriptionOptions, Unsubscribe,
+    UnsubscribeFilters,
 };
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -23,11 +25,11 @@ use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::endpoint::{Endpoint, Stream};
-use super::error::{invalid, lost, refused, timed_out};
+use crate::endpoint::{Endpoint, Stream};
+use crate::error::{Error, invalid, lost, refused, timed_out};
 
 /// The largest packet in either direction. The server does not send larger ones.
-pub(crate) const MAX_PACKET_BYTES: usize = 64 << 20;
+pub const MAX_PACKET_BYTES: usize = 64 << 20;
 const READ_BYTES: usize = 16 << 10;
 /// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
@@ -38,24 +40,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A message to publish. The topic must be a valid topic name.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Publication<'a> {
-    pub(crate) topic: &'a str,
-    pub(crate) payload: &'a [u8],
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    pub(crate) properties: PublishProperties<'a>,
-}
-
 /// A received message. Pass it to [`Connection::acknowledge`] once it has been processed.
 #[derive(Debug)]
-pub(crate) struct Message {
-    pub(crate) topic: String,
-    pub(crate) payload: Vec<u8>,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    pub(crate) properties: MessageProperties,
+pub struct Message {
+    pub topic: String,
+    pub payload: Vec<u8>,
+    pub qos: QoS,
+    pub retain: bool,
+    /// As encoded by [`write_properties`].
+    pub properties: Vec<u8>,
+    pub expiry_s: Option<u32>,
     packet_id: Option<PacketId>,
 }
 
@@ -77,7 +71,7 @@ struct ServerLimits {
     retain: bool,
 }
 
-pub(crate) struct Connection {
+pub struct Connection {
     reader: ReadHalf<Box<dyn Stream>>,
     writer: WriteHalf<Box<dyn Stream>>,
     input: BytesMut,
@@ -85,6 +79,9 @@ pub(crate) struct Connection {
     /// Whether `output`, or the TLS stream, holds bytes that have not reached the socket.
     unflushed: bool,
     state: State,
+    version: Version,
+    is_session_present: bool,
+    cluster_id: Option<String>,
     limits: ServerLimits,
     next_id: PacketId,
     /// The topic or filter of each unanswered PUBLISH and SUBSCRIBE.
@@ -101,13 +98,13 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects and waits for the CONNACK. The fields of `connect` must fit into MQTT strings.
-    pub(crate) async fn open(endpoint: &Endpoint, connect: Connect<'_>) -> Result<Self, Problem> {
+    pub async fn open(endpoint: &Endpoint, connect: Connect<'_>) -> Result<Self, Error> {
         // Boxed, because the state of a TLS handshake is large.
         let opened = timeout(CONNECT_TIMEOUT, Box::pin(Self::connect(endpoint, connect))).await;
         opened.map_err(|_| timed_out(&format!("a CONNACK from {endpoint}")))?
     }
 
-    async fn connect(endpoint: &Endpoint, mut connect: Connect<'_>) -> Result<Self, Problem> {
+    async fn connect(endpoint: &Endpoint, mut connect: Connect<'_>) -> Result<Self, Error> {
         let (reader, writer) = tokio::io::split(endpoint.open().await?);
         let mut connection = Self {
             reader,
@@ -116,6 +113,9 @@ impl Connection {
             output: Vec::new(),
             unflushed: false,
             state: State::Connecting,
+            version: connect.version,
+            is_session_present: false,
+            cluster_id: None,
             limits: ServerLimits {
                 pending: MAX_PENDING,
                 packet_bytes: MAX_PACKET_BYTES,
@@ -138,30 +138,48 @@ impl Connection {
         Ok(connection)
     }
 
+    pub const fn is_session_present(&self) -> bool {
+        self.is_session_present
+    }
+
+    /// The [`CLUSTER_PROPERTY`] of the CONNACK.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
+    }
+
+    /// Whether the server has yet to respond to this request.
+    pub fn is_pending(&self, request: PacketId) -> bool {
+        self.pending.contains_key(&request)
+    }
+
     /// Whether all output is written, and all flows are complete.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         !self.unflushed && self.pending.is_empty() && self.unreleased.is_empty()
     }
 
     /// Whether flow control permits another [`publish`](Self::publish).
-    pub(crate) fn can_publish(&self) -> bool {
+    pub fn can_publish(&self) -> bool {
         self.pending.len() < self.limits.pending && self.output.len() < MAX_UNSENT_BYTES
     }
 
-    pub(crate) fn publish(&mut self, message: Publication<'_>) -> Result<(), Problem> {
+    /// The topic must be a valid topic name. Returns the packet ID, unless the QoS is 0.
+    pub fn publish(&mut self, message: Publication<'_>) -> Result<Option<PacketId>, Error> {
         if message.qos > self.limits.qos {
             let error = format!("the server's maximum QoS is {}", self.limits.qos as u8);
-            return Err(Problem::usage(error));
+            return Err(Error::Unsupported(error));
         }
         if message.retain && !self.limits.retain {
-            return Err(Problem::usage("the server does not retain messages"));
+            return Err(Error::Unsupported(
+                "the server does not retain messages".into(),
+            ));
         }
+        let packet_id = (message.qos != QoS::AtMostOnce).then_some(self.next_id);
         let publish = Packet::Publish(Publish {
             duplicate: false,
             qos: message.qos,
             retain: message.retain,
             topic: message.topic,
-            packet_id: (message.qos != QoS::AtMostOnce).then_some(self.next_id),
+            packet_id,
             topic_alias: None,
             subscription_ids: SubscriptionIds::default(),
             properties: message.properties,
@@ -171,14 +189,17 @@ impl Connection {
         if message.qos != QoS::AtMostOnce {
             self.await_response(message.topic);
         }
-        Ok(())
+        Ok(packet_id)
     }
 
     /// `filter` must be a valid topic filter. [`next`](Self::next) fails if the server refuses it.
-    pub(crate) fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), Problem> {
-        let options = SubscriptionOptions::from_qos(qos);
+    pub fn subscribe(&mut self, filter: &str, options: SubscriptionOptions) -> Result<(), Error> {
         let mut bytes = Vec::new();
-        SubscribeRequests::write([FilterRequest { filter, options }], Version::V5, &mut bytes);
+        SubscribeRequests::write(
+            [FilterRequest { filter, options }],
+            self.version,
+            &mut bytes,
+        );
         let subscribe = Packet::Subscribe(Subscribe {
             packet_id: self.next_id,
             subscription_id: None,
@@ -190,7 +211,20 @@ impl Connection {
         Ok(())
     }
 
-    pub(crate) fn acknowledge(&mut self, message: &Message) {
+    pub fn unsubscribe(&mut self, filter: &str) -> Result<(), Error> {
+        let mut bytes = Vec::new();
+        UnsubscribeFilters::write([filter], &mut bytes);
+        let unsubscribe = Packet::Unsubscribe(Unsubscribe {
+            packet_id: self.next_id,
+            user_properties: UserProperties::default(),
+            filters: UnsubscribeFilters::from_encoded(&bytes),
+        });
+        self.queue_within_limit(&unsubscribe)?;
+        self.await_response(filter);
+        Ok(())
+    }
+
+    pub fn acknowledge(&mut self, message: &Message) {
         let Some(id) = message.packet_id else {
             return;
         };
@@ -204,11 +238,11 @@ impl Connection {
 
     /// Runs until a message arrives, or returns `None` after any other progress, which may have
     /// changed [`is_idle`](Self::is_idle) and [`can_publish`](Self::can_publish). Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<Message>, Problem> {
+    pub async fn next(&mut self) -> Result<Option<Message>, Error> {
         loop {
             if let Some((first_byte, body)) = self.take_frame()? {
                 let body = &body[..];
-                let packet = decode(Version::V5, Frame { first_byte, body }).map_err(invalid)?;
+                let packet = decode(self.version, Frame { first_byte, body }).map_err(invalid)?;
                 return self.handle(packet);
             }
             let deadline = self.check_timers()?;
@@ -234,7 +268,7 @@ impl Connection {
 
     /// Briefly waits for the open flows, then disconnects normally. Messages that arrive meanwhile
     /// stay unacknowledged, so that a persistent session keeps them.
-    pub(crate) async fn close(mut self) -> Result<(), Problem> {
+    pub async fn close(mut self) -> Result<(), Error> {
         let settled = timeout(CLOSE_TIMEOUT, self.settle()).await;
         settled.unwrap_or(Ok(()))?;
         self.queue(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
@@ -243,38 +277,36 @@ impl Connection {
         // This also reveals a DISCONNECT in response to a QoS 0 message.
         let ended = timeout(CLOSE_TIMEOUT, self.drain()).await;
         match ended {
-            Ok(problem) if self.state == State::Disconnected => Err(problem),
+            Ok(error) if self.state == State::Disconnected => Err(error),
             _ => Ok(()),
         }
     }
 
-    async fn settle(&mut self) -> Result<(), Problem> {
+    async fn settle(&mut self) -> Result<(), Error> {
         while !self.is_idle() {
             self.next().await?;
         }
         Ok(())
     }
 
-    async fn drain(&mut self) -> Problem {
+    async fn drain(&mut self) -> Error {
         loop {
-            if let Err(problem) = self.next().await {
-                return problem;
+            if let Err(error) = self.next().await {
+                return error;
             }
         }
     }
 
     fn queue(&mut self, packet: &Packet<'_>) {
         if self.state != State::Closing {
-            encode(Version::V5, packet, &mut self.output);
+            encode(self.version, packet, &mut self.output);
             self.unflushed = true;
         }
     }
 
-    fn queue_within_limit(&mut self, packet: &Packet<'_>) -> Result<(), Problem> {
+    fn queue_within_limit(&mut self, packet: &Packet<'_>) -> Result<(), Error> {
         let limit = self.limits.packet_bytes;
-        encode_within(Version::V5, packet, limit, &mut self.output).map_err(|error| {
-            Problem::usage(error).with_hint("send less, or raise mqtt.max_packet_size on the node")
-        })?;
+        encode_within(self.version, packet, limit, &mut self.output)?;
         self.unflushed = true;
         Ok(())
     }
@@ -289,7 +321,7 @@ impl Connection {
     }
 
     /// Sends a PINGREQ if one is due, and returns when to check again.
-    fn check_timers(&mut self) -> Result<Instant, Problem> {
+    fn check_timers(&mut self) -> Result<Instant, Error> {
         let now = Instant::now();
         if now >= self.next_ping {
             if self.is_silent {
@@ -309,7 +341,7 @@ impl Connection {
     }
 
     /// Removes the first complete packet from the input, and returns its first byte and its body.
-    fn take_frame(&mut self) -> Result<Option<(u8, Bytes)>, Problem> {
+    fn take_frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
         let first = split(&self.input, MAX_PACKET_BYTES).map_err(invalid)?;
         let Split::Complete { frame, len } = first else {
             return Ok(None);
@@ -320,7 +352,7 @@ impl Connection {
         Ok(Some((first_byte, self.input.split_to(body_bytes).freeze())))
     }
 
-    fn handle(&mut self, packet: Packet<'_>) -> Result<Option<Message>, Problem> {
+    fn handle(&mut self, packet: Packet<'_>) -> Result<Option<Message>, Error> {
         const MESSAGE: &str = "message to";
         match (self.state == State::Connecting, packet) {
             (true, Packet::ConnAck(connack)) => self.accept(&connack)?,
@@ -340,21 +372,27 @@ impl Connection {
                 let reason = reason.unwrap_or(ReasonCode::UnspecifiedError);
                 self.complete(ack.packet_id, "subscription to", reason, ack.diagnostics)?;
             }
+            (false, Packet::UnsubAck(ack)) => _ = self.pending.remove(&ack.packet_id),
             (false, Packet::PingResp) => {}
             (_, Packet::Disconnect(disconnect)) => {
                 self.state = State::Disconnected;
                 let what = "closed the connection";
-                return Err(refused(what, disconnect.reason, disconnect.diagnostics));
+                return Err(refused(
+                    what,
+                    disconnect.reason,
+                    disconnect.diagnostics,
+                    None,
+                ));
             }
             (_, other) => return Err(invalid(format!("unexpected {}", other.name()))),
         }
         Ok(None)
     }
 
-    fn accept(&mut self, connack: &ConnAck<'_>) -> Result<(), Problem> {
+    fn accept(&mut self, connack: &ConnAck<'_>) -> Result<(), Error> {
         if connack.reason.is_error() {
             let what = "refused the connection";
-            return Err(refused(what, connack.reason, connack.diagnostics));
+            return Err(refused(what, connack.reason, connack.diagnostics, None));
         }
         let server = &connack.capabilities;
         let pending = server.receive_maximum.map_or(u16::MAX, NonZeroU16::get);
@@ -370,6 +408,10 @@ impl Connection {
         }
         self.next_ping = Instant::now() + self.keep_alive;
         self.state = State::Connected;
+        self.is_session_present = connack.session_present;
+        let mut user_properties = connack.diagnostics.user_properties.iter();
+        let cluster_id = user_properties.find(|(name, _)| *name == CLUSTER_PROPERTY);
+        self.cluster_id = cluster_id.map(|(_, id)| id.to_owned());
         Ok(())
     }
 
@@ -380,12 +422,12 @@ impl Connection {
         noun: &str,
         reason: ReasonCode,
         diagnostics: Diagnostics<'_>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), Error> {
         self.response_deadline = Instant::now() + RESPONSE_TIMEOUT;
         match self.pending.remove(&id) {
             Some(topic) if reason.is_error() => {
                 let what = format!("refused the {noun} {topic}");
-                Err(refused(&what, reason, diagnostics))
+                Err(refused(&what, reason, diagnostics, Some(id)))
             }
             _ => Ok(()),
         }
@@ -397,12 +439,15 @@ impl Connection {
             self.queue(&Packet::PubRec(success(id)));
             return None;
         }
+        let mut properties = Vec::new();
+        write_properties(&publish.properties, &mut properties);
         Some(Message {
             topic: publish.topic.to_owned(),
             payload: publish.payload.to_vec(),
             qos: publish.qos,
             retain: publish.retain,
-            properties: to_owned_properties(&publish.properties),
+            properties,
+            expiry_s: publish.properties.expiry_s,
             packet_id: publish.packet_id,
         })
     }
@@ -422,21 +467,4 @@ async fn flush(writer: &mut WriteHalf<Box<dyn Stream>>, output: &mut Vec<u8>) ->
         output.drain(..written);
     }
     writer.flush().await
-}
-
-fn to_owned_properties(properties: &PublishProperties<'_>) -> MessageProperties {
-    let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let user_properties = properties.user_properties.iter();
-    let user_properties = user_properties.map(|(name, value)| UserProperty {
-        name: name.to_owned(),
-        value: value.to_owned(),
-    });
-    MessageProperties {
-        payload_format_indicator: properties.payload_is_utf8.map(u8::from),
-        message_expiry_interval: properties.expiry_s,
-        content_type: properties.content_type.map(str::to_owned),
-        response_topic: properties.response_topic.map(str::to_owned),
-        correlation_data: properties.correlation_data.map(lossy),
-        user_properties: user_properties.collect(),
-    }
 }

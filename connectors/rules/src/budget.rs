@@ -1,0 +1,160 @@
+//! The bound on the memory and work of one evaluation.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::io;
+
+use crate::error::{EvalError, EvalResult};
+use crate::value::Value;
+
+const BASE_BYTES: usize = 32 * 1024;
+const INPUT_FACTOR: usize = 64;
+/// Cloning, serializing and dropping a value all recurse this deep.
+const MAX_VALUE_DEPTH: usize = 128;
+/// The cost of one array element, object key or object value, without its contents.
+pub(crate) const NODE_BYTES: usize = 32;
+
+/// The bytes that an evaluation may still allocate or examine.
+///
+/// A copy is charged for its strings even when it only borrows them, which also bounds the size of
+/// the serialized output. Constant work per expression is free: rules have no loops, so their
+/// length bounds it.
+pub(crate) struct Budget {
+    remaining: Cell<usize>,
+}
+
+impl Budget {
+    pub(crate) fn new(inputs: &[&Value<'_>]) -> Self {
+        let input_bytes: usize = inputs.iter().map(|input| size(input, 1)).sum();
+        let allowance = input_bytes.saturating_mul(INPUT_FACTOR);
+        Self {
+            remaining: Cell::new(allowance.saturating_add(BASE_BYTES)),
+        }
+    }
+
+    pub(crate) fn charge(&self, bytes: usize) -> EvalResult<()> {
+        let remaining = self.remaining.get().checked_sub(bytes);
+        self.remaining.set(remaining.unwrap_or(0));
+        if remaining.is_none() {
+            return Err(exceeded());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn charge_each(&self, count: usize, bytes: usize) -> EvalResult<()> {
+        self.charge(count.saturating_mul(bytes))
+    }
+
+    pub(crate) fn copy<'a>(&self, value: &Value<'a>) -> EvalResult<Value<'a>> {
+        // Measuring is work too: do not start it once the budget is spent.
+        self.charge(1)?;
+        self.charge(size(value, NODE_BYTES))?;
+        check_depth(value, MAX_VALUE_DEPTH)?;
+        Ok(value.clone())
+    }
+
+    /// An owned value was charged when it was built.
+    pub(crate) fn own<'a>(&self, value: Cow<'_, Value<'a>>) -> EvalResult<Value<'a>> {
+        match value {
+            Cow::Borrowed(value) => self.copy(value),
+            Cow::Owned(value) => {
+                check_depth(&value, MAX_VALUE_DEPTH)?;
+                Ok(value)
+            }
+        }
+    }
+
+    pub(crate) fn parse_json<'a>(&self, bytes: &'a [u8]) -> EvalResult<Value<'a>> {
+        self.charge(bytes.len())?;
+        // Every nested value and every key follows one of these characters.
+        let nodes = bytes
+            .iter()
+            .filter(|byte| matches!(**byte, b',' | b':' | b'[' | b'{'));
+        self.charge_each(nodes.count(), NODE_BYTES)?;
+        Value::from_json(bytes)
+    }
+
+    /// Parses a string value as JSON. The result borrows from whatever `value` borrows from.
+    pub(crate) fn decode<'a>(&self, value: &Value<'a>) -> EvalResult<Value<'a>> {
+        if let Value::Text(Cow::Borrowed(text)) = *value {
+            return self.parse_json(text.as_bytes());
+        }
+        let bytes = value.as_bytes().ok_or_else(|| value.mismatch("a string"))?;
+        let parsed = self.parse_json(bytes)?;
+        Ok(parsed.into_static())
+    }
+
+    pub(crate) fn push_str(&self, text: &str, out: &mut String) -> EvalResult<()> {
+        self.charge(text.len())?;
+        out.push_str(text);
+        Ok(())
+    }
+
+    pub(crate) fn write_json(&self, value: &Value<'_>, out: &mut Vec<u8>) -> EvalResult<()> {
+        self.charge(1)?;
+        let writer = ChargedWriter { budget: self, out };
+        serde_json::to_writer(writer, value).map_err(|_| exceeded())
+    }
+
+    pub(crate) fn write_plain(&self, value: &Value<'_>, out: &mut Vec<u8>) -> EvalResult<()> {
+        if value.is_missing() {
+            return Err(value.mismatch("a value"));
+        }
+        let Some(bytes) = value.as_bytes() else {
+            return self.write_json(value, out);
+        };
+        self.charge(bytes.len())?;
+        out.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+struct ChargedWriter<'a> {
+    budget: &'a Budget,
+    out: &'a mut Vec<u8>,
+}
+
+impl io::Write for ChargedWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.budget.charge(bytes.len()).map_err(io::Error::other)?;
+        self.out.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn exceeded() -> EvalError {
+    EvalError::new("the evaluation exceeds its budget of memory and work")
+}
+
+fn size(value: &Value<'_>, node_bytes: usize) -> usize {
+    match value {
+        Value::Text(text) => text.len(),
+        Value::Bytes(bytes) => bytes.len(),
+        Value::Array(items) => items
+            .iter()
+            .map(|item| node_bytes + size(item, node_bytes))
+            .sum(),
+        Value::Object(entries) => entries
+            .iter()
+            .map(|(key, item)| 2 * node_bytes + key.len() + size(item, node_bytes))
+            .sum(),
+        _ => 0,
+    }
+}
+
+fn check_depth(value: &Value<'_>, levels: usize) -> EvalResult<()> {
+    let Some(levels) = levels.checked_sub(1) else {
+        return Err(EvalError::new("a value is nested too deeply"));
+    };
+    match value {
+        Value::Array(items) => items.iter().try_for_each(|item| check_depth(item, levels)),
+        Value::Object(entries) => entries
+            .iter()
+            .try_for_each(|(_, item)| check_depth(item, levels)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,135 @@
+//! Formatting and parsing of timestamps. Times are Unix nanoseconds, and offsets are seconds.
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::error::{EvalError, EvalResult};
+
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+/// The years 0000 to 9999, in Unix seconds.
+const VALID_SECONDS: std::ops::Range<i128> = -62_167_219_200..253_402_300_800;
+
+/// Formats a time in UTC with milliseconds. `None` outside the years 0000 to 9999.
+pub fn format_rfc3339(unix_ms: i64) -> Option<String> {
+    let unit = Unit::MILLISECOND;
+    unit.rfc3339(i128::from(unix_ms) * unit.nanos).ok()
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Unit {
+    pub(crate) nanos: i128,
+    layout: &'static str,
+}
+
+impl Unit {
+    pub(crate) const MILLISECOND: Self = Self::new(1_000_000, "%Y-%m-%dT%H:%M:%S.%3NZ");
+
+    const fn new(nanos: i128, layout: &'static str) -> Self {
+        Self { nanos, layout }
+    }
+
+    pub(crate) fn parse(name: &str) -> EvalResult<Self> {
+        match name {
+            "second" => Ok(Self::new(NANOS_PER_SECOND, "%Y-%m-%dT%H:%M:%SZ")),
+            "millisecond" => Ok(Self::MILLISECOND),
+            "microsecond" => Ok(Self::new(1_000, "%Y-%m-%dT%H:%M:%S.%6NZ")),
+            "nanosecond" => Ok(Self::new(1, "%Y-%m-%dT%H:%M:%S.%NZ")),
+            _ => Err(EvalError::invalid("time unit", name)),
+        }
+    }
+
+    pub(crate) fn rfc3339(self, nanos: i128) -> EvalResult<String> {
+        format(nanos, 0, self.layout)
+    }
+}
+
+pub(crate) fn parse_rfc3339(text: &str) -> EvalResult<i128> {
+    match OffsetDateTime::parse(text, &Rfc3339) {
+        Ok(time) => Ok(time.unix_timestamp_nanos()),
+        Err(_) => Err(EvalError::invalid("RFC 3339 time", text)),
+    }
+}
+
+/// Parses `Z`, `local` (also UTC) or `±hh[:mm[:ss]]`, in which the colons are optional.
+pub(crate) fn parse_offset(text: &str) -> Option<i128> {
+    let (sign, mut rest) = match text.split_at_checked(1)? {
+        _ if matches!(text, "Z" | "z" | "local") => return Some(0),
+        ("+", rest) => (1, rest),
+        ("-", rest) => (-1, rest),
+        _ => return None,
+    };
+    let mut seconds = 0;
+    for scale in [3600_i128, 60, 1] {
+        let (digits, after) = rest.split_at_checked(2)?;
+        let count = digits.parse::<u8>().ok().filter(|count| *count < 60)?;
+        seconds += i128::from(count) * scale;
+        if after.is_empty() {
+            return Some(sign * seconds);
+        }
+        rest = after.strip_prefix(':').unwrap_or(after);
+    }
+    None
+}
+
+/// The result is at most five times as long as `layout`.
+pub(crate) fn format(nanos: i128, offset: i128, layout: &str) -> EvalResult<String> {
+    let out_of_range = || EvalError::new("the time is out of range; check its unit");
+    if offset.unsigned_abs() >= 24 * 3600 {
+        return Err(EvalError::new("the time offset must be less than 24 hours"));
+    }
+    let seconds = nanos.div_euclid(NANOS_PER_SECOND) + offset;
+    let fraction = nanos.rem_euclid(NANOS_PER_SECOND) as u32;
+    if !VALID_SECONDS.contains(&seconds) {
+        return Err(out_of_range());
+    }
+    let time = OffsetDateTime::from_unix_timestamp(seconds as i64).map_err(|_| out_of_range())?;
+    let mut out = String::with_capacity(2 * layout.len());
+    let mut rest = layout;
+    while let Some((literal, after)) = rest.split_once('%') {
+        out.push_str(literal);
+        let invalid = || EvalError::invalid("date format", layout);
+        let end = after
+            .find(|c: char| c.is_ascii_alphabetic() || c == '%')
+            .ok_or_else(invalid)?;
+        match &after[..=end] {
+            "Y" => push_digits(&mut out, time.year().unsigned_abs(), 4),
+            "m" => push_digits(&mut out, u8::from(time.month()).into(), 2),
+            "d" => push_digits(&mut out, time.day().into(), 2),
+            "H" => push_digits(&mut out, time.hour().into(), 2),
+            "M" => push_digits(&mut out, time.minute().into(), 2),
+            "S" => push_digits(&mut out, time.second().into(), 2),
+            "3N" => push_digits(&mut out, fraction / 1_000_000, 3),
+            "6N" => push_digits(&mut out, fraction / 1_000, 6),
+            "N" => push_digits(&mut out, fraction, 9),
+            "z" => push_offset(&mut out, offset, 0),
+            ":z" => push_offset(&mut out, offset, 1),
+            "::z" => push_offset(&mut out, offset, 2),
+            "%" => out.push('%'),
+            _ => return Err(invalid()),
+        }
+        rest = &after[end + 1..];
+    }
+    out.push_str(rest);
+    Ok(out)
+}
+
+fn push_digits(out: &mut String, number: u32, width: u32) {
+    for position in (0..width).rev() {
+        let digit = number / 10_u32.pow(position) % 10;
+        out.push(char::from(b'0' + digit as u8));
+    }
+}
+
+fn push_offset(out: &mut String, offset: i128, colons: u8) {
+    let seconds = offset.unsigned_abs() as u32;
+    out.push(if offset < 0 { '-' } else { '+' });
+    push_digits(out, seconds / 3600, 2);
+    if colons > 0 {
+        out.push(':');
+    }
+    push_digits(out, seconds / 60 % 60, 2);
+    if colons > 1 {
+        out.push(':');
+        push_digits(out, seconds % 60, 2);
+    }
+}

@@ -1,0 +1,88 @@
+//! Errors of parsing and evaluation.
+
+const MAX_QUOTED_BYTES: usize = 40;
+
+pub(crate) type ParseResult<T> = Result<T, SyntaxError>;
+pub(crate) type EvalResult<T> = Result<T, EvalError>;
+
+/// A mistake in a rule or a template. Lines and columns count from 1; columns count characters.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}, column {column}: {message}")]
+pub struct SyntaxError {
+    pub line: usize,
+    pub column: usize,
+    pub message: String,
+}
+
+impl SyntaxError {
+    /// `offset` is in bytes.
+    pub(crate) fn at(source: &str, offset: usize, message: impl Into<String>) -> Self {
+        let before = source.get(..offset).unwrap_or(source);
+        let last_line = before.rsplit('\n').next().unwrap_or_default();
+        Self {
+            line: before.matches('\n').count() + 1,
+            column: last_line.chars().count() + 1,
+            message: message.into(),
+        }
+    }
+}
+
+/// Why a rule or a template cannot be applied to a message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct EvalError(String);
+
+impl EvalError {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+
+    pub(crate) fn invalid(what: &str, text: &str) -> Self {
+        Self(format!("{} is not a valid {what}", quote(text)))
+    }
+
+    pub(crate) fn overflow() -> Self {
+        Self::new("the number is out of range")
+    }
+
+    pub(crate) fn within(&self, context: &str) -> Self {
+        Self(format!("{context}: {self}"))
+    }
+}
+
+/// The start of `text` in backticks, without control characters so that it is safe to log.
+pub(crate) fn quote(text: &str) -> String {
+    let mut quoted = String::from("`");
+    for (offset, character) in text.char_indices() {
+        if offset >= MAX_QUOTED_BYTES {
+            quoted.push_str("...");
+            break;
+        }
+        quoted.push(if character.is_control() {
+            '?'
+        } else {
+            character
+        });
+    }
+    quoted.push('`');
+    quoted
+}
+
+/// The candidate of which `name` is most likely a misspelling.
+pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str> {
+    let name = name.to_ascii_lowercase();
+    let (distance, candidate) = candidates
+        .iter()
+        .map(|candidate| (strsim::osa_distance(&name, candidate), *candidate))
+        .min()?;
+    (distance <= name.len() / 3).then_some(candidate)
+}
+
+pub(crate) fn unknown_field(name: &str, fields: &[&str]) -> String {
+    let hint = match nearest(name, fields) {
+        Some(field) => format!("did you mean `{field}`?"),
+        None if fields.contains(&"payload") => format!("did you mean `payload.{name}`?"),
+        None => format!("the fields are: {}", fields.join(", ")),
+    };
+    format!("unknown field {}; {hint}", quote(name))
+}

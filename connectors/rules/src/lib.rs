@@ -1,0 +1,33 @@
+//! Rules in the common subset of EMQX's SQL, and `${...}` templates.
+//!
+//! Parse a [`Rule`] or a [`Template`] once, then apply it to each message, given as a [`Value`].
+//! The language is described in `docs/reference/rules.md`.
+//!
+//! The caller supplies the field names ([`Schema`]), matches the `FROM` topics, and passes in the
+//! time and a seed ([`Environment`]). No input panics, and the time and memory that an evaluation
+//! takes are at most proportional to the size of the message.
+
+mod budget;
+mod datetime;
+mod error;
+mod evaluator;
+mod expression;
+mod functions;
+mod lexer;
+mod operators;
+mod parser;
+mod path;
+mod pattern;
+mod rule;
+mod template;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use datetime::format_rfc3339;
+pub use error::{EvalError, SyntaxError};
+pub use functions::Environment;
+pub use parser::Schema;
+pub use rule::{Column, Rule};
+pub use template::Template;
+pub use value::Value;

@@ -1,0 +1,197 @@
+//! Text with `${...}` placeholders.
+
+use std::{mem, ptr};
+
+use winnow::Parser;
+use winnow::ascii::dec_int;
+use winnow::combinator::{alt, delimited, preceded};
+use winnow::token::take_till;
+
+use crate::budget::Budget;
+use crate::error::{EvalError, EvalResult, SyntaxError, quote, unknown_field};
+use crate::lexer::{check_length, quoted, unquote};
+use crate::path::{MAX_SEGMENTS, Segment, descend, lookup};
+use crate::value::Value;
+
+/// Text in which `${a.b}` stands for a value.
+#[derive(Clone, Debug)]
+pub struct Template {
+    placeholders: Vec<Placeholder>,
+    /// The literal text after the last placeholder.
+    suffix: String,
+}
+
+#[derive(Clone, Debug)]
+struct Placeholder {
+    /// The literal text since the previous placeholder.
+    prefix: String,
+    /// For error messages.
+    name: String,
+    /// Empty for `${.}`.
+    path: Vec<Segment>,
+}
+
+impl Template {
+    /// The first segment of every path must be one of `fields`.
+    pub fn parse(text: &str, fields: &[&str]) -> Result<Self, SyntaxError> {
+        check_length(text)?;
+        let mut placeholders = Vec::new();
+        let mut literal = String::new();
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once("${") {
+            let offset = text.len() - rest.len() + before.len();
+            literal.push_str(before);
+            let Some((inside, after)) = after.split_once('}') else {
+                return Err(SyntaxError::at(
+                    text,
+                    offset,
+                    "the placeholder has no closing brace",
+                ));
+            };
+            rest = after;
+            if inside == "$" {
+                literal.push('$');
+                continue;
+            }
+            let path = parse_path(inside.trim(), fields)
+                .map_err(|message| SyntaxError::at(text, offset, message))?;
+            placeholders.push(Placeholder {
+                prefix: mem::take(&mut literal),
+                name: quote(inside),
+                path,
+            });
+        }
+        literal.push_str(rest);
+        Ok(Self {
+            placeholders,
+            suffix: literal,
+        })
+    }
+
+    /// The rendered text, if there are no placeholders.
+    pub fn as_literal(&self) -> Option<&str> {
+        self.placeholders.is_empty().then_some(self.suffix.as_str())
+    }
+
+    /// Takes each value from the first scope that has it. `${.}` is the first scope as JSON.
+    pub fn render(&self, scopes: &[&Value<'_>]) -> Result<Vec<u8>, EvalError> {
+        let mut renderer = Renderer {
+            budget: Budget::new(scopes),
+            documents: Vec::new(),
+            out: Vec::new(),
+        };
+        for placeholder in &self.placeholders {
+            renderer
+                .out
+                .extend_from_slice(placeholder.prefix.as_bytes());
+            renderer
+                .write_first(scopes, &placeholder.path)
+                .map_err(|error| error.within(&placeholder.name))?;
+        }
+        renderer.out.extend_from_slice(self.suffix.as_bytes());
+        Ok(renderer.out)
+    }
+}
+
+struct Renderer<'v> {
+    budget: Budget,
+    /// The strings parsed as JSON so far, identified by their address.
+    documents: Vec<(&'v [u8], EvalResult<Value<'v>>)>,
+    out: Vec<u8>,
+}
+
+impl<'v> Renderer<'v> {
+    fn write_first(&mut self, scopes: &[&'v Value<'v>], path: &[Segment]) -> EvalResult<()> {
+        // A string that is not JSON is an error only if no later scope has the path.
+        let mut failure = None;
+        for scope in scopes {
+            match self.write(scope, path) {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => failure = Some(error),
+            }
+            // A spent budget may have cut a value short, so no other scope may be tried.
+            self.budget.charge(1)?;
+        }
+        Err(failure.unwrap_or_else(|| EvalError::new("the value is missing")))
+    }
+
+    /// Returns whether `scope` has the path.
+    fn write(&mut self, scope: &'v Value<'v>, path: &[Segment]) -> EvalResult<bool> {
+        if path.is_empty() {
+            self.budget.write_json(scope, &mut self.out)?;
+            return Ok(true);
+        }
+        let (reached, rest) = descend(scope, path, &self.budget)?;
+        let base = match reached.as_bytes() {
+            Some(bytes) if !rest.is_empty() => {
+                let index = self.parse_once(bytes);
+                self.documents[index].1.as_ref().map_err(EvalError::clone)?
+            }
+            _ => reached,
+        };
+        let value = lookup(base, rest, &self.budget)?;
+        if value.is_missing() {
+            return Ok(false);
+        }
+        self.budget.write_plain(&value, &mut self.out)?;
+        Ok(true)
+    }
+
+    /// Returns an index into `documents`.
+    fn parse_once(&mut self, bytes: &'v [u8]) -> usize {
+        let known = self
+            .documents
+            .iter()
+            .position(|(source, _)| ptr::eq(*source, bytes));
+        if let Some(index) = known {
+            return index;
+        }
+        self.documents.push((bytes, self.budget.parse_json(bytes)));
+        self.documents.len() - 1
+    }
+}
+
+fn parse_path(text: &str, fields: &[&str]) -> Result<Vec<Segment>, String> {
+    if text == "." {
+        return Ok(Vec::new());
+    }
+    let invalid = || format!("expected a path such as `a.b[1]`, found {}", quote(text));
+    let mut rest = text.strip_prefix('.').unwrap_or(text);
+    let field = key(&mut rest).map_err(|_| invalid())?;
+    if !fields.contains(&field.as_str()) {
+        return Err(unknown_field(&field, fields));
+    }
+    let mut path = vec![Segment::Key(field)];
+    while !rest.is_empty() {
+        if path.len() == MAX_SEGMENTS {
+            return Err(format!("the path has more than {MAX_SEGMENTS} segments"));
+        }
+        let next = segment(&mut rest).map_err(|_| invalid())?;
+        if matches!(next, Segment::Index(0)) {
+            return Err("array indexes start at 1".to_owned());
+        }
+        path.push(next);
+    }
+    Ok(path)
+}
+
+fn segment(input: &mut &str) -> winnow::Result<Segment> {
+    alt((
+        preceded('.', key).map(Segment::Key),
+        index.map(Segment::Index),
+    ))
+    .parse_next(input)
+}
+
+fn index(input: &mut &str) -> winnow::Result<i128> {
+    delimited('[', dec_int, ']').parse_next(input)
+}
+
+fn key(input: &mut &str) -> winnow::Result<String> {
+    alt((quoted.map(unquote), bare_key.map(str::to_owned))).parse_next(input)
+}
+
+fn bare_key<'s>(input: &mut &'s str) -> winnow::Result<&'s str> {
+    take_till(1.., |c: char| c.is_whitespace() || ".[](){'\"".contains(c)).parse_next(input)
+}

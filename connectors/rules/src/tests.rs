@@ -1,0 +1,241 @@
+//! Tests of the language through the public API.
+
+use proptest::collection::vec;
+use proptest::proptest;
+use proptest::sample::select;
+
+use crate::{Environment, Rule, Schema, SyntaxError, Template, Value, format_rfc3339};
+
+const FIELDS: &[&str] = &["topic", "qos", "payload"];
+const SCHEMA: Schema<'static> = Schema {
+    fields: FIELDS,
+    unsupported: &[("peerhost", "it is not stored")],
+};
+const ENVIRONMENT: Environment = Environment {
+    now_ms: 1_700_000_000_123,
+    seed: 7,
+};
+const PAYLOAD: &str = r#"{"t":21.5,"a":[1,2,3],"o":{"k-1":"v"},"n":null,"u":18446744073709551615}"#;
+
+fn parse(sql: &str) -> Result<Rule, SyntaxError> {
+    Rule::parse(sql, &|_| Ok(()), &|_| SCHEMA)
+}
+
+fn message(payload: &str) -> Value<'_> {
+    Value::Object(vec![
+        ("topic".into(), Value::from("a/b")),
+        ("qos".into(), Value::Int(1)),
+        ("payload".into(), Value::from(payload)),
+    ])
+}
+
+/// The output as JSON, `filtered`, or the error.
+fn run(sql: &str, payload: &str) -> String {
+    let rule = match parse(sql) {
+        Ok(rule) => rule,
+        Err(error) => return error.to_string(),
+    };
+    match rule.evaluate(&message(payload), &ENVIRONMENT) {
+        Ok(Some(output)) => serde_json::to_string(&output).unwrap(),
+        Ok(None) => "filtered".to_owned(),
+        Err(error) => error.to_string(),
+    }
+}
+
+fn evaluate(expression: &str) -> String {
+    run(&format!("SELECT {expression} AS x FROM 't'"), PAYLOAD)
+}
+
+/// Splits lines of the form `input => expected`.
+fn cases(table: &str) -> Vec<(&str, &str)> {
+    table
+        .trim()
+        .lines()
+        .map(|line| line.trim().split_once(" => ").unwrap())
+        .collect()
+}
+
+#[track_caller]
+fn assert_contains(actual: &str, expected: &str) {
+    assert!(actual.contains(expected), "{actual:?} lacks {expected:?}");
+}
+
+#[test]
+fn operators_and_functions() {
+    let table = r#"
+        [1 + 2 * -3, 7 / 2, 7 div 2, 7 mod 2, 5 - 2 - 1, 1e2] => [-5,3.5,3,1,2,100.0]
+        'it''s ' + qos => "it's 1"
+        payload.u + 1 => 18446744073709551616
+        [payload.a[1], payload.a[-1], payload.a[4], payload.o.'k-1'] => [1,3,null,"v"]
+        [payload.no != 1, '10' > 9, 1 = 1.0, payload.a = [1, 2, 3]] => [false,true,true,true]
+        [qos IN (0, 1), qos NOT IN (1), payload.no NOT IN (1)] => [true,false,false]
+        [payload.n IS NULL, is_null(payload.n), NOT qos = 2] => [true,false,true]
+        [topic =~ '+/b/#', topic =~ '+', '$a' =~ '#'] => [true,false,false]
+        ['aabé' LIKE '%ab_', 'ab' LIKE 'a', 'ab' LIKE 'a\_'] => [true,false,false]
+        [CASE qos WHEN 1 THEN 2 END, CASE WHEN qos > 1 THEN 1 / 0 ELSE 3 END] => [2,3]
+        [nth(2, split(topic, '/')), tokens('a,;b', ';,')[2]] => ["b","b"]
+        [split('/a', '/'), split('/a', '/', 'notrim')] => [["a"],["","a"]]
+        concat(upper(trim(' a ')), substr('héllo', 1, 2), replace('aa', 'a', 'b')) => "Aélbb"
+        [regex_match(topic, '^a'), regex_replace('a1b2', '(\d)', '<\1&>')] => [true,"a<11>b<22>"]
+        [length(payload.a), contains(2, payload.a), coalesce(payload.n, 4)] => [3,true,4]
+        [map_put('a.b', 1, map_new()), map_get('z', payload.o, 0)] => [{"a":{"b":1}},0]
+        [int('-1.5'), float(1), round(payload.t), str(1), bool(0)] => [-2,1.0,22,"1",false]
+        [bin2hexstr(base64_decode('/w==')), hexstr2bin('ff')] => ["FF","/w=="]
+        json_decode(json_encode(payload.o)) => {"k-1":"v"}
+        now_rfc3339('millisecond') => "2023-11-14T22:13:20.123Z"
+        rfc3339_to_unix_ts(unix_ts_to_rfc3339(now_timestamp())) => 1700000000
+        format_date('second', '-01:30', '%Y-%m-%d %H:%M%:z', 0) => "1969-12-31 22:30-01:30"
+        [uuid_v4() = uuid_v4(), substr(uuid_v4(), 13, 2)] => [false,"-4"]
+    "#;
+    for (expression, expected) in cases(table) {
+        assert_eq!(
+            evaluate(expression),
+            format!("{{\"x\":{expected}}}"),
+            "{expression}"
+        );
+    }
+}
+
+#[test]
+fn statements_shape_and_filter() {
+    let table = r#"
+        select payload.t, payload.no, qos from "t"; -- note => {"payload":{"t":21.5},"qos":1}
+        SELECT qos AS a.b, a.b + 1 AS a.c FROM 't' WHERE a.c = 2 => {"a":{"b":1,"c":2}}
+        SELECT *, payload.t AS payload FROM 't' => {"topic":"a/b","qos":1,"payload":21.5}
+        SELECT qos + 1 FROM 't' => {"qos + 1":2}
+        SELECT payload AS p FROM 't' WHERE p.t > 30 => filtered
+        SELECT 1 / 0 AS x FROM 't' WHERE qos = 0 => filtered
+        SELECT 1 / 0 AS x FROM 't' WHERE qos = 0 AND x > 1 => filtered
+    "#;
+    for (sql, expected) in cases(table) {
+        assert_eq!(run(sql, PAYLOAD), expected, "{sql}");
+    }
+}
+
+#[test]
+fn errors_name_the_cause() {
+    let table = "
+        SELECT lowr(topic) FROM 't' => column 8: unknown function `lowr`; did you mean `lower`?
+        SELECT lower() FROM 't' => takes 1 argument, not 0
+        SELECT topci FROM 't' => did you mean `topic`?
+        SELECT temp FROM 't' => did you mean `payload.temp`?
+        SELECT peerhost FROM 't' => it is not stored
+        SELECT count(*) FROM 't' => aggregate
+        SELECT * FROM 't' GROUP BY qos => GROUP BY is not supported
+        FOREACH payload FROM 't' => FOREACH (with DO and INCASE) is not supported
+        SELECT (SELECT 1) FROM 't' => subquery
+        SELECT regex_match(topic, topic) FROM 't' => string literal
+        SELECT regex_match(topic, '(a{99}){99}') FROM 't' => size limit
+        SELECT payload.x FROM 't' => not valid JSON
+        SELECT 1 mod 0 FROM 't' => division by zero
+        SELECT sqrt(-1) FROM 't' => not a finite number
+        SELECT int(1e38) * 2 FROM 't' => out of range
+    ";
+    for (sql, expected) in cases(table) {
+        assert_contains(&run(sql, "text"), expected);
+    }
+    assert_contains(&run("SELECT\n'é' ?", ""), "line 2, column 5");
+}
+
+#[test]
+fn columns_are_distinct_and_name_their_field() {
+    let rule = parse("SELECT qos AS q, payload.a, payload.b, * FROM 'a', 'b'").unwrap();
+    let columns: Vec<_> = rule
+        .columns()
+        .iter()
+        .map(|column| (column.name.as_str(), column.field.as_deref()))
+        .collect();
+    assert_eq!(columns, [("q", Some("qos")), ("payload", None)]);
+    assert_eq!(rule.topics(), ["a", "b"]);
+    assert!(rule.selects_all());
+}
+
+#[test]
+fn long_chains_work_and_nesting_is_limited() {
+    assert_eq!(
+        evaluate(&("qos = 0 OR ".repeat(1000) + "true")),
+        r#"{"x":true}"#
+    );
+    assert_eq!(evaluate(&("1+".repeat(7000) + "1")), r#"{"x":7001}"#);
+    let open = "false OR true AND 1 = 0 + 1 * int(".repeat(31);
+    let close = ")".repeat(31);
+    assert_eq!(evaluate(&format!("{open}1{close}")), r#"{"x":true}"#);
+    for prefix in ["(", "[", "- ", "NOT ", "abs(", "CASE "] {
+        assert_contains(&evaluate(&prefix.repeat(2000)), "nested");
+    }
+}
+
+#[test]
+fn growth_through_aliases_is_limited() {
+    let payload = "a".repeat(10_000);
+    let table = "
+        x + x => budget
+        [x, x] => budget
+        replace(payload, 'a', payload) => budget
+        regex_match(payload, 'a{500}b') => budget
+        [[[[x]]]] => nested too deeply
+    ";
+    for (step, expected) in cases(table) {
+        let steps = format!(", {step} AS x").repeat(40);
+        let sql = format!("SELECT topic AS x{steps} FROM 't'");
+        assert_contains(&run(&sql, &payload), expected);
+    }
+}
+
+#[test]
+fn templates_take_values_from_the_first_scope_that_has_them() {
+    let output = Value::from_json(br#"{"qos":2,"payload":"text"}"#).unwrap();
+    let input = message(PAYLOAD);
+    let table = r#"
+        ${qos}/${.topic}/${$}{x} => 2/a/b/${x}
+        ${payload.a[-1]} ${payload.o.k-1} ${payload.o.'k-1'} ${payload.n} => 3 v v null
+        ${.} => {"qos":2,"payload":"text"}
+    "#;
+    for (text, expected) in cases(table) {
+        let template = Template::parse(text, FIELDS).unwrap();
+        let rendered = template.render(&[&output, &input]).unwrap();
+        assert_eq!(String::from_utf8(rendered).unwrap(), expected);
+    }
+    let template = Template::parse("${payload.no}", FIELDS).unwrap();
+    let error = template.render(&[&input]).unwrap_err();
+    assert_eq!(error.to_string(), "`payload.no`: the value is missing");
+    for text in ["${", "${}", "${other}", "${qos.}", "${qos[0]}"] {
+        assert!(Template::parse(text, FIELDS).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn rfc3339_covers_four_digit_years() {
+    assert_eq!(format_rfc3339(-1).unwrap(), "1969-12-31T23:59:59.999Z");
+    assert_eq!(format_rfc3339(i64::MAX), None);
+}
+
+fn words(text: &'static str) -> Vec<&'static str> {
+    text.split_whitespace().collect()
+}
+
+const TOKENS: &str = "( ) [ ] , . ' é 0 1 - * = NOT IN CASE WHEN THEN END AS payload ${ }";
+const OPERANDS: &str = "0 -1 1e308 int(1e38) '' 'é%' 'second' 'Z' null payload payload.a qos.z";
+const OPERATORS: &str = "+ - * / div mod = < =~ LIKE";
+const NAMES: &str = "substr split tokens replace nth map_put unix_ts_to_rfc3339 format_date";
+
+proptest! {
+    #[test]
+    fn arbitrary_tokens_do_not_panic(tokens in vec(select(words(TOKENS)), 0..8)) {
+        run(&format!("SELECT {} FROM 't'", tokens.join(" ")), PAYLOAD);
+        let text = format!("${{payload{}}}", tokens.concat());
+        if let Ok(template) = Template::parse(&text, FIELDS) {
+            let _ = template.render(&[&message(PAYLOAD)]);
+        }
+    }
+
+    #[test]
+    fn arbitrary_operands_do_not_panic(
+        name in select(words(NAMES)),
+        operator in select(words(OPERATORS)),
+        operands in vec(select(words(OPERANDS)), 2..5),
+    ) {
+        evaluate(&format!("{name}({})", operands.join(",")));
+        evaluate(&operands.join(&format!(" {operator} ")));
+    }
+}

@@ -1,0 +1,289 @@
+//! The values that rules compute with, and their JSON form.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use data_encoding::BASE64;
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::error::{EvalError, EvalResult};
+
+pub(crate) static MISSING: Value<'static> = Value::Missing;
+
+/// A JSON-like value that borrows its strings from the message or the rule where it can.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value<'a> {
+    /// An absent field. In JSON it is omitted from objects, and is `null` elsewhere.
+    Missing,
+    Null,
+    Bool(bool),
+    Int(i128),
+    Float(f64),
+    Text(Cow<'a, str>),
+    /// Data that is not UTF-8. In JSON it is a Base64 string.
+    Bytes(Cow<'a, [u8]>),
+    Array(Vec<Value<'a>>),
+    /// Entries in insertion order. If parsed JSON repeats a key, lookups find the last entry.
+    Object(Vec<(Cow<'a, str>, Value<'a>)>),
+}
+
+impl<'a> Value<'a> {
+    /// `Text` if `bytes` is UTF-8, otherwise `Bytes`.
+    pub fn from_bytes(bytes: &'a [u8]) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::from(text),
+            Err(_) => Self::Bytes(Cow::Borrowed(bytes)),
+        }
+    }
+
+    /// Parses JSON. Integers that fit neither `i64` nor `u64` become floats.
+    pub fn from_json(bytes: &'a [u8]) -> Result<Self, EvalError> {
+        match serde_json::from_slice::<Json<'a>>(bytes) {
+            Ok(Json(value)) => Ok(value),
+            Err(error) => Err(EvalError::new(format!("not valid JSON: {error}"))),
+        }
+    }
+
+    /// The entry of an object, or `Missing`.
+    pub fn get(&self, key: &str) -> &Value<'a> {
+        let Self::Object(entries) = self else {
+            return &MISSING;
+        };
+        match entries.iter().rfind(|(name, _)| name == key) {
+            Some((_, value)) => value,
+            None => &MISSING,
+        }
+    }
+
+    /// Appends compact JSON.
+    pub fn write_json(&self, out: &mut Vec<u8>) {
+        let result = serde_json::to_writer(out, self);
+        assert!(
+            result.is_ok(),
+            "keys are strings, and writing to a Vec cannot fail"
+        );
+    }
+
+    /// Appends `Text` and `Bytes` as they are, and other values as JSON.
+    pub fn write_plain(&self, out: &mut Vec<u8>) {
+        match self.as_bytes() {
+            Some(bytes) => out.extend_from_slice(bytes),
+            None => self.write_json(out),
+        }
+    }
+
+    pub(crate) fn from_vec(bytes: Vec<u8>) -> Self {
+        match String::from_utf8(bytes) {
+            Ok(text) => Self::from(text),
+            Err(error) => Self::Bytes(Cow::Owned(error.into_bytes())),
+        }
+    }
+
+    pub(crate) fn finite(number: f64) -> EvalResult<Self> {
+        if !number.is_finite() {
+            return Err(EvalError::new("the result is not a finite number"));
+        }
+        Ok(Self::Float(number))
+    }
+
+    pub(crate) fn parse_number(text: &str) -> EvalResult<Self> {
+        let number = if text.contains(['.', 'e', 'E']) {
+            let float = text.parse::<f64>().ok();
+            float.filter(|float| float.is_finite()).map(Self::Float)
+        } else {
+            text.parse::<i128>().ok().map(Self::Int)
+        };
+        number.ok_or_else(|| EvalError::invalid("number", text))
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        matches!(self, Self::Missing)
+    }
+
+    pub(crate) fn is_missing_or_null(&self) -> bool {
+        matches!(self, Self::Missing | Self::Null)
+    }
+
+    pub(crate) fn is_number(&self) -> bool {
+        matches!(self, Self::Int(_) | Self::Float(_))
+    }
+
+    pub(crate) fn as_bytes(&self) -> Option<&[u8]> {
+        match self {
+            Self::Text(text) => Some(text.as_bytes()),
+            Self::Bytes(bytes) => Some(&bytes[..]),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn as_int(&self) -> EvalResult<i128> {
+        match self {
+            Self::Int(number) => Ok(*number),
+            _ => Err(self.mismatch("an integer")),
+        }
+    }
+
+    pub(crate) fn as_float(&self) -> EvalResult<f64> {
+        match self {
+            Self::Int(number) => Ok(*number as f64),
+            Self::Float(number) => Ok(*number),
+            _ => Err(self.mismatch("a number")),
+        }
+    }
+
+    pub(crate) fn mismatch(&self, expected: &str) -> EvalError {
+        let found = match self {
+            Self::Missing => "a missing value",
+            Self::Null => "null",
+            Self::Bool(_) => "a boolean",
+            Self::Int(_) => "an integer",
+            Self::Float(_) => "a float",
+            Self::Text(_) => "a string",
+            Self::Bytes(_) => "binary data",
+            Self::Array(_) => "an array",
+            Self::Object(_) => "an object",
+        };
+        EvalError::new(format!("expected {expected}, found {found}"))
+    }
+
+    pub(crate) fn into_static(self) -> Value<'static> {
+        match self {
+            Self::Missing => Value::Missing,
+            Self::Null => Value::Null,
+            Self::Bool(flag) => Value::Bool(flag),
+            Self::Int(number) => Value::Int(number),
+            Self::Float(number) => Value::Float(number),
+            Self::Text(text) => Value::Text(Cow::Owned(text.into_owned())),
+            Self::Bytes(bytes) => Value::Bytes(Cow::Owned(bytes.into_owned())),
+            Self::Array(items) => Value::Array(items.into_iter().map(Self::into_static).collect()),
+            Self::Object(entries) => {
+                let mut owned = Vec::with_capacity(entries.len());
+                for (key, value) in entries {
+                    owned.push((Cow::<str>::Owned(key.into_owned()), value.into_static()));
+                }
+                Value::Object(owned)
+            }
+        }
+    }
+}
+
+impl<'a> From<&'a str> for Value<'a> {
+    fn from(text: &'a str) -> Self {
+        Self::Text(Cow::Borrowed(text))
+    }
+}
+
+impl From<String> for Value<'_> {
+    fn from(text: String) -> Self {
+        Self::Text(Cow::Owned(text))
+    }
+}
+
+impl From<bool> for Value<'_> {
+    fn from(flag: bool) -> Self {
+        Self::Bool(flag)
+    }
+}
+
+impl From<u64> for Value<'_> {
+    fn from(number: u64) -> Self {
+        Self::Int(i128::from(number))
+    }
+}
+
+impl From<i64> for Value<'_> {
+    fn from(number: i64) -> Self {
+        Self::Int(i128::from(number))
+    }
+}
+
+impl<'a, T: Into<Value<'a>>> From<Option<T>> for Value<'a> {
+    fn from(option: Option<T>) -> Self {
+        option.map_or(Self::Null, Into::into)
+    }
+}
+
+impl Serialize for Value<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Missing | Self::Null => serializer.serialize_unit(),
+            Self::Bool(flag) => serializer.serialize_bool(*flag),
+            Self::Int(number) => serializer.serialize_i128(*number),
+            Self::Float(number) => serializer.serialize_f64(*number),
+            Self::Text(text) => serializer.serialize_str(text),
+            Self::Bytes(bytes) => serializer.serialize_str(&BASE64.encode(bytes)),
+            Self::Array(items) => serializer.collect_seq(items),
+            Self::Object(entries) => {
+                let present = entries.iter().filter(|(_, value)| !value.is_missing());
+                serializer.collect_map(present.map(|(key, value)| (key, value)))
+            }
+        }
+    }
+}
+
+/// Keeps `Deserialize` private: only `serde_json` is known to limit the nesting.
+struct Json<'a>(Value<'a>);
+
+impl<'de> Deserialize<'de> for Json<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(JsonVisitor).map(Json)
+    }
+}
+
+struct JsonVisitor;
+
+impl<'de> Visitor<'de> for JsonVisitor {
+    type Value = Value<'de>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value<'de>, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E>(self, flag: bool) -> Result<Value<'de>, E> {
+        Ok(Value::Bool(flag))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value<'de>, E> {
+        Ok(Value::from(number))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Value<'de>, E> {
+        Ok(Value::from(number))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Value<'de>, E> {
+        Ok(Value::Float(number))
+    }
+
+    fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Value<'de>, E> {
+        Ok(Value::from(text))
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Value<'de>, E> {
+        Ok(Value::Text(Cow::Owned(text.to_owned())))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value<'de>, A::Error> {
+        let mut items = Vec::new();
+        while let Some(Json(item)) = access.next_element::<Json<'de>>()? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value<'de>, A::Error> {
+        let mut entries = Vec::new();
+        while let Some((Json(key), Json(value))) = access.next_entry::<Json<'de>, Json<'de>>()? {
+            let Value::Text(key) = key else {
+                return Err(serde::de::Error::custom("key must be a string"));
+            };
+            entries.push((key, value));
+        }
+        Ok(Value::Object(entries))
+    }
+}

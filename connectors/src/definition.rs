@@ -1,0 +1,213 @@
+//! Turns what an operator writes into what the cluster stores.
+//!
+//! A *draft* is a spec whose secret options hold either new values or [`MASK`], which means the stored
+//! value. Whatever is shown or exported can therefore be submitted again. *Sealing* a draft moves the
+//! secrets out of it.
+
+use quorate_model::object::{ConnectorSpec, ObjectKind, ObjectSpec, Options};
+use quorate_model::topic::filter::TopicFilter;
+
+use crate::contract::{Kind, Open};
+use crate::kinds::KINDS;
+use crate::message::{parse_rule, rule_filters};
+use crate::settings::{
+    BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD, QUERY, SKIP_REJECTED,
+    Settings, TIMEOUT, USERNAME, Url,
+};
+use crate::sockets::Sockets;
+
+/// Stands for the value of a secret.
+pub const MASK: &str = "***";
+
+pub fn find_kind(direction: ObjectKind, url: &str) -> Result<&'static Kind, InvalidSetting> {
+    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
+    let kinds = || KINDS.iter().filter(|kind| kind.direction() == direction);
+    if let Some(kind) = kinds().find(|kind| kind.schemes.contains(&scheme)) {
+        return Ok(kind);
+    }
+    let schemes: Vec<&str> = kinds().flat_map(|kind| kind.schemes).copied().collect();
+    let schemes = schemes.join("://, ");
+    Err(InvalidSetting::new(format!(
+        "a {direction} needs a URL that starts with one of {schemes}://"
+    )))
+}
+
+/// Sets the draft's URL, and turns its credentials and query into options.
+pub fn set_url(
+    draft: &mut ConnectorSpec,
+    direction: ObjectKind,
+    text: &str,
+) -> Result<(), InvalidSetting> {
+    let url = Url::parse(text).map_err(InvalidSetting::new)?;
+    draft.url = url.to_string();
+    let kind = find_kind(direction, &draft.url)?;
+    for (option, value) in [(USERNAME, &url.username), (PASSWORD, &url.password)] {
+        if let Some(value) = value {
+            set_option(draft, option.name, value);
+        }
+    }
+    if kind.own_options.contains(&QUERY) {
+        set_option(draft, QUERY.name, url.query.as_deref().unwrap_or_default());
+        return Ok(());
+    }
+    if url.path.contains('@') {
+        return Err(InvalidSetting::new(
+            "write any `/` in the URL's password as %2F",
+        ));
+    }
+    for (name, value) in url.parameters() {
+        set_option(draft, &name, &value);
+    }
+    Ok(())
+}
+
+/// An empty value restores the default.
+pub fn set_option(draft: &mut ConnectorSpec, name: &str, value: &str) {
+    if value.is_empty() {
+        draft.options.remove(name);
+    } else {
+        draft.options.set(name, value);
+    }
+}
+
+/// The filters that a sink with this rule captures.
+pub fn rule_topics(sql: &str) -> Result<Vec<TopicFilter>, InvalidSetting> {
+    let rule =
+        parse_rule(sql).map_err(|error| InvalidSetting::new(format!("invalid rule: {error}")))?;
+    Ok(rule_filters(&rule))
+}
+
+/// Whether the draft refers to stored secrets.
+pub fn has_masks(draft: &ObjectSpec) -> bool {
+    let connector = draft.connector();
+    connector.is_some_and(|connector| connector.options.iter().any(|(_, value)| value == MASK))
+}
+
+/// Validates the draft, masks its secrets and returns them. `stored` are the present secrets, to
+/// which the draft's `secrets_version` refers. A stream or queue is left as it is.
+pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, InvalidSetting> {
+    let direction = draft.kind();
+    let mut secrets = Options::default();
+    let Some(connector) = draft.connector_mut() else {
+        return Ok(secrets);
+    };
+    let kind = find_kind(direction, &connector.url)?;
+    let given = connector.options.clone();
+    for (name, mut value) in given.iter() {
+        let option = find_option(kind, name)?;
+        if !option.is_secret {
+            continue;
+        }
+        if value == MASK {
+            value = stored.get(name).ok_or_else(|| {
+                option
+                    .invalid("`***` stands for a stored secret, and there is none; give its value")
+            })?;
+        }
+        secrets.set(name, value);
+        connector.options.set(name, MASK);
+    }
+    if secrets != *stored {
+        connector.secrets_version = connector.secrets_version.wrapping_add(1);
+    }
+    check(draft, &secrets)?;
+    Ok(secrets)
+}
+
+fn find_option(kind: &Kind, name: &str) -> Result<OptionSpec, InvalidSetting> {
+    if let Some(option) = kind.options().find(|option| option.name == name) {
+        return Ok(option);
+    }
+    let names: Vec<&str> = kind.options().map(|option| option.name).collect();
+    Err(InvalidSetting::new(format!(
+        "{} {}s have no option `{name}`; their options are {}",
+        kind.name,
+        kind.direction(),
+        names.join(", ")
+    )))
+}
+
+fn check(spec: &ObjectSpec, secrets: &Options) -> Result<(), InvalidSetting> {
+    let context = Context::for_connection_test(Sockets::new(0));
+    let (open, settings) = load(spec, secrets, context)?;
+    for option in [TIMEOUT, MAX_BACKOFF, BATCH_DELAY] {
+        settings.duration(option)?;
+    }
+    settings.is_on(SKIP_REJECTED)?;
+    match open {
+        Open::Sink(open) => open(&settings).map(drop),
+        Open::Source(open) => open(&settings, String::new()).map(drop),
+    }
+}
+
+/// Returns the settings of a sealed spec, and the function that connects with them.
+pub(crate) fn load(
+    spec: &ObjectSpec,
+    secrets: &Options,
+    context: Context,
+) -> Result<(Open, Settings), InvalidSetting> {
+    let connector = spec
+        .connector()
+        .ok_or_else(|| InvalidSetting::new("not a sink or source"))?;
+    let kind = find_kind(spec.kind(), &connector.url)?;
+    let settings = Settings::new(connector, secrets, &spec.topics, context)?;
+    Ok((kind.open, settings))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn draft(url: &str) -> Result<ObjectSpec, InvalidSetting> {
+        let mut spec = ObjectSpec::new(ObjectKind::Sink, vec![TopicFilter::new("t").unwrap()]);
+        set_url(spec.connector_mut().unwrap(), ObjectKind::Sink, url)?;
+        Ok(spec)
+    }
+
+    #[test]
+    fn sealed_spec_has_no_secret_and_can_be_submitted_again() {
+        for url in [
+            "postgres://u:hunter%32@a,[::1]:5433/db?table=t",
+            "postgres://u@a/db?password=hunter2",
+            "https://a/hook?token=hunter2",
+            "kafkas://u:hunter2@a:1/t-${qos}?sasl=SCRAM-SHA-512",
+            "mqtt://u:hunter2@a",
+        ] {
+            let mut spec = draft(url).unwrap();
+            let secrets = seal(&mut spec, &Options::default()).unwrap();
+            let connector = spec.connector().unwrap();
+            let has_secret =
+                |options: &Options| options.iter().any(|(_, value)| value.contains("hunter2"));
+            assert!(
+                has_secret(&secrets) && !has_secret(&connector.options),
+                "{url}"
+            );
+            assert!(!connector.url.contains("hunter"), "{url}");
+
+            let mut again = spec.clone();
+            assert_eq!(seal(&mut again, &secrets), Ok(secrets));
+            assert_eq!(again, spec);
+            assert!(seal(&mut again, &Options::default()).is_err());
+        }
+    }
+
+    #[test]
+    fn mistakes_are_named_without_quoting_the_password() {
+        for (url, expected) in [
+            ("postgres://u:hunter2/x@a/db", "percent-encoded"),
+            ("postgres://u:12/hunter2@a/db", "%2F"),
+            ("amqp://u:hunter2@a", "one of http://"),
+            ("mqtt://u:hunter2@a?table=t", "no option `table`"),
+            ("kafka://u:hunter2@a", "Kafka topic"),
+            ("kafka://a/t?key=${nothing}", "invalid `key`"),
+            ("kafka://a/t?tls_ca=x", "kafkas://"),
+        ] {
+            let result = draft(url).and_then(|mut spec| seal(&mut spec, &Options::default()));
+            let error = result.unwrap_err().to_string();
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{url}: {error}"
+            );
+        }
+    }
+}

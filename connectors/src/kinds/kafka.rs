@@ -1,0 +1,784 @@
+//! The Kafka sink and source. The client needs one connection for each partition, and always
+//! produces with `acks=all`.
+//!
+//! The sink has one request in flight per partition, which keeps the order without idempotence. The
+//! source needs no consumer group, because its position holds the offsets.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use murmur2::{KAFKA_SEED, murmur2};
+use quorate_model::retained::QoS;
+use quorate_model::text::{self, has_discouraged_characters};
+use quorate_mqtt::codec::{UserProperties, parse_properties, write_properties};
+use quorate_mqtt::packet::PublishProperties;
+use quorate_rules::{Template, Value};
+use rskafka::BackoffConfig;
+use rskafka::chrono::DateTime;
+use rskafka::client::error::{Error, ProtocolError};
+use rskafka::client::partition::{Compression, OffsetAt, PartitionClient, UnknownTopicHandling};
+use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
+use rskafka::record::{Record, RecordAndOffset};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::contract::{
+    Attempt, Delivery, Encoded, Incoming, IncomingMessage, Kind, MESSAGE_ID, Open, OpenedSink,
+    OpenedSource, Outcome, Requests, Sink, Source, Unavailable, encode_all,
+};
+use crate::loop_guard::{LOOP_GUARD, LoopGuard, TRAIL};
+use crate::settings::{
+    Context, Input, InvalidSetting, OptionSpec, PASSWORD, Settings, TIMEOUT, USERNAME,
+};
+use crate::sockets::SocketPermit;
+
+const SASL: OptionSpec = OptionSpec::new(
+    "sasl",
+    "Mechanism for the user name: plain, scram-sha-256 or scram-sha-512",
+)
+.or("plain");
+const SINK_TOPIC: OptionSpec = OptionSpec::new(
+    "topic_template",
+    "Template for the Kafka topic, instead of the URL's",
+);
+const KEY: OptionSpec =
+    OptionSpec::new("key", "Template for the key, which selects the partition").or("${clientid}");
+const BODY: OptionSpec = OptionSpec::new(
+    "body",
+    "Template for the value, such as ${payload}, instead of JSON",
+);
+const HEADER: OptionSpec =
+    OptionSpec::new("header", "Further header, as NAME: TEMPLATE").input(Input::List);
+const COMPRESSION: OptionSpec =
+    OptionSpec::new("compression", "none, gzip, snappy, lz4 or zstd").or("lz4");
+const SOURCE_TOPIC: OptionSpec = OptionSpec::new(
+    "topic_template",
+    "Template for the MQTT topic, of topic, key, value, headers, partition and offset",
+)
+.or("${topic}");
+const START: OptionSpec =
+    OptionSpec::new("start", "Where a new source starts: latest or earliest").or("latest");
+
+pub(super) const SINK: Kind = Kind {
+    name: "Kafka",
+    schemes: &["kafka", "kafkas"],
+    example_url: "kafka://HOST:9092/TOPIC",
+    own_options: &[SINK_TOPIC, KEY, BODY, HEADER, COMPRESSION, SASL, LOOP_GUARD],
+    open: Open::Sink(open_sink),
+};
+
+pub(super) const SOURCE: Kind = Kind {
+    own_options: &[SOURCE_TOPIC, START, SASL, LOOP_GUARD],
+    open: Open::Source(open_source),
+    ..SINK
+};
+
+const RECORD_FIELDS: [&str; 6] = ["topic", "key", "value", "headers", "partition", "offset"];
+/// How often new partitions are looked for.
+const METADATA_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a topic counts as missing before it is looked up again.
+const MISSING_TOPIC_MEMORY: Duration = Duration::from_secs(2);
+/// Below a broker's default `message.max.bytes`.
+const MAX_REQUEST_BYTES: usize = 900 * 1024;
+const MAX_SINK_CONNECTIONS: usize = 256;
+const FETCH_BYTES: i32 = 256 * 1024;
+const MAX_FETCH_BYTES: i32 = 16 << 20;
+const FETCH_WAIT: Duration = Duration::from_secs(5);
+const EMPTY_FETCH_PAUSE: Duration = Duration::from_millis(250);
+const MAX_SOURCE_BATCH: usize = 1_024;
+
+/// A connection to the cluster, and what it has said about its topics.
+struct Cluster<'a> {
+    context: &'a Context,
+    client: Client,
+    partition_counts: BTreeMap<String, u32>,
+    refreshed_at: Instant,
+    _permit: SocketPermit,
+}
+
+struct Partition {
+    client: PartitionClient,
+    permit: SocketPermit,
+}
+
+fn bootstrap_addresses(settings: &Settings) -> Vec<String> {
+    let addresses = settings.url.addresses(9092);
+    addresses
+        .map(|(host, port)| format!("{host}:{port}"))
+        .collect()
+}
+
+fn client_builder(settings: &Settings) -> Result<ClientBuilder, InvalidSetting> {
+    // The client's own retries cover a change of leader. The worker retries for longer.
+    let backoff = BackoffConfig {
+        init_backoff: Duration::from_millis(50),
+        max_backoff: Duration::from_millis(400),
+        base: 2.0,
+        deadline: Some(Duration::from_secs(1)),
+    };
+    let mut builder = ClientBuilder::new(bootstrap_addresses(settings))
+        .client_id("quorate")
+        .backoff_config(backoff);
+    if let Some(tls) = settings.tls("kafkas")? {
+        builder = builder.tls_config(tls);
+    }
+    let mechanism: fn(Credentials) -> SaslConfig = settings.choice(
+        SASL,
+        &[
+            ("plain", SaslConfig::Plain as fn(_) -> _),
+            ("scram-sha-256", SaslConfig::ScramSha256),
+            ("scram-sha-512", SaslConfig::ScramSha512),
+        ],
+    )?;
+    if let Some(user) = settings.get(USERNAME) {
+        let credentials = Credentials::new(user.to_owned(), settings.text(PASSWORD).to_owned());
+        builder = builder.sasl_config(mechanism(credentials));
+    }
+    Ok(builder)
+}
+
+fn loop_guard(settings: &Settings) -> Result<Option<LoopGuard>, InvalidSetting> {
+    let address = bootstrap_addresses(settings).join(",");
+    let guard = LoopGuard::new(&settings.context, &address, None);
+    Ok(settings.is_on(LOOP_GUARD)?.then_some(guard))
+}
+
+fn is_valid_topic(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && name != "." && name != ".."
+}
+
+fn invalid_topic() -> InvalidSetting {
+    InvalidSetting::new("the URL must end with a Kafka topic, of letters, digits, `.`, `_` and `-`")
+}
+
+fn missing_topic(topic: &str) -> String {
+    format!("Kafka has no topic `{topic}`, or this user may not see it")
+}
+
+const fn protocol_error(error: &Error) -> Option<ProtocolError> {
+    match error {
+        Error::ServerError { protocol_error, .. } => Some(*protocol_error),
+        _ => None,
+    }
+}
+
+impl<'a> Cluster<'a> {
+    async fn connect(builder: ClientBuilder, context: &'a Context) -> Result<Self, Unavailable> {
+        let mut cluster = Self {
+            context,
+            _permit: context.sockets.acquire()?,
+            client: builder.build().await?,
+            partition_counts: BTreeMap::new(),
+            refreshed_at: Instant::now(),
+        };
+        cluster.refresh().await?;
+        Ok(cluster)
+    }
+
+    async fn refresh(&mut self) -> Result<(), Unavailable> {
+        self.partition_counts.clear();
+        for topic in self.client.list_topics().await? {
+            self.partition_counts
+                .insert(topic.name, topic.partitions.len() as u32);
+        }
+        self.refreshed_at = Instant::now();
+        Ok(())
+    }
+
+    /// `None` if the topic does not exist.
+    async fn partition_count(&mut self, topic: &str) -> Result<Option<u32>, Unavailable> {
+        let is_known = self.partition_counts.contains_key(topic);
+        let max_age = if is_known {
+            METADATA_INTERVAL
+        } else {
+            MISSING_TOPIC_MEMORY
+        };
+        if self.refreshed_at.elapsed() >= max_age {
+            self.refresh().await?;
+        }
+        match self.partition_counts.get(topic).copied() {
+            Some(0) => Err(Unavailable::new(format!(
+                "topic `{topic}` has no partitions yet"
+            ))),
+            count => Ok(count),
+        }
+    }
+
+    async fn require_topic(&mut self, topic: &str) -> Result<u32, Unavailable> {
+        let count = self.partition_count(topic).await?;
+        count.ok_or_else(|| Unavailable::new(missing_topic(topic)))
+    }
+
+    /// Asking for a topic's leader creates the topic, if the brokers are configured to do that.
+    async fn request_creation(&mut self, topic: &str) -> Result<(), Unavailable> {
+        let _permit = self.context.sockets.acquire()?;
+        let _ = self
+            .client
+            .partition_client(topic, 0, UnknownTopicHandling::Retry)
+            .await;
+        self.refresh().await
+    }
+
+    async fn open_partition(
+        &self,
+        topic: &str,
+        number: i32,
+        permit: SocketPermit,
+    ) -> Result<Partition, Unavailable> {
+        let client = self
+            .client
+            .partition_client(topic, number, UnknownTopicHandling::Error)
+            .await?;
+        Ok(Partition { client, permit })
+    }
+}
+
+type PartitionId = (String, i32);
+
+struct KafkaSink<'a> {
+    cluster: Cluster<'a>,
+    format: RecordFormat,
+    compression: Compression,
+    partitions: BTreeMap<PartitionId, Partition>,
+}
+
+struct RecordFormat {
+    topic: Template,
+    key: Template,
+    value: Option<Template>,
+    headers: Vec<(String, Template)>,
+    guard: Option<LoopGuard>,
+}
+
+fn open_sink(settings: &Settings) -> OpenedSink<'_> {
+    let builder = client_builder(settings)?;
+    let format = RecordFormat::new(settings)?;
+    let compression = settings.choice(
+        COMPRESSION,
+        &[
+            ("none", Compression::NoCompression),
+            ("gzip", Compression::Gzip),
+            ("snappy", Compression::Snappy),
+            ("lz4", Compression::Lz4),
+            ("zstd", Compression::Zstd),
+        ],
+    )?;
+    Ok(Box::pin(async move {
+        let mut cluster = Cluster::connect(builder, &settings.context).await?;
+        if let Some(topic) = format.topic.as_literal() {
+            if cluster.partition_count(topic).await?.is_none() {
+                cluster.request_creation(topic).await?;
+            }
+            cluster.require_topic(topic).await?;
+        }
+        let sink: Box<dyn Sink> = Box::new(KafkaSink {
+            cluster,
+            format,
+            compression,
+            partitions: BTreeMap::new(),
+        });
+        Ok(sink)
+    }))
+}
+
+impl RecordFormat {
+    fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        let in_url = settings.url.resource();
+        let topic =
+            settings.parse_template(SINK_TOPIC, settings.get(SINK_TOPIC).unwrap_or(&in_url))?;
+        if topic
+            .as_literal()
+            .is_some_and(|topic| !is_valid_topic(topic))
+        {
+            return Err(invalid_topic());
+        }
+        let mut headers = Vec::new();
+        for (name, value) in settings.headers(HEADER)? {
+            headers.push((name.to_owned(), settings.parse_template(HEADER, value)?));
+        }
+        Ok(Self {
+            topic,
+            key: settings.parse_template(KEY, settings.text(KEY))?,
+            value: settings.template(BODY)?,
+            headers,
+            guard: loop_guard(settings)?,
+        })
+    }
+
+    /// Returns the record and its topic.
+    fn encode(&self, delivery: &Delivery<'_>) -> Result<(String, Record), Outcome> {
+        let message = delivery.message;
+        let topic = delivery.render_text(&self.topic)?;
+        if !is_valid_topic(&topic) {
+            return Err(Outcome::Rejected(format!("invalid Kafka topic {topic:?}")));
+        }
+        let mut headers = BTreeMap::new();
+        let mut buffer = Vec::new();
+        let properties =
+            parse_properties(message.record.properties, &mut buffer).unwrap_or_default();
+        for (name, value) in properties.user_properties.iter() {
+            headers.insert(name.to_owned(), value.as_bytes().to_vec());
+        }
+        if let Some(guard) = &self.guard {
+            let trail = guard.outbound(trail_of(&headers), message.topic, &topic);
+            headers.insert(
+                TRAIL.to_owned(),
+                trail.ok_or(Outcome::Skipped)?.into_bytes(),
+            );
+        }
+        headers.insert(MESSAGE_ID.to_owned(), message.id.as_bytes().to_vec());
+        headers.insert(
+            String::from("mqtt-topic"),
+            message.topic.as_bytes().to_vec(),
+        );
+        for (name, template) in &self.headers {
+            headers.insert(name.clone(), delivery.render(template)?);
+        }
+        let value = match &self.value {
+            Some(template) => delivery.render(template)?,
+            None => delivery.json(),
+        };
+        let record = Record {
+            key: Some(delivery.render(&self.key)?),
+            value: Some(value),
+            headers,
+            timestamp: DateTime::from_timestamp_millis(message.received_ms as i64)
+                .unwrap_or_default(),
+        };
+        Ok((topic, record))
+    }
+}
+
+fn trail_of(headers: &BTreeMap<String, Vec<u8>>) -> &str {
+    let bytes = headers.get(TRAIL).map_or(&[][..], Vec::as_slice);
+    str::from_utf8(bytes).unwrap_or_default()
+}
+
+/// As in the Java client.
+fn partition_of(key: &[u8], partition_count: u32) -> i32 {
+    let positive = murmur2(key, KAFKA_SEED) & 0x7fff_ffff;
+    (positive % partition_count) as i32
+}
+
+type ByPartition<'a> = BTreeMap<PartitionId, Vec<Encoded<'a, Record>>>;
+
+impl Sink for KafkaSink<'_> {
+    fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
+        Box::pin(async move {
+            let mut remaining = self.divide(batch).await?;
+            while !remaining.is_empty() {
+                self.open_partitions(&remaining).await?;
+                let mut sends = Vec::new();
+                for (id, partition) in &self.partitions {
+                    if let Some(records) = remaining.remove(id) {
+                        sends.push(partition.produce(records, self.compression));
+                    }
+                }
+                for result in join_all(sends).await {
+                    result?;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+impl KafkaSink<'_> {
+    /// A missing topic is a message's fault only if the message has chosen it.
+    async fn divide<'a>(
+        &mut self,
+        batch: &[&'a Delivery<'a>],
+    ) -> Result<ByPartition<'a>, Unavailable> {
+        let mut by_partition = ByPartition::new();
+        for (delivery, (topic, record)) in
+            encode_all(batch, |delivery| self.format.encode(delivery))
+        {
+            match self.cluster.partition_count(&topic).await? {
+                Some(count) => {
+                    let number = partition_of(record.key.as_deref().unwrap_or_default(), count);
+                    by_partition
+                        .entry((topic, number))
+                        .or_default()
+                        .push((delivery, record));
+                }
+                None if self.format.topic.as_literal().is_some() => {
+                    return Err(Unavailable::new(missing_topic(&topic)));
+                }
+                None => delivery.settle(Outcome::Rejected(missing_topic(&topic))),
+            }
+        }
+        Ok(by_partition)
+    }
+
+    /// Connects to at least one of the `wanted` partitions, and to as many as there are sockets for.
+    async fn open_partitions(&mut self, wanted: &ByPartition<'_>) -> Result<(), Unavailable> {
+        let mut opening = Vec::new();
+        for (topic, number) in wanted.keys() {
+            if self.partitions.contains_key(&(topic.clone(), *number)) {
+                continue;
+            }
+            let Some(permit) = self.free_socket(wanted, opening.len())? else {
+                break;
+            };
+            opening.push((topic, *number, permit));
+        }
+        let mut attempts = Vec::new();
+        for (topic, number, permit) in opening {
+            attempts.push(self.cluster.open_partition(topic, number, permit));
+        }
+        for result in join_all(attempts).await {
+            let partition = result?;
+            let id = (
+                partition.client.topic().to_owned(),
+                partition.client.partition(),
+            );
+            self.partitions.insert(id, partition);
+        }
+        Ok(())
+    }
+
+    /// Closes a connection that is not `wanted` if there is no other way. `opening` connections have
+    /// their permits already.
+    fn free_socket(
+        &mut self,
+        wanted: &ByPartition<'_>,
+        opening: usize,
+    ) -> Result<Option<SocketPermit>, Unavailable> {
+        let sockets = &self.cluster.context.sockets;
+        let count = self.partitions.len() + opening;
+        if count == 0 {
+            return Ok(Some(sockets.acquire()?));
+        }
+        if count < MAX_SINK_CONNECTIONS
+            && let Some(permit) = sockets.acquire_spare()
+        {
+            return Ok(Some(permit));
+        }
+        let unwanted = self
+            .partitions
+            .keys()
+            .find(|id| !wanted.contains_key(id))
+            .cloned();
+        let closed = unwanted.and_then(|id| self.partitions.remove(&id));
+        Ok(closed.map(|partition| partition.permit))
+    }
+}
+
+impl Partition {
+    async fn produce(
+        &self,
+        records: Vec<Encoded<'_, Record>>,
+        compression: Compression,
+    ) -> Result<(), Unavailable> {
+        let mut requests = Requests::new(&records, usize::MAX);
+        while let Some(request) = requests.pop() {
+            let bytes: usize = request
+                .iter()
+                .map(|(_, record)| record.approximate_size())
+                .sum();
+            if bytes > MAX_REQUEST_BYTES && request.len() > 1 {
+                requests.halve(request);
+                continue;
+            }
+            let copies = request.iter().map(|(_, record)| record.clone()).collect();
+            let outcome = match self.client.produce(copies, compression).await {
+                Ok(_) => Outcome::Delivered,
+                Err(error) => Outcome::Rejected(rejection(&error).ok_or(error)?),
+            };
+            requests.settle(request, &outcome);
+        }
+        Ok(())
+    }
+
+    /// Waits for the records from `offset` on, and returns the partition with them.
+    async fn fetch(self, mut offset: i64, limit: Duration) -> Result<Fetched, Unavailable> {
+        let mut max_bytes = FETCH_BYTES;
+        loop {
+            let request =
+                self.client
+                    .fetch_records(offset, 1..max_bytes, FETCH_WAIT.as_millis() as i32);
+            match timeout(FETCH_WAIT + limit, request).await? {
+                Ok((records, _)) if !records.is_empty() => {
+                    return Ok(Fetched {
+                        partition: self,
+                        records: records.into(),
+                    });
+                }
+                // The client hides the marker that ends a transaction. The next response must have
+                // room for that and the following batch.
+                Ok((_, end)) if end > offset => {
+                    max_bytes = MAX_FETCH_BYTES;
+                    sleep(EMPTY_FETCH_PAUSE).await;
+                }
+                Ok(_) => {}
+                Err(error) if protocol_error(&error) == Some(ProtocolError::OffsetOutOfRange) => {
+                    let earliest =
+                        timeout(limit, self.client.get_offset(OffsetAt::Earliest)).await??;
+                    tracing::warn!(
+                        topic = self.client.topic(),
+                        partition = self.client.partition(),
+                        offset,
+                        earliest,
+                        "Kafka no longer has a source's offset; continuing with the earliest"
+                    );
+                    offset = earliest;
+                    sleep(EMPTY_FETCH_PAUSE).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+/// The reason for a dead letter, if the error blames a record.
+fn rejection(error: &Error) -> Option<String> {
+    use ProtocolError::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
+    let code = protocol_error(error)?;
+    let blames_record = matches!(
+        code,
+        MessageTooLarge | RecordListTooLarge | InvalidRecord | InvalidTimestamp
+    );
+    blames_record.then(|| format!("Kafka rejected the record: {code}"))
+}
+
+struct KafkaSource<'a> {
+    cluster: Cluster<'a>,
+    mqtt_topic: Template,
+    guard: Option<LoopGuard>,
+    timeout: Duration,
+    position: Position,
+    /// Each partition is either here or in `current`.
+    fetches: FuturesUnordered<Attempt<'static, Fetched>>,
+    current: Option<Fetched>,
+    open_partitions: usize,
+}
+
+struct Fetched {
+    partition: Partition,
+    /// The records that have not been acknowledged. Never empty.
+    records: VecDeque<RecordAndOffset>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Position {
+    topic: String,
+    /// The first unacknowledged offset of each partition.
+    offsets: Vec<i64>,
+}
+
+fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
+    if !settings.topics.is_empty() {
+        return Err(InvalidSetting::new(
+            "a Kafka source takes no topic filters; `topic_template` sets the MQTT topic",
+        ));
+    }
+    let topic = settings.url.resource();
+    if !is_valid_topic(&topic) {
+        return Err(invalid_topic());
+    }
+    let builder = client_builder(settings)?;
+    let guard = loop_guard(settings)?;
+    let timeout = settings.duration(TIMEOUT)?;
+    let mqtt_topic = Template::parse(settings.text(SOURCE_TOPIC), &RECORD_FIELDS);
+    let mqtt_topic = mqtt_topic.map_err(|error| SOURCE_TOPIC.invalid(error))?;
+    let mut start = settings.choice(
+        START,
+        &[
+            ("latest", OffsetAt::Latest),
+            ("earliest", OffsetAt::Earliest),
+        ],
+    )?;
+    let mut position: Position = serde_json::from_str(&position).unwrap_or_default();
+    if position.topic == topic {
+        // All records of a partition that has been added since are new.
+        start = OffsetAt::Earliest;
+    } else {
+        position = Position {
+            topic,
+            offsets: Vec::new(),
+        };
+    }
+    Ok(Box::pin(async move {
+        let mut source = KafkaSource {
+            cluster: Cluster::connect(builder, &settings.context).await?,
+            mqtt_topic,
+            guard,
+            timeout,
+            position,
+            fetches: FuturesUnordered::new(),
+            current: None,
+            open_partitions: 0,
+        };
+        source.open_new_partitions(start).await?;
+        let source: Box<dyn Source> = Box::new(source);
+        Ok(source)
+    }))
+}
+
+impl KafkaSource<'_> {
+    /// A partition without a stored offset begins at `start`.
+    async fn open_new_partitions(&mut self, start: OffsetAt) -> Result<(), Unavailable> {
+        let count = self.cluster.require_topic(&self.position.topic).await? as usize;
+        let mut attempts = Vec::new();
+        for number in self.open_partitions..count {
+            let permit = self.cluster.context.sockets.acquire()?;
+            attempts.push(
+                self.cluster
+                    .open_partition(&self.position.topic, number as i32, permit),
+            );
+        }
+        for result in join_all(attempts).await {
+            let partition = result?;
+            if self.open_partitions == self.position.offsets.len() {
+                self.position
+                    .offsets
+                    .push(partition.client.get_offset(start).await?);
+            }
+            self.open_partitions += 1;
+            self.start_fetch(partition);
+        }
+        Ok(())
+    }
+
+    fn start_fetch(&self, partition: Partition) {
+        let offset = self.position.offsets[partition.client.partition() as usize];
+        self.fetches
+            .push(Box::pin(partition.fetch(offset, self.timeout)));
+    }
+
+    fn convert(
+        &self,
+        partition: i32,
+        RecordAndOffset { record, offset }: &RecordAndOffset,
+    ) -> Incoming {
+        let id = format!("{}-{partition}-{offset}", self.position.topic);
+        let topic = match self.render_topic(record, partition, *offset) {
+            Ok(topic) => topic,
+            Err(reason) => return Incoming::Invalid(format!("record {id}: {reason}")),
+        };
+        let mut pairs = BTreeMap::from([(MESSAGE_ID.to_owned(), id.clone())]);
+        for (name, value) in &record.headers {
+            pairs.insert(property_text(name.as_bytes()), property_text(value));
+        }
+        if let Some(key) = &record.key {
+            pairs.insert(String::from("kafka-key"), property_text(key));
+        }
+        if let Some(guard) = &self.guard {
+            let Some(trail) =
+                guard.inbound(trail_of(&record.headers), &self.position.topic, &topic)
+            else {
+                return Incoming::Skipped;
+            };
+            pairs.insert(TRAIL.to_owned(), trail);
+        }
+        if let Err(error) = pairs
+            .keys()
+            .chain(pairs.values())
+            .try_for_each(|part| text::check(part))
+        {
+            return Incoming::Invalid(format!("record {id}: in its key or a header, {error}"));
+        }
+        let mut buffer = Vec::new();
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        let properties = PublishProperties {
+            user_properties: UserProperties::build(pairs, &mut buffer),
+            ..PublishProperties::default()
+        };
+        let mut encoded = Vec::new();
+        write_properties(&properties, &mut encoded);
+        Incoming::Message(IncomingMessage {
+            topic,
+            payload: record.value.clone().unwrap_or_default(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            properties: encoded,
+            expiry_s: None,
+        })
+    }
+
+    fn render_topic(&self, record: &Record, partition: i32, offset: i64) -> Result<String, String> {
+        let headers = record
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str().into(), Value::from_bytes(value)));
+        let fields = Value::Object(vec![
+            ("topic".into(), self.position.topic.as_str().into()),
+            (
+                "key".into(),
+                record
+                    .key
+                    .as_deref()
+                    .map_or(Value::Missing, Value::from_bytes),
+            ),
+            (
+                "value".into(),
+                record
+                    .value
+                    .as_deref()
+                    .map_or(Value::Missing, Value::from_bytes),
+            ),
+            ("headers".into(), Value::Object(headers.collect())),
+            ("partition".into(), i64::from(partition).into()),
+            ("offset".into(), offset.into()),
+        ]);
+        let topic = self
+            .mqtt_topic
+            .render(&[&fields])
+            .map_err(|error| error.to_string())?;
+        String::from_utf8(topic).map_err(|_| String::from("the MQTT topic is not UTF-8"))
+    }
+}
+
+/// What MQTT cannot carry as text is encoded as Base64.
+fn property_text(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !has_discouraged_characters(text) => text.to_owned(),
+        _ => BASE64.encode(bytes),
+    }
+}
+
+impl Source for KafkaSource<'_> {
+    fn receive(&mut self) -> Attempt<'_, Vec<Incoming>> {
+        Box::pin(async move {
+            timeout(self.timeout, self.open_new_partitions(OffsetAt::Earliest)).await??;
+            if self.current.is_none()
+                && let Ok(Some(fetched)) = timeout(METADATA_INTERVAL, self.fetches.next()).await
+            {
+                self.current = Some(fetched?);
+            }
+            let Some(Fetched { partition, records }) = &self.current else {
+                return Ok(Vec::new());
+            };
+            let batch = records.iter().take(MAX_SOURCE_BATCH);
+            Ok(batch
+                .map(|record| self.convert(partition.client.partition(), record))
+                .collect())
+        })
+    }
+
+    fn acknowledge(&mut self, count: usize) {
+        let Some(mut fetched) = self.current.take() else {
+            return;
+        };
+        let number = fetched.partition.client.partition() as usize;
+        for record in fetched.records.drain(..count) {
+            self.position.offsets[number] = record.offset.saturating_add(1);
+        }
+        if fetched.records.is_empty() {
+            self.start_fetch(fetched.partition);
+        } else {
+            self.current = Some(fetched);
+        }
+    }
+
+    fn position(&self) -> String {
+        // Serialisation cannot fail: the fields are a string and numbers.
+        serde_json::to_string(&self.position).unwrap_or_default()
+    }
+}

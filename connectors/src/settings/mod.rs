@@ -1,0 +1,325 @@
+//! Typed access to a connector's settings, and the options that all kinds share.
+
+pub(crate) mod tls;
+mod url;
+
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_client::Endpoint;
+use quorate_conf::HumanDuration;
+use quorate_model::object::{ConnectorSpec, Options};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_rules::{Rule, Template};
+use rustls::ClientConfig;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::url::Url;
+use crate::message::{parse_rule, schema};
+use crate::sockets::Sockets;
+
+pub(crate) const USERNAME: OptionSpec =
+    OptionSpec::new("username", "User name, unless the URL has it");
+pub(crate) const PASSWORD: OptionSpec =
+    OptionSpec::new("password", "Password, unless the URL has it").secret();
+pub(crate) const TLS_CA: OptionSpec = OptionSpec::new(
+    "tls_ca",
+    "CA certificates that verify the server, in PEM format, instead of the system's",
+)
+.input(Input::File);
+const TLS_CERT: OptionSpec =
+    OptionSpec::new("tls_cert", "Client certificate, in PEM format").input(Input::File);
+const TLS_KEY: OptionSpec = OptionSpec::new(
+    "tls_key",
+    "Private key of the client certificate, in PEM format",
+)
+.input(Input::File)
+.secret();
+pub(crate) const TIMEOUT: OptionSpec = OptionSpec::new(
+    "timeout",
+    "How long the server may leave a request unanswered",
+)
+.or("30s");
+pub(crate) const MAX_BACKOFF: OptionSpec =
+    OptionSpec::new("max_backoff", "Longest wait between two attempts").or("10s");
+pub(crate) const BATCH_DELAY: OptionSpec = OptionSpec::new(
+    "batch_delay",
+    "Least time between two batches, unless the sink lags",
+)
+.or("20ms");
+pub(crate) const SKIP_REJECTED: OptionSpec = OptionSpec::new(
+    "skip_rejected",
+    "Discard a message that Quorate rejects, instead of stopping at it",
+)
+.switch("false");
+/// A kind that declares this option keeps the URL's query. For the others, that consists of options.
+pub(crate) const QUERY: OptionSpec =
+    OptionSpec::new("query", "Query of the URL, unless the URL has it").secret();
+
+pub(crate) const COMMON_OPTIONS: &[OptionSpec] = &[
+    USERNAME,
+    PASSWORD,
+    TLS_CA,
+    TLS_CERT,
+    TLS_KEY,
+    TIMEOUT,
+    MAX_BACKOFF,
+];
+
+/// The declaration of an option.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OptionSpec {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub default: Option<&'static str>,
+    /// Only cores store the value, and nothing shows it.
+    pub is_secret: bool,
+    pub input: Input,
+}
+
+/// How an operator enters a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    Text,
+    /// `true` or `false`.
+    Switch,
+    /// Several values, which are stored one per line.
+    List,
+    /// The contents of a file.
+    File,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSetting(String);
+
+impl InvalidSetting {
+    pub(crate) fn new(reason: impl Display) -> Self {
+        Self(reason.to_string())
+    }
+}
+
+impl OptionSpec {
+    pub(crate) const fn new(name: &'static str, help: &'static str) -> Self {
+        Self {
+            name,
+            help,
+            default: None,
+            is_secret: false,
+            input: Input::Text,
+        }
+    }
+
+    pub(crate) const fn or(mut self, default: &'static str) -> Self {
+        self.default = Some(default);
+        self
+    }
+
+    pub(crate) const fn secret(mut self) -> Self {
+        self.is_secret = true;
+        self
+    }
+
+    pub(crate) const fn input(mut self, input: Input) -> Self {
+        self.input = input;
+        self
+    }
+
+    pub(crate) const fn switch(self, default: &'static str) -> Self {
+        self.input(Input::Switch).or(default)
+    }
+
+    pub(crate) fn invalid(self, reason: impl Display) -> InvalidSetting {
+        InvalidSetting(format!("invalid `{}`: {reason}", self.name))
+    }
+}
+
+/// Where and why a connector runs.
+pub(crate) struct Context {
+    pub(crate) name: String,
+    /// Tells the connector from all others, in any cluster. A restore does not change it.
+    pub(crate) fingerprint: u64,
+    pub(crate) cluster_id: String,
+    pub(crate) sockets: Sockets,
+    /// Once this is cancelled, a sink should finish its requests and start no more.
+    pub(crate) stop: CancellationToken,
+    /// The connection is only a test, and must not consume messages or leave a session behind.
+    pub(crate) is_test: bool,
+}
+
+impl Context {
+    pub(crate) fn for_connection_test(sockets: Sockets) -> Self {
+        Self {
+            name: String::from("test"),
+            fingerprint: rand::random(),
+            cluster_id: String::new(),
+            sockets,
+            stop: CancellationToken::new(),
+            is_test: true,
+        }
+    }
+}
+
+pub(crate) struct Settings {
+    pub(crate) url: Url,
+    pub(crate) topics: Vec<TopicFilter>,
+    pub(crate) rule: Option<Rule>,
+    pub(crate) context: Context,
+    /// Includes the values of the secrets.
+    options: Options,
+}
+
+impl Settings {
+    pub(crate) fn new(
+        spec: &ConnectorSpec,
+        secrets: &Options,
+        topics: &[TopicFilter],
+        context: Context,
+    ) -> Result<Self, InvalidSetting> {
+        let mut options = spec.options.clone();
+        for (name, value) in secrets.iter() {
+            options.set(name, value);
+        }
+        let rule = spec.sql.as_deref().map(parse_rule).transpose();
+        Ok(Self {
+            url: Url::parse(&spec.url).map_err(InvalidSetting::new)?,
+            topics: topics.to_vec(),
+            rule: rule.map_err(InvalidSetting::new)?,
+            context,
+            options,
+        })
+    }
+
+    /// `None` if the option has neither a value nor a default.
+    pub(crate) fn get(&self, option: OptionSpec) -> Option<&str> {
+        self.options.get(option.name).or(option.default)
+    }
+
+    pub(crate) fn text(&self, option: OptionSpec) -> &str {
+        self.get(option).unwrap_or_default()
+    }
+
+    pub(crate) fn number(
+        &self,
+        option: OptionSpec,
+        range: RangeInclusive<usize>,
+    ) -> Result<usize, InvalidSetting> {
+        match self.text(option).parse() {
+            Ok(number) if range.contains(&number) => Ok(number),
+            _ => Err(option.invalid(format!("expected {} to {}", range.start(), range.end()))),
+        }
+    }
+
+    pub(crate) fn duration(&self, option: OptionSpec) -> Result<Duration, InvalidSetting> {
+        let parsed = self.text(option).parse().map(HumanDuration::get);
+        parsed.map_err(|error| option.invalid(error))
+    }
+
+    pub(crate) fn choice<T: Copy>(
+        &self,
+        option: OptionSpec,
+        choices: &[(&str, T)],
+    ) -> Result<T, InvalidSetting> {
+        let value = self.text(option);
+        if let Some((_, choice)) = choices
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(value))
+        {
+            return Ok(*choice);
+        }
+        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
+        Err(option.invalid(format!("expected one of {}", names.join(", "))))
+    }
+
+    pub(crate) fn is_on(&self, option: OptionSpec) -> Result<bool, InvalidSetting> {
+        self.choice(option, &[("true", true), ("false", false)])
+    }
+
+    /// The lines of an option, each of the form `NAME: VALUE`.
+    pub(crate) fn headers(&self, option: OptionSpec) -> Result<Vec<(&str, &str)>, InvalidSetting> {
+        let mut headers = Vec::new();
+        for line in self.text(option).lines() {
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| option.invalid("expected NAME: VALUE"))?;
+            headers.push((name.trim(), value.trim()));
+        }
+        Ok(headers)
+    }
+
+    /// The fields of the sink's messages, before its rule.
+    pub(crate) fn input_fields(&self) -> &'static [&'static str] {
+        schema(self.topics.iter().map(TopicFilter::as_str)).fields
+    }
+
+    /// False without a rule, or if that only filters.
+    pub(crate) fn reshapes(&self) -> bool {
+        self.rule
+            .as_ref()
+            .is_some_and(|rule| !rule.columns().is_empty())
+    }
+
+    pub(crate) fn template(&self, option: OptionSpec) -> Result<Option<Template>, InvalidSetting> {
+        let text = self.get(option);
+        text.map(|text| self.parse_template(option, text))
+            .transpose()
+    }
+
+    /// A sink's template can use the rule's output, and the fields of the message.
+    pub(crate) fn parse_template(
+        &self,
+        option: OptionSpec,
+        text: &str,
+    ) -> Result<Template, InvalidSetting> {
+        let mut fields = self.input_fields().to_vec();
+        let columns = self.rule.iter().flat_map(Rule::columns);
+        fields.extend(columns.map(|column| column.name.as_str()));
+        Template::parse(text, &fields).map_err(|error| option.invalid(error))
+    }
+
+    pub(crate) fn has_tls_options(&self) -> bool {
+        [TLS_CA, TLS_CERT, TLS_KEY]
+            .into_iter()
+            .any(|option| self.get(option).is_some())
+    }
+
+    /// `None` unless the URL has the `secure_scheme`.
+    pub(crate) fn tls(
+        &self,
+        secure_scheme: &str,
+    ) -> Result<Option<Arc<ClientConfig>>, InvalidSetting> {
+        if self.url.scheme == secure_scheme {
+            return Ok(Some(Arc::new(tls::client_config(self)?)));
+        }
+        if self.has_tls_options() {
+            return Err(InvalidSetting(format!(
+                "the TLS options need a URL that starts with {secure_scheme}://"
+            )));
+        }
+        Ok(None)
+    }
+
+    /// For a kind that has one host.
+    pub(crate) fn endpoint(
+        &self,
+        plain_port: u16,
+        (secure_scheme, secure_port): (&str, u16),
+    ) -> Result<Endpoint, InvalidSetting> {
+        let [host] = self.url.hosts.as_slice() else {
+            return Err(InvalidSetting::new("the URL must name one host"));
+        };
+        let tls = self.tls(secure_scheme)?;
+        let default_port = if tls.is_some() {
+            secure_port
+        } else {
+            plain_port
+        };
+        Ok(Endpoint {
+            host: host.host().to_owned(),
+            port: host.port_u16().unwrap_or(default_port),
+            tls,
+        })
+    }
+}

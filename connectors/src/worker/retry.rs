@@ -1,0 +1,182 @@
+//! Records a worker's failures and successes, and paces its attempts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate_model::object::Options;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::contract::Unavailable;
+use crate::definition::MASK;
+
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// Limits the reason of a dead letter, of which every core keeps up to 100,000 per sink.
+pub(super) const MAX_REASON_BYTES: usize = 256;
+pub(super) const MAX_ERROR_BYTES: usize = 1_024;
+/// Masking anything shorter would garble the text, and reveal it by its context.
+const MIN_MASKED_BYTES: usize = 6;
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    #[default]
+    Starting,
+    Running,
+    /// Every attempt since this time has failed.
+    Failing(Instant),
+    Paused,
+}
+
+/// The counts are those since the connector came to this node.
+#[derive(Clone, Debug, Default)]
+pub struct Status {
+    pub state: State,
+    pub last_error: Option<(Instant, String)>,
+    pub delivered: u64,
+    pub skipped: u64,
+    pub rejected: u64,
+    pub failures: u64,
+}
+
+pub(super) struct Retrier {
+    /// Such as "sink archive".
+    label: String,
+    status: Arc<Mutex<Status>>,
+    stop: CancellationToken,
+    pub(super) secrets: Options,
+    pub(super) max_backoff: Duration,
+    backoff: Duration,
+    logged_at: Option<Instant>,
+    /// The log's last word on this worker is that it fails.
+    must_log_recovery: bool,
+}
+
+impl Retrier {
+    pub(super) fn new(label: String, status: Arc<Mutex<Status>>, stop: CancellationToken) -> Self {
+        Self {
+            label,
+            status,
+            stop,
+            secrets: Options::default(),
+            max_backoff: Duration::from_secs(1),
+            backoff: MIN_BACKOFF,
+            logged_at: None,
+            must_log_recovery: false,
+        }
+    }
+
+    pub(super) fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock()
+    }
+
+    pub(super) fn on_success(&mut self) {
+        self.backoff = MIN_BACKOFF;
+        self.status().state = State::Running;
+        if std::mem::take(&mut self.must_log_recovery) {
+            tracing::info!("{} has recovered", self.label);
+        }
+    }
+
+    /// A connection alone does not end a failure, because the server may refuse every message.
+    pub(super) fn on_connected(&mut self) {
+        let is_starting = self.status().state == State::Starting;
+        if is_starting {
+            self.on_success();
+        }
+    }
+
+    pub(super) fn on_discarded(&mut self, reason: &str) {
+        self.status().rejected += 1;
+        self.record_error(reason, "has discarded a message");
+    }
+
+    /// Waits until the next attempt is due, or the worker is to stop.
+    pub(super) async fn on_failure(&mut self, error: Unavailable) {
+        self.record_failure(&error.reason);
+        // The jitter keeps the connectors of one server from returning all at once.
+        let backoff = self.backoff.min(self.max_backoff);
+        let pause = backoff
+            .mul_f64(rand::random_range(0.75..=1.0))
+            .max(error.retry_after);
+        self.backoff = backoff.saturating_mul(2);
+        self.stop.run_until_cancelled(sleep(pause)).await;
+    }
+
+    fn record_failure(&mut self, reason: &str) {
+        let is_logged = self.record_error(reason, "has failed; will retry");
+        self.must_log_recovery |= is_logged;
+        let mut status = self.status();
+        status.failures += 1;
+        if !matches!(status.state, State::Failing(_)) {
+            status.state = State::Failing(Instant::now());
+        }
+    }
+
+    /// Returns whether the error was logged.
+    fn record_error(&mut self, reason: &str, event: &str) -> bool {
+        let error = sanitize(reason, &self.secrets, MAX_ERROR_BYTES);
+        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+        if is_due {
+            tracing::warn!(error, "{} {event}", self.label);
+            self.logged_at = Some(Instant::now());
+        }
+        self.status().last_error = Some((Instant::now(), error));
+        is_due
+    }
+}
+
+pub(super) fn timed_out(limit: Duration) -> Unavailable {
+    Unavailable::new(format!("the server did not respond within {limit:?}"))
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    attempt: impl Future<Output = Result<T, Unavailable>>,
+) -> Result<T, Unavailable> {
+    timeout(limit, attempt)
+        .await
+        .map_err(|_| timed_out(limit))?
+}
+
+/// Makes a server's text fit for display: one line of bounded length, without the secrets that the
+/// server may have quoted from the request.
+pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> String {
+    let mut text = text.to_owned();
+    for (_, secret) in secrets.iter() {
+        let parts = secret.split(|c: char| c.is_whitespace() || ":=&".contains(c));
+        for part in std::iter::once(secret).chain(parts) {
+            if part.len() >= MIN_MASKED_BYTES {
+                text = text.replace(part, MASK);
+            }
+        }
+    }
+    let mut line = String::new();
+    for character in text.chars() {
+        if line.len() + character.len_utf8() > max_bytes {
+            break;
+        }
+        line.push(if character.is_control() {
+            ' '
+        } else {
+            character
+        });
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_secret_is_masked_before_the_text_is_cut() {
+        let mut secrets = Options::default();
+        secrets.set("header", "Authorization: Bearer hunter2hunter2");
+        assert_eq!(
+            sanitize("bad\ntoken hunter2hunter2 éé", &secrets, 17),
+            "bad token *** é"
+        );
+    }
+}

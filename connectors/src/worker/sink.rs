@@ -1,0 +1,358 @@
+//! The worker of a sink. It delivers one batch at a time, and reads the next meanwhile, so its memory
+//! does not depend on its lag.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{ObjectId, Offset, Timestamp};
+use quorate_model::message_log::objects::{
+    Failure, ObjectOutcomes, ObjectTables, Pending, SinkBatch, message_size,
+};
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::host::Host;
+use super::retry::{MAX_REASON_BYTES, Retrier, State, sanitize, timed_out, within};
+use super::sink_log::{CHECKPOINT_INTERVAL, SinkLog, cursor_only};
+use crate::contract::{Delivery, OpenSink, Outcome, Sink, Unavailable};
+use crate::message::Message;
+use crate::settings::{BATCH_DELAY, InvalidSetting, Settings, TIMEOUT};
+
+/// How long a worker that is to stop waits for the requests in flight.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+
+pub(super) struct SinkWorker<'a> {
+    id: ObjectId,
+    host: &'a dyn Host,
+    log: &'a SinkLog,
+    open: OpenSink,
+    settings: &'a Settings,
+    retrier: &'a mut Retrier,
+    timeout: Duration,
+    batch_delay: Duration,
+    connection: Option<Box<dyn Sink + 'a>>,
+    /// Every earlier message is delivered, skipped, or committed as pending. `None` before the first
+    /// read.
+    cursor: Option<Offset>,
+    /// Was read from `cursor`.
+    prefetched: Option<SinkBatch>,
+}
+
+/// Where the messages of a batch are in the sink.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    AfterCursor,
+    Pending,
+}
+
+/// A batch in progress. Its two lists correspond.
+struct Batch<'b> {
+    origin: Origin,
+    stored: &'b [FetchedMessage<'b>],
+    deliveries: &'b [Delivery<'b>],
+}
+
+impl<'a> SinkWorker<'a> {
+    pub(super) fn new(
+        id: ObjectId,
+        host: &'a dyn Host,
+        log: &'a SinkLog,
+        open: OpenSink,
+        settings: &'a Settings,
+        retrier: &'a mut Retrier,
+    ) -> Result<Self, InvalidSetting> {
+        Ok(Self {
+            id,
+            host,
+            log,
+            open,
+            settings,
+            retrier,
+            timeout: settings.duration(TIMEOUT)?,
+            batch_delay: settings.duration(BATCH_DELAY)?,
+            connection: None,
+            cursor: None,
+            prefetched: None,
+        })
+    }
+
+    pub(super) async fn run(mut self) {
+        while !self.is_stopping() {
+            if let Err(error) = self.step().await {
+                self.retrier.on_failure(error).await;
+            }
+        }
+        if let Some(cursor) = self.cursor {
+            self.log.commit(vec![cursor_only(self.id, cursor)]).await;
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.settings.context.stop.is_cancelled()
+    }
+
+    async fn step(&mut self) -> Result<(), Unavailable> {
+        let log = self.log;
+        let id = self.id;
+        let next_read = Instant::now() + self.batch_delay;
+        let read = match self.prefetched.take() {
+            Some(read) => read,
+            None => log.read(id, self.cursor).await?,
+        };
+        if read.has_retries {
+            let retries = log.read_retries(id).await?;
+            if !retries.is_empty() {
+                return self.process(&retries, Origin::Pending).await;
+            }
+        }
+        if read.is_blocked {
+            let limit = ObjectTables::MAX_PENDING;
+            return Err(Unavailable::new(format!(
+                "the sink has {limit} dead letters; retry or purge them"
+            )));
+        }
+        if read.has_more {
+            let next = log.read(id, Some(read.batch.next));
+            let (processed, next) =
+                tokio::join!(self.process(&read.batch, Origin::AfterCursor), next);
+            processed?;
+            self.prefetched = next.ok();
+        } else if read.batch.is_empty() {
+            self.cursor = Some(read.batch.next);
+            self.confirm_health().await?;
+            self.idle_until(log.wait(id, read.end)).await;
+            self.idle_until(sleep_until(next_read)).await;
+        } else {
+            self.process(&read.batch, Origin::AfterCursor).await?;
+            self.idle_until(sleep_until(next_read)).await;
+        }
+        Ok(())
+    }
+
+    /// Without a message to send, a connection is the only evidence that the sink works.
+    async fn confirm_health(&mut self) -> Result<(), Unavailable> {
+        let is_running = self.retrier.status().state == State::Running;
+        if !is_running {
+            self.connection = self.take_connection().await?;
+            self.retrier.on_success();
+        }
+        Ok(())
+    }
+
+    /// Returns early if the worker is to stop.
+    async fn idle_until(&mut self, event: impl Future<Output = ()>) {
+        let keep_alive = async {
+            if let Some(connection) = &mut self.connection {
+                connection.idle().await;
+                self.connection = None;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = event => {}
+            () = keep_alive => {}
+            () = self.settings.context.stop.cancelled() => {}
+        }
+    }
+
+    /// Connects if necessary. `None` if the worker is to stop first.
+    async fn take_connection(&mut self) -> Result<Option<Box<dyn Sink + 'a>>, Unavailable> {
+        if self.connection.is_some() {
+            return Ok(self.connection.take());
+        }
+        let connecting = within(self.timeout, (self.open)(self.settings)?);
+        let stop = &self.settings.context.stop;
+        let connection = stop.run_until_cancelled(connecting).await.transpose()?;
+        self.retrier.on_connected();
+        Ok(connection)
+    }
+
+    /// Settles all messages, unless the worker is to stop first, and records the outcomes.
+    async fn process(
+        &mut self,
+        messages: &MessageBatch,
+        origin: Origin,
+    ) -> Result<(), Unavailable> {
+        let mut clock = ClockOffset::default();
+        self.host.view(&mut |view| clock = view.clock_offset());
+        let stored: Vec<FetchedMessage<'_>> = messages.messages().collect();
+        let decoded: Option<Vec<Message<'_>>> = stored
+            .iter()
+            .map(|message| Message::decode(message, clock))
+            .collect();
+        let decoded = decoded.ok_or_else(|| Unavailable::new("a stored message is malformed"))?;
+        let now = self.host.cluster_time();
+        let mut deliveries = Vec::with_capacity(decoded.len());
+        for message in &decoded {
+            deliveries.push(self.prepare(message, now, clock));
+            consume_budget().await;
+        }
+        let batch = Batch {
+            origin,
+            stored: &stored,
+            deliveries: &deliveries,
+        };
+        self.deliver(&batch).await;
+        let outcomes = self.outcomes(&batch);
+        let cursor = outcomes.cursor;
+        if outcomes.unacked.is_empty() && outcomes.acked.is_empty() {
+            self.log.advance(self.id, cursor);
+        } else {
+            // No later cursor may be committed before these rows are.
+            self.log.commit(vec![outcomes]).await;
+        }
+        self.cursor = Some(cursor);
+        Ok(())
+    }
+
+    /// Applies the rule, which may settle the delivery.
+    fn prepare<'b>(
+        &self,
+        message: &'b Message<'b>,
+        now: Timestamp,
+        clock: ClockOffset,
+    ) -> Delivery<'b>
+    where
+        'a: 'b,
+    {
+        let to_instant =
+            |time: Timestamp| Instant::now() + Duration::from_millis(time.millis_since(now));
+        let mut delivery = Delivery {
+            message,
+            fields: message.fields(self.host.node_name()),
+            selected: None,
+            expires: message.record.expires.map(to_instant),
+            outcome: OnceLock::new(),
+        };
+        if let Some(rule) = &self.settings.rule {
+            match message.evaluate(rule, &delivery.fields, clock.to_wall(now)) {
+                Ok(Some(output)) => delivery.selected = Some(output),
+                Ok(None) => delivery.settle(Outcome::Skipped),
+                Err(error) => delivery.settle(Outcome::Rejected(format!("rule: {error}"))),
+            }
+        }
+        delivery
+    }
+
+    async fn deliver(&mut self, batch: &Batch<'_>) {
+        let mut unsettled: Vec<&Delivery<'_>> = batch.deliveries.iter().collect();
+        self.record_progress(batch, &mut unsettled);
+        while !unsettled.is_empty() && !self.is_stopping() {
+            if let Err(error) = self.attempt(batch, &mut unsettled).await {
+                self.retrier.on_failure(error).await;
+            }
+        }
+    }
+
+    /// Sends the `unsettled` deliveries once. The timeout restarts whenever one is settled.
+    async fn attempt<'b>(
+        &mut self,
+        batch: &Batch<'b>,
+        unsettled: &mut Vec<&'b Delivery<'b>>,
+    ) -> Result<(), Unavailable> {
+        let Some(mut connection) = self.take_connection().await? else {
+            return Ok(());
+        };
+        let sent = unsettled.clone();
+        let mut sending = connection.send(&sent);
+        let mut deadline = Instant::now() + self.timeout;
+        let result = loop {
+            let finished = timeout(CHECKPOINT_INTERVAL, &mut sending).await;
+            let has_progressed = self.record_progress(batch, unsettled);
+            if has_progressed {
+                self.retrier.on_success();
+            }
+            if self.is_stopping() {
+                deadline = deadline.min(Instant::now() + STOP_GRACE);
+            } else if has_progressed {
+                deadline = Instant::now() + self.timeout;
+            }
+            match finished {
+                Ok(result) => break result,
+                Err(_) if Instant::now() < deadline => {}
+                Err(_) if self.is_stopping() => return Ok(()),
+                Err(_) => return Err(timed_out(self.timeout)),
+            }
+        };
+        drop(sending);
+        result?;
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Counts and removes the deliveries that have been settled, and returns whether there were any. A
+    /// slow target can take minutes for a batch, so the cursor follows its first messages.
+    fn record_progress(&self, batch: &Batch<'_>, unsettled: &mut Vec<&Delivery<'_>>) -> bool {
+        let count_before = unsettled.len();
+        let mut status = self.retrier.status();
+        for delivery in unsettled.iter() {
+            match delivery.outcome.get() {
+                Some(Outcome::Delivered) => status.delivered += 1,
+                Some(Outcome::Skipped) => status.skipped += 1,
+                Some(Outcome::Rejected(_)) => status.rejected += 1,
+                None => {}
+            }
+        }
+        unsettled.retain(|delivery| !delivery.is_settled());
+        let has_progressed = unsettled.len() < count_before;
+        if has_progressed && batch.origin == Origin::AfterCursor {
+            let done = batch
+                .deliveries
+                .iter()
+                .take_while(|delivery| is_done(delivery));
+            if let Some(last) = batch.stored[..done.count()].last() {
+                self.log.advance(self.id, last.offset.next());
+            }
+        }
+        has_progressed
+    }
+
+    /// The cursor passes the last settled message. Any unsettled one before that becomes pending, so
+    /// that an orderly stop repeats nothing.
+    fn outcomes(&self, batch: &Batch<'_>) -> ObjectOutcomes {
+        let mut outcomes = cursor_only(self.id, self.cursor.unwrap_or_default());
+        let Some(last_settled) = batch.deliveries.iter().rposition(Delivery::is_settled) else {
+            return outcomes;
+        };
+        if batch.origin == Origin::AfterCursor {
+            outcomes.cursor = batch.stored[last_settled].offset.next();
+        }
+        for (stored, delivery) in batch.stored[..=last_settled].iter().zip(batch.deliveries) {
+            if !is_done(delivery) {
+                outcomes
+                    .unacked
+                    .push((stored.offset, self.pending_row(stored, delivery)));
+            } else if batch.origin == Origin::Pending {
+                outcomes.acked.push(stored.offset);
+            }
+        }
+        outcomes
+    }
+
+    fn pending_row(&self, stored: &FetchedMessage<'_>, delivery: &Delivery<'_>) -> Pending {
+        let bytes = message_size(stored.topic, stored.body);
+        let mut row = Pending::new(
+            stored.time,
+            bytes,
+            delivery.message.publisher(),
+            Timestamp::default(),
+        );
+        if let Some(Outcome::Rejected(reason)) = delivery.outcome.get() {
+            let reason = sanitize(reason, &self.retrier.secrets, MAX_REASON_BYTES);
+            row.due = Timestamp::NEVER;
+            row.failed_attempts = 1;
+            row.last_failure = Some(Failure::Sink(reason.into()));
+        }
+        row
+    }
+}
+
+/// Whether the sink may forget the message.
+fn is_done(delivery: &Delivery<'_>) -> bool {
+    matches!(
+        delivery.outcome.get(),
+        Some(Outcome::Delivered | Outcome::Skipped)
+    )
+}

@@ -1,0 +1,367 @@
+//! Keeps this node's workers in line with the catalog and the members.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use quorate_model::ids::{Incarnation, NodeId, ObjectId};
+use quorate_model::object::{Catalog, Object, ObjectName, ObjectSpec, Options};
+use quorate_model::stable_hash::stable_hash;
+use quorate_model::state::view::ClusterView;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::host::Host;
+use super::retry::{MAX_ERROR_BYTES, Retrier, State, Status, sanitize, within};
+use super::sink::SinkWorker;
+use super::sink_log::SinkLog;
+use super::source::SourceWorker;
+use crate::contract::{Open, Unavailable};
+use crate::definition;
+use crate::settings::{Context, MAX_BACKOFF};
+use crate::sockets::Sockets;
+
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Lets the connector's previous node stop its worker first, which avoids duplicates.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(1_250);
+/// A younger connector has not run on another node.
+const NEW_CONNECTOR_AGE_MS: u64 = 2_000;
+/// A worker that is to stop is aborted after this time. That only repeats messages.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node that runs the connector of this name, by rendezvous hashing over the serving nodes.
+pub fn assigned_node(view: &ClusterView, name: &ObjectName) -> Option<NodeId> {
+    choose_node(&serving_nodes(view), name)
+}
+
+fn serving_nodes(view: &ClusterView) -> Vec<NodeId> {
+    let serving = view.members().filter(|member| member.is_serving());
+    serving.map(|member| member.id).collect()
+}
+
+fn choose_node(nodes: &[NodeId], name: &ObjectName) -> Option<NodeId> {
+    let weight = |node: &NodeId| stable_hash(node.get(), name.as_str().as_bytes());
+    nodes.iter().copied().max_by_key(weight)
+}
+
+/// The workers of one node.
+pub struct Workers {
+    shared: Arc<Shared>,
+    runtime: Handle,
+    shutdown: CancellationToken,
+    /// A worker that is to stop stays here until it has done so.
+    by_id: Mutex<BTreeMap<ObjectId, Worker>>,
+}
+
+struct Shared {
+    host: Arc<dyn Host>,
+    log: SinkLog,
+    sockets: Sockets,
+}
+
+/// A worker is restarted when any of this changes.
+#[derive(Clone, PartialEq, Eq)]
+struct Assignment {
+    object: Object,
+    cluster_id: String,
+    /// A new incarnation may follow a recovery, which can have rolled the connector back.
+    incarnation: Incarnation,
+}
+
+struct Worker {
+    assignment: Assignment,
+    status: Arc<Mutex<Status>>,
+    stop: CancellationToken,
+    /// Cancelled once the previous worker has stopped, so that `status` is this one's.
+    has_started: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl Workers {
+    /// The workers run on `runtime`, and open at most `max_sockets` connections together.
+    pub fn new(host: Arc<dyn Host>, runtime: Handle, max_sockets: usize) -> Self {
+        let shared = Shared {
+            log: SinkLog::new(Arc::clone(&host)),
+            host,
+            sockets: Sockets::new(max_sockets),
+        };
+        Self {
+            shared: Arc::new(shared),
+            runtime,
+            shutdown: CancellationToken::new(),
+            by_id: Mutex::default(),
+        }
+    }
+
+    /// Must be polled for the workers to run. Boxed, so that it is compiled with this crate.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, Infallible> {
+        Box::pin(async move {
+            let reviews = async {
+                loop {
+                    self.review();
+                    sleep(REVIEW_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                never = reviews => never,
+                never = self.shared.log.commit_cursors() => never,
+                never = self.shared.log.wake_waiters() => never,
+            }
+        })
+    }
+
+    /// Stops all workers for good, after they have committed their progress.
+    pub async fn stop(&self) {
+        self.shutdown.cancel();
+        let workers = std::mem::take(&mut *self.by_id.lock());
+        join_all(workers.into_values().map(|worker| worker.task)).await;
+    }
+
+    pub fn statuses(&self) -> Vec<(Object, Status)> {
+        let workers = self.by_id.lock();
+        let active = workers
+            .values()
+            .filter(|worker| !worker.stop.is_cancelled());
+        active
+            .map(|worker| {
+                (
+                    worker.assignment.object.clone(),
+                    worker.status.lock().clone(),
+                )
+            })
+            .collect()
+    }
+
+    /// Puts the view into effect at once, and waits briefly until the connector has connected, failed
+    /// or stopped.
+    pub async fn settle(&self, id: ObjectId) {
+        self.review();
+        let is_settled = || self.by_id.lock().get(&id).is_none_or(Worker::is_settled);
+        let settled = async {
+            while !is_settled() {
+                sleep(SETTLE_POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(SETTLE_TIMEOUT, settled).await;
+    }
+
+    /// Connects with a sealed spec, and sends no message.
+    pub async fn test_connection(
+        &self,
+        spec: &ObjectSpec,
+        secrets: &Options,
+    ) -> Result<(), String> {
+        let attempt = async {
+            let context = Context::for_connection_test(self.shared.sockets.clone());
+            let (open, settings) = definition::load(spec, secrets, context)?;
+            match open {
+                Open::Sink(open) => open(&settings)?.await.map(drop),
+                Open::Source(open) => open(&settings, String::new())?.await?.close(false).await,
+            }
+        };
+        let result = within(CONNECTION_TEST_TIMEOUT, attempt).await;
+        result.map_err(|error| sanitize(&error.reason, secrets, MAX_ERROR_BYTES))
+    }
+
+    fn review(&self) {
+        let mut workers = self.by_id.lock();
+        let assignments = self.assignments();
+        for (id, worker) in workers.iter() {
+            if assignments.get(id) != Some(&worker.assignment) {
+                worker.stop.cancel();
+            }
+        }
+        for (id, assignment) in assignments {
+            let worker = match workers.remove(&id) {
+                Some(worker) if !worker.stop.is_cancelled() => worker,
+                previous => self.start(assignment, previous),
+            };
+            workers.insert(id, worker);
+        }
+        // A worker that has panicked is thus started again.
+        workers.retain(|_, worker| !worker.task.is_finished());
+    }
+
+    /// A node without a lease may be cut off, and must not compete with its successor.
+    fn assignments(&self) -> BTreeMap<ObjectId, Assignment> {
+        let mut assignments = BTreeMap::new();
+        let mut placement = None;
+        if self.shared.host.has_lease() && !self.shutdown.is_cancelled() {
+            self.shared
+                .host
+                .view(&mut |view| placement = Placement::of(view));
+        }
+        let Some(placement) = placement else {
+            return assignments;
+        };
+        for object in placement.catalog.connectors() {
+            if choose_node(&placement.nodes, &object.name) == Some(placement.local_node) {
+                let assignment = Assignment {
+                    object: object.clone(),
+                    cluster_id: placement.cluster_id.clone(),
+                    incarnation: placement.incarnation,
+                };
+                assignments.insert(object.id, assignment);
+            }
+        }
+        assignments
+    }
+
+    fn start(&self, assignment: Assignment, previous: Option<Worker>) -> Worker {
+        let status = previous
+            .as_ref()
+            .map_or_else(Arc::default, |worker| Arc::clone(&worker.status));
+        let stop = self.shutdown.child_token();
+        let has_started = CancellationToken::new();
+        let task = Task {
+            shared: Arc::clone(&self.shared),
+            assignment: assignment.clone(),
+            status: Arc::clone(&status),
+            stop: stop.clone(),
+            has_started: has_started.clone(),
+        };
+        let task = self
+            .runtime
+            .spawn(task.run(previous.map(|worker| worker.task)));
+        Worker {
+            assignment,
+            status,
+            stop,
+            has_started,
+            task,
+        }
+    }
+}
+
+impl Worker {
+    fn is_settled(&self) -> bool {
+        if self.stop.is_cancelled() {
+            return self.task.is_finished();
+        }
+        self.has_started.is_cancelled() && self.status.lock().state != State::Starting
+    }
+}
+
+/// A copy of what the assignment depends on, so that the view is locked only briefly.
+struct Placement {
+    catalog: Catalog,
+    nodes: Vec<NodeId>,
+    local_node: NodeId,
+    incarnation: Incarnation,
+    cluster_id: String,
+}
+
+impl Placement {
+    /// `None` if there is nothing to assign, or this node is not a member.
+    fn of(view: &ClusterView) -> Option<Self> {
+        view.catalog().connectors().next()?;
+        let member = view.member(view.local_node()?)?;
+        Some(Self {
+            catalog: view.catalog().clone(),
+            nodes: serving_nodes(view),
+            local_node: member.id,
+            incarnation: member.incarnation,
+            cluster_id: view.cluster()?.id.to_string(),
+        })
+    }
+}
+
+struct Task {
+    shared: Arc<Shared>,
+    assignment: Assignment,
+    status: Arc<Mutex<Status>>,
+    stop: CancellationToken,
+    has_started: CancellationToken,
+}
+
+impl Task {
+    /// `previous` is the task of the connector's previous worker on this node.
+    async fn run(self, previous: Option<JoinHandle<()>>) {
+        let object = &self.assignment.object;
+        let age_ms = self.shared.host.cluster_time().millis_since(object.created);
+        if let Some(previous) = previous {
+            // A panic has been reported already.
+            let _ = previous.await;
+        } else if age_ms > NEW_CONNECTOR_AGE_MS {
+            self.stop.run_until_cancelled(sleep(TAKEOVER_DELAY)).await;
+        }
+        let is_paused = object
+            .spec
+            .connector()
+            .is_some_and(|connector| connector.is_paused);
+        self.status.lock().state = if is_paused {
+            State::Paused
+        } else {
+            State::Starting
+        };
+        self.has_started.cancel();
+        if is_paused {
+            return self.stop.cancelled().await;
+        }
+        let overdue = async {
+            self.stop.cancelled().await;
+            sleep(STOP_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = self.work_until_stopped() => {}
+            () = overdue => {}
+        }
+    }
+
+    async fn work_until_stopped(&self) {
+        let object = &self.assignment.object;
+        let label = format!("{} {}", object.spec.kind(), object.name);
+        let mut retrier = Retrier::new(label, Arc::clone(&self.status), self.stop.clone());
+        while !self.stop.is_cancelled() {
+            if let Err(error) = self.work(&mut retrier).await {
+                retrier.on_failure(error).await;
+            }
+        }
+    }
+
+    async fn work(&self, retrier: &mut Retrier) -> Result<(), Unavailable> {
+        let Object {
+            id,
+            name,
+            created,
+            spec,
+        } = &self.assignment.object;
+        let host = &*self.shared.host;
+        let secrets_version = spec
+            .connector()
+            .map_or(0, |connector| connector.secrets_version);
+        let state = host.load_state(*id, secrets_version).await?;
+        let context = Context {
+            name: name.to_string(),
+            fingerprint: stable_hash(created.get(), format!("{id}/{name}").as_bytes()),
+            cluster_id: self.assignment.cluster_id.clone(),
+            sockets: self.shared.sockets.clone(),
+            stop: self.stop.clone(),
+            is_test: false,
+        };
+        let (open, settings) = definition::load(spec, &state.secrets, context)?;
+        retrier.secrets = state.secrets;
+        retrier.max_backoff = settings.duration(MAX_BACKOFF)?;
+        match open {
+            Open::Sink(open) => {
+                let worker =
+                    SinkWorker::new(*id, host, &self.shared.log, open, &settings, retrier)?;
+                worker.run().await;
+            }
+            Open::Source(open) => {
+                let worker =
+                    SourceWorker::new(*id, host, state.position, open, &settings, retrier)?;
+                worker.run().await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Serves the workers of sinks on any replica of the object shard. A sink has one reader, which takes
+//! its messages in order, so a core keeps nothing for it between two requests.
+
+use std::collections::BTreeMap;
+
+use quorate_model::ids::{ObjectId, Offset, StreamOffset};
+use quorate_model::message_log::objects::{Amount, ObjectOutcomes, ObjectTables, SinkBatch};
+use quorate_model::message_log::{ShardCommand, Urgency};
+use quorate_model::object::ObjectKind;
+use quorate_model::protocol::feed::FeedRefusal;
+
+use super::read::{catch_up, check_count, load, query, wait_for_objects};
+use super::snapshot::ObjectSnapshot;
+use crate::message_log::Shard;
+use crate::message_log::index::IndexError;
+use crate::message_log::server::LogServer;
+use crate::state::core::Core;
+
+const MAX_BATCH: Amount = Amount {
+    messages: SinkBatch::MAX_MESSAGES as u64,
+    bytes: 1 << 20,
+};
+
+pub(super) async fn read(
+    core: &Core,
+    shard: &Shard,
+    sink: ObjectId,
+    from: Option<Offset>,
+) -> Result<SinkBatch, FeedRefusal> {
+    if from.is_none() {
+        // An outdated cursor would repeat messages.
+        catch_up(core, shard).await?;
+    }
+    let from = from.unwrap_or_default();
+    query(shard, move |shard, snapshot| {
+        read_batch(shard, snapshot, sink, from)
+    })
+    .await
+}
+
+fn read_batch(
+    shard: &Shard,
+    snapshot: &ObjectSnapshot,
+    sink: ObjectId,
+    from: Offset,
+) -> Result<SinkBatch, IndexError> {
+    let progress = snapshot.progress(sink);
+    let start = from.max(progress.cursor.offset);
+    let is_blocked = snapshot.tables.pending_count(sink) >= ObjectTables::MAX_PENDING;
+    let mut offsets = Vec::new();
+    if !is_blocked && progress.after_cursor().messages > 0 {
+        offsets = snapshot.offsets_from(sink, start, MAX_BATCH)?;
+    }
+    let (mut batch, returned) = load(shard, &offsets, None, MAX_BATCH)?;
+    batch.next = returned.last().map_or(start, |last| last.next());
+    let has_more = !batch.is_empty() && snapshot.has_message_from(sink, batch.next)?;
+    Ok(SinkBatch {
+        batch,
+        has_more,
+        has_retries: has_retries(&snapshot.tables, sink),
+        is_blocked,
+        end: progress.next_offset(),
+    })
+}
+
+fn has_retries(tables: &ObjectTables, sink: ObjectId) -> bool {
+    tables
+        .retriable_from(sink, Offset::default())
+        .next()
+        .is_some()
+}
+
+/// A retry is noticed only by the next request, because it does not change the sink's progress.
+pub(super) async fn wait(
+    core: &Core,
+    shard: &Shard,
+    sinks: &[(ObjectId, StreamOffset)],
+) -> Result<Vec<ObjectId>, FeedRefusal> {
+    check_count(sinks.len())?;
+    let tables = shard.objects();
+    let ids = sinks.iter().map(|(sink, _)| *sink);
+    let retrying: Vec<ObjectId> = ids.filter(|sink| has_retries(&tables, *sink)).collect();
+    if !retrying.is_empty() {
+        return Ok(retrying);
+    }
+    let ends: BTreeMap<ObjectId, StreamOffset> = sinks.iter().copied().collect();
+    Ok(wait_for_objects(core, shard, &ends).await)
+}
+
+pub(super) async fn commit(
+    log: &LogServer,
+    shard: &Shard,
+    outcomes: &[ObjectOutcomes],
+) -> Result<(), FeedRefusal> {
+    let core = log.peers.core();
+    let catalog = core.read_local(|state| state.view().catalog().clone());
+    let mut outcomes = outcomes.to_vec();
+    outcomes.retain(|sink| !catalog.is_deleted(sink.id));
+    let mut rows = 0;
+    for sink in &outcomes {
+        let kind = catalog.get(sink.id).map(|object| object.spec.kind());
+        if kind != Some(ObjectKind::Sink) {
+            return Err(FeedRefusal::unavailable("this core knows no such sink"));
+        }
+        rows += 1 + sink.unacked.len() + sink.acked.len();
+    }
+    if rows > ObjectTables::ROWS_PER_COMMAND {
+        return Err(FeedRefusal::malformed("too many outcomes in a request"));
+    }
+    if outcomes.is_empty() {
+        return Ok(());
+    }
+    // The worker may have read from a replica that is ahead of this one.
+    catch_up(core, shard).await?;
+    let checkpoints = query(shard, move |_, snapshot| snapshot.checkpoints(&outcomes)).await?;
+    let commands = checkpoints
+        .into_iter()
+        .map(|(id, command)| ShardCommand::Object(id, Box::new(command)))
+        .collect();
+    let written = log.write(shard.number, commands, Urgency::Immediate).await;
+    written.map(drop).map_err(FeedRefusal::unavailable)
+}

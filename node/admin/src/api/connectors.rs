@@ -1,0 +1,158 @@
+//! What sinks and sources add to the types in `objects`: `/api/v1/sinks`, `/api/v1/sources`,
+//! `/api/v1/connector-kinds` and `/api/v1/rule-test`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{ObjectType, PayloadEncoding, Secret};
+
+/// The value of an option, which may be a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected a string, a whole number, a boolean or a list of strings"
+)]
+pub enum OptionValue {
+    Text(Secret),
+    Number(u64),
+    Switch(bool),
+    List(Vec<Secret>),
+}
+
+impl OptionValue {
+    /// The stored form, in which a list has one item per line.
+    pub fn expose(&self) -> String {
+        match self {
+            Self::Text(text) => text.expose().to_owned(),
+            Self::Number(number) => number.to_string(),
+            Self::Switch(is_on) => is_on.to_string(),
+            Self::List(items) => items
+                .iter()
+                .map(Secret::expose)
+                .collect::<Vec<_>>()
+                .join("\n"),
+        }
+    }
+}
+
+/// Options for creating or updating a sink or source.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct TestOptions {
+    /// Do not test the connection first
+    pub no_test: bool,
+}
+
+/// The settings and state of a sink or source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConnectorInfo {
+    /// The server's URL, without credentials or query.
+    pub url: String,
+    /// A sink's rule; null if it has none.
+    pub sql: Option<String>,
+    /// The options that have been set. The value of a secret one is `***`.
+    pub options: BTreeMap<String, String>,
+    /// Age of an undelivered message that raises an alarm, or `off`.
+    pub alarm_age: String,
+    /// Whether an operator has paused it.
+    pub paused: bool,
+    /// The node that runs it; null if no node serves clients.
+    pub node: Option<String>,
+    /// What that node reports; null if it did not respond, or has yet to start the worker.
+    pub worker: Option<WorkerInfo>,
+}
+
+/// How a sink or source is doing. The counts restart when it moves to another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WorkerInfo {
+    /// Its state.
+    pub state: WorkerState,
+    /// The latest error, even if it has recovered since; null if there was none.
+    pub last_error: Option<String>,
+    /// The time of that error, in RFC 3339 format.
+    pub last_error_at: Option<String>,
+    /// Messages that a sink's target has accepted, or that a source has published.
+    pub delivered: u64,
+    /// Messages that the rule or the loop guard has excluded.
+    pub skipped: u64,
+    /// Messages that a sink has made dead letters, or that a source has discarded.
+    pub rejected: u64,
+    /// Failed attempts, which were retried.
+    pub failures: u64,
+}
+
+/// `starting`, `running`, `failing` (and retrying) or `paused`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerState {
+    Starting,
+    Running,
+    Failing,
+    Paused,
+}
+
+/// A system that a sink or source can connect to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConnectorKind {
+    /// Such as `PostgreSQL`.
+    pub name: String,
+    /// `sink` or `source`.
+    pub direction: ObjectType,
+    /// The URL schemes that select it.
+    pub schemes: Vec<String>,
+    /// The form of its URL.
+    pub example_url: String,
+    /// Its options, the more commonly used first.
+    pub options: Vec<OptionInfo>,
+}
+
+/// An option of a kind of sink or source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OptionInfo {
+    /// Its key in `options`.
+    pub name: String,
+    /// What it does.
+    pub help: String,
+    /// Its default; null if it has none.
+    pub default: Option<String>,
+    /// Whether its value is never shown.
+    pub secret: bool,
+    /// `text`, `switch` (`true` or `false`), `list` (one item per line) or `file` (its contents).
+    pub input: String,
+}
+
+/// A rule, and a message to try it on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuleTest {
+    /// The rule.
+    pub sql: String,
+    /// Topic name, or the name of an event such as `$events/client/connected`.
+    pub topic: String,
+    /// The payload, written as `payload_encoding` says.
+    #[serde(default)]
+    pub payload: String,
+    /// Default: `plain`.
+    #[serde(default)]
+    pub payload_encoding: PayloadEncoding,
+    /// QoS (default 1).
+    pub qos: Option<u8>,
+    /// Client ID of the publisher (default `test-client`).
+    pub client: Option<String>,
+    /// User name of the publisher.
+    pub user: Option<String>,
+}
+
+/// What a rule does with a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleTestResult {
+    /// `output`, `other_topic` (FROM does not match), `filtered` (WHERE is false) or `dead_letter`.
+    pub outcome: String,
+    /// The output as the text of a JSON object; null if there is none.
+    pub output: Option<String>,
+    /// Why there is no output; null if there is one.
+    pub reason: Option<String>,
+}

@@ -1,0 +1,87 @@
+//! The metrics and alarms of the sinks and sources that this node runs. A sink's lag and dead letters
+//! are in `objects`.
+
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use quorate_admin::api::{Alarm, Severity};
+use quorate_connectors::{State, Status};
+use quorate_model::object::Object;
+
+use super::alarm::alarm;
+use super::scrape::Scrape;
+use crate::admin::local_node::LocalNode;
+
+/// A shorter failure, such as a restart of the server, raises no alarm.
+const ALARM_DELAY: Duration = Duration::from_secs(15);
+const MAX_ALARMS: usize = 10;
+
+/// A metric's name, help text and value.
+type Counter = (&'static str, &'static str, fn(&Status) -> u64);
+
+const COUNTERS: [Counter; 4] = [
+    (
+        "quorate_connector_delivered_total",
+        "Total messages that a sink's target has accepted, or that a source has published.",
+        |status| status.delivered,
+    ),
+    (
+        "quorate_connector_skipped_total",
+        "Total messages that the rule or loop guard of a sink or source has excluded.",
+        |status| status.skipped,
+    ),
+    (
+        "quorate_connector_rejected_total",
+        "Total messages that a sink has made dead letters, or that a source has discarded.",
+        |status| status.rejected,
+    ),
+    (
+        "quorate_connector_failures_total",
+        "Total failed attempts of a sink or source, which were retried.",
+        |status| status.failures,
+    ),
+];
+
+/// The error itself is left out, because alarms can be read without a quorum's confirmation of the key.
+pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    for (Object { name, spec, .. }, status) in node.worker_statuses() {
+        let is_failing =
+            matches!(status.state, State::Failing(since) if since.elapsed() >= ALARM_DELAY);
+        if is_failing && alarms.len() < MAX_ALARMS {
+            let kind = spec.kind();
+            alarms.push(alarm(
+                "connector_failing",
+                Severity::Warning,
+                format!("The {kind} \"{name}\" keeps failing, so its messages wait"),
+                format!("`quorate {kind} show {name}` shows the last error."),
+            ));
+        }
+    }
+    alarms
+}
+
+pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    let mut rows = Vec::new();
+    for (object, status) in node.worker_statuses() {
+        let labels = [
+            ("kind", object.spec.kind().to_string()),
+            ("name", object.name.to_string()),
+        ];
+        rows.push((labels, status));
+    }
+    let is_failing = |status: &Status| i64::from(matches!(status.state, State::Failing(_)));
+    scrape.family(
+        "quorate_connector_failing",
+        "Whether the latest attempt of a sink or source has failed (1) or not (0).",
+        rows.iter()
+            .map(|(labels, status)| (labels.as_slice(), ConstGauge::new(is_failing(status)))),
+    );
+    for (name, help, value) in COUNTERS {
+        let series = rows
+            .iter()
+            .map(|(labels, status)| (labels.as_slice(), ConstCounter::new(value(status))));
+        scrape.family(name, help, series);
+    }
+}

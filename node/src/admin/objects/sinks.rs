@@ -1,0 +1,238 @@
+//! Sinks and their dead letters: `/api/v1/sinks`.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage, TestOptions,
+};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
+use quorate_model::message_log::objects::Selection;
+use quorate_model::object::ObjectKind::Sink;
+use utoipa_axum::routes;
+
+use super::catalog::{self, DeleteOptions};
+use super::messages;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::search::Search;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_sinks, create_sink))
+        .routes(routes!(show_sink, update_sink, delete_sink))
+        .routes(routes!(pause_sink))
+        .routes(routes!(resume_sink))
+        .routes(routes!(list_sink_messages))
+        .routes(routes!(list_sink_dead_letters, purge_sink_dead_letters))
+        .routes(routes!(purge_sink_dead_letter))
+        .routes(routes!(retry_sink_dead_letters))
+        .routes(routes!(retry_sink_dead_letter))
+}
+
+/// List sinks, sorted by name.
+#[utoipa::path(
+    get, path = "/api/v1/sinks", tag = "sinks and sources",
+    params(Search, PageRequest),
+    responses((status = OK, body = ObjectPage), Problem)
+)]
+async fn list_sinks(
+    State(node): HandlerState,
+    Search { search }: Search,
+    page: PageRequest,
+) -> Result<Json<ObjectPage>, Problem> {
+    catalog::list(&node, Sink, &search, &page).await.map(Json)
+}
+
+/// Create a sink. It captures every matching message that is published after the response.
+#[utoipa::path(
+    post, path = "/api/v1/sinks", tag = "sinks and sources",
+    params(TestOptions),
+    request_body = ObjectSettings,
+    responses((status = CREATED, body = ObjectInfo), Problem)
+)]
+async fn create_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(test): QueryParams<TestOptions>,
+    JsonBody(settings): JsonBody<ObjectSettings>,
+) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
+    let info = catalog::create(&node, &caller, Sink, &settings, test).await?;
+    Ok((StatusCode::CREATED, Json(info)))
+}
+
+/// Get a sink's settings and state.
+#[utoipa::path(
+    get, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn show_sink(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    catalog::show(&node, Sink, &name).await.map(Json)
+}
+
+/// Change some of a sink's settings. They also apply to the messages that it holds.
+#[utoipa::path(
+    patch, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), TestOptions),
+    request_body = ObjectSettings,
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn update_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(test): QueryParams<TestOptions>,
+    JsonBody(settings): JsonBody<ObjectSettings>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    let info = catalog::update(&node, &caller, Sink, &name, &settings, test).await?;
+    Ok(Json(info))
+}
+
+/// Delete a sink. One that holds messages needs `force`.
+#[utoipa::path(
+    delete, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), DeleteOptions),
+    responses((status = NO_CONTENT, description = "Sink deleted"), Problem)
+)]
+async fn delete_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(options): QueryParams<DeleteOptions>,
+) -> Result<StatusCode, Problem> {
+    catalog::delete(&node, &caller, Sink, &name, options).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Pause a sink. Its messages wait until it is resumed.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/pause", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn pause_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    let info = catalog::set_paused(&node, &caller, Sink, &name, true).await?;
+    Ok(Json(info))
+}
+
+/// Resume a paused sink.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/resume", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn resume_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    let info = catalog::set_paused(&node, &caller, Sink, &name, false).await?;
+    Ok(Json(info))
+}
+
+/// List a sink's undelivered messages.
+#[utoipa::path(
+    get, path = "/api/v1/sinks/{name}/messages", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), PageRequest),
+    responses((status = OK, body = StoredMessagePage), Problem)
+)]
+async fn list_sink_messages(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    page: PageRequest,
+) -> Result<Json<StoredMessagePage>, Problem> {
+    let sink = catalog::find(&catalog::local(&node)?, Sink, &name)?;
+    let page = messages::list(&node, sink.id, Selection::Waiting, &page).await?;
+    Ok(Json(page))
+}
+
+/// List the messages that a sink's rule or target has rejected.
+#[utoipa::path(
+    get, path = "/api/v1/sinks/{name}/dead-letters", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), PageRequest),
+    responses((status = OK, body = StoredMessagePage), Problem)
+)]
+async fn list_sink_dead_letters(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    page: PageRequest,
+) -> Result<Json<StoredMessagePage>, Problem> {
+    let sink = catalog::find(&catalog::local(&node)?, Sink, &name)?;
+    let page = messages::list(&node, sink.id, Selection::DeadLetters, &page).await?;
+    Ok(Json(page))
+}
+
+/// Deliver all of a sink's dead letters again, with its present settings.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_sink_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count = catalog::resolve(&node, &caller, Sink, &name, RetryDeadLetters, None).await?;
+    Ok(Json(count))
+}
+
+/// Deliver one dead letter again, with the sink's present settings.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/dead-letters/{id}/retry", tag = "sinks and sources",
+    params(
+        ("name" = String, Path, description = "Sink name"),
+        ("id" = String, Path, description = "Message ID"),
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_sink_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count = catalog::resolve(&node, &caller, Sink, &name, RetryDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
+}
+
+/// Delete all of a sink's dead letters.
+#[utoipa::path(
+    delete, path = "/api/v1/sinks/{name}/dead-letters", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_sink_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count = catalog::resolve(&node, &caller, Sink, &name, PurgeDeadLetters, None).await?;
+    Ok(Json(count))
+}
+
+/// Delete one dead letter.
+#[utoipa::path(
+    delete, path = "/api/v1/sinks/{name}/dead-letters/{id}", tag = "sinks and sources",
+    params(
+        ("name" = String, Path, description = "Sink name"),
+        ("id" = String, Path, description = "Message ID"),
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_sink_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count = catalog::resolve(&node, &caller, Sink, &name, PurgeDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
+}

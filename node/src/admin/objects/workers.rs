@@ -1,0 +1,259 @@
+//! Connects the workers of sinks and sources to this node, and asks other nodes about theirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
+use quorate_connectors::{Host, State, Status, Unavailable, Workers, assigned_node};
+use quorate_model::ids::{NodeId, ObjectId, Timestamp};
+use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
+use quorate_model::object::{ConnectorState, Object, ObjectName, ObjectSpec, Options};
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
+use quorate_mqtt::packet::Publication;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_transport::KnownPeer;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::settings;
+use crate::admin::access::try_again;
+use crate::admin::local_node::LocalNode;
+use crate::admin::members::Query;
+use crate::process::{connector_socket_limit, open_file_limit};
+
+/// Exceeds the time that a worker's node takes for a connection test, or waits for the worker.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
+
+struct NodeHost(Arc<LocalNode>);
+
+/// Runs the sinks and sources that are assigned to this node on `runtime`.
+pub(crate) fn start(node: &Arc<LocalNode>, runtime: &Handle) {
+    let host = Arc::new(NodeHost(Arc::clone(node)));
+    let max_sockets = connector_socket_limit(open_file_limit());
+    let workers = node
+        .workers
+        .get_or_init(|| Arc::new(Workers::new(host, runtime.clone(), max_sockets)));
+    // Detached: it ends with the runtime.
+    runtime.spawn(Arc::clone(workers).run());
+}
+
+impl Host for NodeHost {
+    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
+        self.0.cluster.view(read);
+    }
+
+    fn node_name(&self) -> &str {
+        self.0.config.node.name.as_str()
+    }
+
+    fn has_lease(&self) -> bool {
+        self.0
+            .cluster
+            .lease_deadline()
+            .is_some_and(|deadline| deadline > Instant::now())
+    }
+
+    fn cluster_time(&self) -> Timestamp {
+        self.0.cluster.clock().now()
+    }
+
+    fn request_objects(
+        &self,
+        request: ObjectRequest,
+    ) -> BoxFuture<'_, Result<ObjectResponse, Unavailable>> {
+        Box::pin(async move { Ok(self.0.cluster.request_objects(request).await?) })
+    }
+
+    fn load_state(
+        &self,
+        id: ObjectId,
+        secrets_version: u32,
+    ) -> BoxFuture<'_, Result<ConnectorState, Unavailable>> {
+        Box::pin(async move {
+            let query = Query::ConnectorState {
+                id: id.get(),
+                secrets_version,
+            };
+            let response = self.0.members.ask_any_core(&query).await;
+            let (secrets, position) = response
+                .map_err(|problem| Unavailable::new(format!("cannot load its state: {problem}")))?;
+            Ok(ConnectorState { secrets, position })
+        })
+    }
+
+    fn save_position(
+        &self,
+        source: ObjectId,
+        position: String,
+    ) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            let command = Command::SaveSourcePosition { source, position };
+            for reply in self.0.cluster.propose(vec![command]).await?.replies {
+                reply.into_result()?;
+            }
+            Ok(())
+        })
+    }
+
+    fn publish<'a>(
+        &'a self,
+        principal: &'a str,
+        messages: &'a [Publication<'a>],
+    ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
+        Box::pin(async move {
+            let broker = self
+                .0
+                .broker
+                .admin()
+                .ok_or((0, ReasonCode::ServerUnavailable))?;
+            broker.publish_as(principal, messages).await
+        })
+    }
+}
+
+/// Serves `Query::ConnectorState`. Of the other nodes, only the connector's own gets its secrets.
+pub(in crate::admin) async fn stored_state(
+    node: &LocalNode,
+    from: Option<KnownPeer>,
+    id: ObjectId,
+    secrets_version: u32,
+) -> Result<(Options, String), Problem> {
+    let read = node.read(|state| {
+        let view = state.view();
+        let object = view.catalog().get(id)?;
+        let is_current = object.spec.connector()?.secrets_version == secrets_version;
+        let is_assigned = from.is_none_or(|peer| {
+            view.is_active(peer.origin()) && assigned_node(view, &object.name) == Some(peer.node)
+        });
+        let stored = state
+            .connector_state(id)
+            .filter(|_| is_current && is_assigned)?;
+        Some((stored.secrets.clone(), stored.position.clone()))
+    });
+    read.await?
+        .ok_or_else(|| try_again("it has been changed, or has moved to another node"))
+}
+
+/// `None` if no node serves clients.
+pub(super) fn node_of(node: &LocalNode, name: &ObjectName) -> Option<NodeId> {
+    node.view(|view| assigned_node(view, name)).ok()?
+}
+
+/// Leaves out the connectors whose nodes do not respond.
+pub(super) async fn statuses(node: &LocalNode, objects: &[&Object]) -> BTreeMap<u64, WorkerInfo> {
+    let connectors = objects
+        .iter()
+        .filter(|object| object.spec.connector().is_some());
+    let nodes: BTreeSet<NodeId> = connectors
+        .filter_map(|object| node_of(node, &object.name))
+        .collect();
+    let members = node.members.select(|member| nodes.contains(&member.id));
+    let responses = node
+        .members
+        .ask_all::<Vec<(u64, WorkerInfo)>>(members, |_| Query::Workers)
+        .await;
+    responses
+        .received
+        .into_iter()
+        .flat_map(|(_, workers)| workers)
+        .collect()
+}
+
+/// Serves `Query::Workers`.
+pub(in crate::admin) fn local_statuses(node: &LocalNode) -> Vec<(u64, WorkerInfo)> {
+    let statuses = node.worker_statuses().into_iter();
+    statuses
+        .map(|(object, status)| (object.id.get(), worker_info(node, status)))
+        .collect()
+}
+
+fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
+    let (failed_at, last_error) = status.last_error.unzip();
+    let now = node.cluster.clock().now();
+    let failed_at = failed_at.map(|at| now.minus_millis(at.elapsed().as_millis() as u64));
+    WorkerInfo {
+        state: match status.state {
+            State::Starting => WorkerState::Starting,
+            State::Running => WorkerState::Running,
+            State::Failing(_) => WorkerState::Failing,
+            State::Paused => WorkerState::Paused,
+        },
+        last_error,
+        last_error_at: failed_at.map(|time| node.cluster.clock_offset().format(time)),
+        delivered: status.delivered,
+        skipped: status.skipped,
+        rejected: status.rejected,
+        failures: status.failures,
+    }
+}
+
+/// Waits briefly until a visible change of a connector is in effect. A new source has then subscribed,
+/// and a paused sink sends nothing more.
+pub(super) async fn settle(node: &LocalNode, object: &Object) {
+    if object.spec.connector().is_some()
+        && let Some(assigned) = node_of(node, &object.name)
+    {
+        let query = Query::SettleWorker {
+            id: object.id.get(),
+        };
+        // The status shows whether the worker's node has responded.
+        let _ = node
+            .members
+            .ask_once::<()>(assigned, &query, QUERY_TIMEOUT)
+            .await;
+    }
+}
+
+/// Serves `Query::SettleWorker`.
+pub(in crate::admin) async fn settle_locally(
+    node: &LocalNode,
+    id: ObjectId,
+) -> Result<(), Problem> {
+    local_workers(node)?.settle(id).await;
+    Ok(())
+}
+
+/// Connects from the node that will run the connector, whose network may differ from this one's.
+pub(super) async fn test_connection(
+    node: &LocalNode,
+    name: &ObjectName,
+    spec: &ObjectSpec,
+    secrets: &Options,
+) -> Result<(), Problem> {
+    let Some(settings) = settings::connection_settings(spec, secrets) else {
+        return Ok(());
+    };
+    let query = Query::TestConnection(settings::kind_info(spec.kind()), Box::new(settings));
+    let result = match node_of(node, name) {
+        Some(assigned) => node.members.ask_once(assigned, &query, QUERY_TIMEOUT).await,
+        None => Err(Problem::new(Code::Unavailable, "no node serves clients")),
+    };
+    result.map_err(|problem| {
+        Problem::new(
+            problem.code,
+            format!("the connection test failed: {}", problem.error),
+        )
+        .with_hint("correct the settings, or pass --no-test (`no_test=true` in the API)")
+    })
+}
+
+/// Serves `Query::TestConnection`.
+pub(in crate::admin) async fn test_locally(
+    node: &LocalNode,
+    kind: ObjectType,
+    given: &ObjectSettings,
+) -> Result<(), Problem> {
+    let mut spec = settings::merge(settings::defaults(settings::parse_kind(kind)), given)?;
+    let secrets = settings::seal(&mut spec, &Options::default())?;
+    let result = local_workers(node)?.test_connection(&spec, &secrets).await;
+    result.map_err(|reason| Problem::new(Code::Configuration, reason))
+}
+
+fn local_workers(node: &LocalNode) -> Result<&Arc<Workers>, Problem> {
+    node.workers
+        .get()
+        .ok_or_else(|| try_again("the node runs no sinks or sources yet"))
+}

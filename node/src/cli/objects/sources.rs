@@ -1,0 +1,96 @@
+//! `quorate source`: manages sources.
+
+use clap::{Args, Subcommand};
+use quorate_admin::AdminClient;
+use quorate_admin::api::{ObjectSettings, ObjectType, Secret, TestOptions};
+
+use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs};
+use super::connector_flags::SourceFlags;
+use crate::cli::prompt::confirm;
+use crate::terminal::{Failure, Output};
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum SourceCommand {
+    /// Create a source, which publishes the messages of an MQTT broker or a Kafka topic
+    #[command(override_usage = "quorate source create <NAME> --from <URL> [OPTIONS]")]
+    Create(SourceArgs),
+    /// List sources
+    List(ListArgs),
+    /// Show a source's settings and last error
+    Show(NameArgs),
+    /// Change the given settings of a source
+    Update(SourceArgs),
+    /// Delete a source and its position
+    Delete(DeleteArgs),
+    /// Disconnect, and leave the messages on the server
+    Pause(NameArgs),
+    /// Continue where the source has stopped
+    Resume(NameArgs),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SourceArgs {
+    #[command(flatten)]
+    target: NameArgs,
+    /// Server: mqtt(s)://HOST or kafka(s)://HOST/TOPIC
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Topic filters to subscribe to on the MQTT broker; an update replaces all of them
+    #[arg(short, long, value_name = "FILTER", num_args = 1..)]
+    topic: Option<Vec<String>>,
+    /// Do not test the connection first
+    #[arg(long)]
+    no_test: bool,
+    #[command(flatten)]
+    options: SourceFlags,
+}
+
+impl SourceArgs {
+    fn into_parts(self) -> Result<(NameArgs, ObjectSettings, TestOptions), Failure> {
+        let settings = ObjectSettings {
+            url: self.from.map(Secret::new),
+            topics: self.topic,
+            options: self.options.into_options()?,
+            ..ObjectSettings::default()
+        };
+        Ok((
+            self.target,
+            settings,
+            TestOptions {
+                no_test: self.no_test,
+            },
+        ))
+    }
+}
+
+pub(in crate::cli) async fn run(
+    client: AdminClient,
+    command: SourceCommand,
+    output: &Output,
+) -> Result<(), Failure> {
+    let sources = Catalog {
+        client: &client,
+        kind: ObjectType::Source,
+        output,
+    };
+    match command {
+        SourceCommand::Create(args) => {
+            let (target, settings, test) = args.into_parts()?;
+            sources.create(target, settings, test).await
+        }
+        SourceCommand::Update(args) => {
+            let (target, settings, test) = args.into_parts()?;
+            sources.update(target, settings, test).await
+        }
+        SourceCommand::List(args) => sources.list(args).await,
+        SourceCommand::Show(args) => sources.show(args).await,
+        SourceCommand::Delete(args) => {
+            let name = &args.target.name;
+            client.show_object(ObjectType::Source, name).await?;
+            confirm(&format!("Delete source {name} and its position?"), args.yes)?;
+            sources.delete(args).await
+        }
+        SourceCommand::Pause(args) => sources.set_paused(args, true).await,
+        SourceCommand::Resume(args) => sources.set_paused(args, false).await,
+    }
+}
