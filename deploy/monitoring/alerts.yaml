@@ -250,21 +250,36 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is full.
-          description: Publishes that match it are refused. Add consumers, or raise `--max-bytes`.
+          description: >-
+            Publishes that match it are refused. Add a queue's consumers, restore a sink's target,
+            or raise `--max-bytes`.
 
       - alert: QuorateObjectDropping
         expr: max by (job, namespace, kind, name) (quorate_object_dropping) > 0
         labels: { severity: warning }
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} loses messages.
-          description: Add consumers, or raise its limits with `quorate {{ $labels.kind }} update`.
+          description: >-
+            Add a queue's consumers, restore a sink's target, or raise the limits with
+            `quorate {{ $labels.kind }} update`.
 
-      - alert: QuorateQueueLagging
+      - alert: QuorateObjectLagging
         expr: max by (job, namespace, kind, name) (quorate_object_lagging) > 0
         labels: { severity: warning }
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} lags.
-          description: An unacknowledged message has reached `--alarm-age`. Start or add consumers.
+          description: >-
+            A message has waited for `--alarm-age`. Check a queue's consumers or a sink's last error
+            with `quorate {{ $labels.kind }} show {{ $labels.name }}`.
+
+      # The aggregation keeps the alert pending when the connector moves to another node.
+      - alert: QuorateConnectorFailing
+        expr: max by (job, namespace, kind, name) (quorate_connector_failing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} keeps failing.
+          description: Run `quorate {{ $labels.kind }} show {{ $labels.name }}` for the last error.
 
       # A replay of old messages also lags, but catches up.
       - alert: QuorateStreamReaderLagging
@@ -277,25 +292,26 @@ groups:
           summary: A reader of the stream {{ $labels.name }} on {{ $labels.instance }} falls behind.
           description: It loses messages once its lag reaches `--max-age`. Restart it or speed it up.
 
-      - alert: QuorateQueueDeadLetters
+      - alert: QuorateObjectDeadLetters
         expr: max by (job, namespace, kind, name) (quorate_object_dead_letters) > 0
         labels: { severity: warning }
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} has dead letters.
-          description: Run `quorate queue dead-letters {{ $labels.name }}`, and retry or purge them.
+          description: >-
+            Run `quorate {{ $labels.kind }} dead-letters {{ $labels.name }}`; retry or purge them.
 
       - alert: QuorateNoDiskForObjects
         expr: max by (job, namespace) (quorate_object_shard_full) > 0
         labels: { severity: critical }
         annotations:
-          summary: The streams and queues of {{ $labels.job }} refuse messages for lack of disk.
+          summary: Streams, queues and sinks of {{ $labels.job }} refuse messages for lack of disk.
           description: Add disk space on the cores, or lower the limits of the largest ones.
 
       - alert: QuorateMessagesNotCaptured
         expr: sum by (job, namespace) (increase(quorate_messages_not_captured_total[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Streams or queues of {{ $labels.job }} miss messages that cannot be refused.
+          summary: Streams, queues or sinks of {{ $labels.job }} miss messages they cannot refuse.
           description: One is full, or the cluster cannot commit. Run `quorate cluster alarms`.
 
       - alert: QuorateStreamReadersTooSlow

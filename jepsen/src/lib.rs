@@ -10,14 +10,14 @@
 //!         report <─ verdict <─ checkers (`quorate-checkers`) <─ history
 //! ```
 //!
-//! Testing is black-box: the harness observes nodes only through MQTT, the admin API and their
-//! logs.
+//! Testing is black-box: the harness observes nodes only through MQTT, webhooks, the admin API and
+//! their logs.
 //!
 //! - `cli`, `console`, `summary`: command line and terminal output.
 //! - `plan`, `workload`, `nemesis`: generate the client scripts and the faults.
 //! - `binary`, `tier`, `cluster`: the executable under test and the environment it runs in.
-//! - `run`, `client`, `operator`, `objects`, `monitor`, `recorder`: execute a plan and record its
-//!   history.
+//! - `run`, `client`, `operator`, `objects`, `webhook`, `monitor`, `recorder`: execute a plan and
+//!   record its history.
 //! - `verdict`, `report`, `results`: analyse a history and store the outcome.
 //! - `mutants`: self-test that checks that deliberately injected bugs are detected.
 
@@ -39,4 +39,5 @@ mod run;
 mod summary;
 mod tier;
 mod verdict;
+mod webhook;
 mod workload;

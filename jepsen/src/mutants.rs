@@ -121,6 +121,13 @@ const CASES: &[Case] = &[
         "15",
     ),
     case("queue order", "IgnorePredecessor", "queue", "none", "20"),
+    case(
+        "sink delivery",
+        "SinkAckBeforeDelivery",
+        "sink",
+        "none",
+        "10",
+    ),
     case("will delivery", "WillTwice", "will", "none", "15"),
     case("will delivery", "WillNever", "will", "none", "15"),
     case(

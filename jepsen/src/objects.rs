@@ -1,13 +1,18 @@
-//! Creates the streams and queues of a run through the admin API, and lists what the queues hold at
-//! its end.
+//! Creates the streams, queues and sinks of a run through the admin API, and lists what the queues
+//! and sinks hold at its end.
 
-use quorate_admin::api::{TestOptions, ObjectSettings, ObjectType, SizeSetting};
+use std::collections::BTreeMap;
+
+use quorate_admin::api::{
+    ObjectSettings, ObjectType, OptionValue, Secret, SizeSetting, TestOptions,
+};
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_checkers::objects::{
     ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, QueueDump,
 };
 
 use crate::client::payload;
+use crate::webhook::{SINK_TIMEOUT_MS, Webhook};
 
 /// Every page reports the total.
 const SMALLEST_PAGE: PageRequest = PageRequest {
@@ -15,44 +20,68 @@ const SMALLEST_PAGE: PageRequest = PageRequest {
     limit: 1,
 };
 
-pub(crate) async fn create(client: &AdminClient, object: &Object) -> Result<(), ClientError> {
+pub(crate) async fn create(
+    client: &AdminClient,
+    object: &Object,
+    webhook: &Webhook,
+) -> Result<(), ClientError> {
     let mut settings = ObjectSettings {
         name: Some(object.name.clone()),
         topics: Some(vec![object.filter.clone()]),
         ..ObjectSettings::default()
     };
-    let kind = match object.kind {
+    match object.kind {
         Kind::Stream { max_bytes } => {
             settings.max_bytes = max_bytes.map(SizeSetting::Bytes);
-            ObjectType::Stream
         }
         Kind::Queue { is_ordered } => {
             settings.ordered = Some(is_ordered);
             settings.ack_timeout = Some(format!("{ACK_TIMEOUT_MS}ms"));
             settings.max_attempts = Some(MAX_ATTEMPTS);
             settings.backoff = Some(format!("{BACKOFF_MS}ms"));
-            ObjectType::Queue
         }
-    };
-    client.create_object(kind, &settings, TestOptions::default()).await.map(drop)
+        Kind::Sink { batch_size } => {
+            let millis = |count: u64| OptionValue::Text(Secret::new(format!("{count}ms")));
+            settings.url = Some(Secret::new(webhook.url(&object.name)));
+            settings.options = Some(BTreeMap::from([
+                ("batch_size".to_owned(), OptionValue::Number(batch_size)),
+                ("timeout".to_owned(), millis(SINK_TIMEOUT_MS)),
+                ("max_backoff".to_owned(), millis(1_000)),
+            ]));
+        }
+    }
+    client
+        .create_object(object_type(object), &settings, TestOptions::default())
+        .await
+        .map(drop)
 }
 
-/// Whether neither the queue's workers nor the publisher of delayed messages have work left.
-pub(crate) async fn is_drained(client: &AdminClient, queue: &str) -> bool {
+const fn object_type(object: &Object) -> ObjectType {
+    match object.kind {
+        Kind::Stream { .. } => ObjectType::Stream,
+        Kind::Queue { .. } => ObjectType::Queue,
+        Kind::Sink { .. } => ObjectType::Sink,
+    }
+}
+
+/// Whether neither the object's workers nor the publisher of delayed messages have work left.
+pub(crate) async fn is_drained(client: &AdminClient, object: &Object) -> bool {
     let pages = [
         client.list_delayed(&SMALLEST_PAGE).await,
-        client.list_queue_messages(queue, &SMALLEST_PAGE).await,
+        client
+            .list_waiting_messages(object_type(object), &object.name, &SMALLEST_PAGE)
+            .await,
     ];
     pages
         .into_iter()
         .all(|page| page.is_ok_and(|page| page.total == 0))
 }
 
-pub(crate) async fn dump(client: &AdminClient, queue: &str) -> anyhow::Result<QueueDump> {
+pub(crate) async fn dump(client: &AdminClient, object: &Object) -> anyhow::Result<QueueDump> {
     let mut dump = QueueDump {
-        queue: queue.to_owned(),
+        queue: object.name.clone(),
         waiting: client
-            .list_queue_messages(queue, &SMALLEST_PAGE)
+            .list_waiting_messages(object_type(object), &object.name, &SMALLEST_PAGE)
             .await?
             .total,
         dead_letters: Vec::new(),
@@ -63,7 +92,7 @@ pub(crate) async fn dump(client: &AdminClient, queue: &str) -> anyhow::Result<Qu
     };
     loop {
         let page = client
-            .list_dead_letters(ObjectType::Queue, queue, &request)
+            .list_dead_letters(object_type(object), &object.name, &request)
             .await?;
         for message in page.messages {
             let bytes = message.payload.encoding.decode(&message.payload.data)?;

@@ -25,6 +25,7 @@ use crate::objects;
 use crate::operator::{ABUSER, Operator, SUPERUSER};
 use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
+use crate::webhook::Webhook;
 use crate::workload;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,8 +61,11 @@ pub(crate) async fn run(
     cluster.form().await?;
     let operator = Arc::new(Operator::new(cluster, recorder));
     let rights = operator.set_up(plan).await?;
+    let webhook = Webhook::start(cluster.harness_ip(), &plan.settings, recorder).await;
+    let webhook = webhook.context("cannot start the webhook receiver")?;
     for object in workload::objects(&plan.settings) {
-        let created = objects::create(&cluster.first_core().admin_client(), &object).await;
+        let created =
+            objects::create(&cluster.first_core().admin_client(), &object, &webhook).await;
         created.with_context(|| format!("cannot create the object {}", object.name))?;
         recorder.record(Event::ObjectCreated(object));
     }
@@ -303,18 +307,21 @@ impl Run<'_> {
         }
     }
 
-    /// Gives the workers time to empty each queue, and records what is left.
+    /// Gives the workers time to empty each queue and sink, and records what is left.
     async fn record_queue_dumps(&mut self) -> anyhow::Result<()> {
         let client = self.cluster.first_core().admin_client();
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         let all = workload::objects(&self.plan.settings);
-        for queue in all.iter().filter(|object| object.is_queue()) {
-            while !objects::is_drained(&client, &queue.name).await && Instant::now() < deadline {
+        for object in all
+            .iter()
+            .filter(|object| object.is_queue() || object.is_sink())
+        {
+            while !objects::is_drained(&client, object).await && Instant::now() < deadline {
                 self.supervise_until(Instant::now() + POLL_INTERVAL).await?;
             }
-            let dump = objects::dump(&client, &queue.name).await;
+            let dump = objects::dump(&client, object).await;
             self.recorder.record(Event::AdminCommand {
-                description: format!("listing the queue {}", queue.name),
+                description: format!("listing the messages of {}", object.name),
                 error: dump.as_ref().err().map(ToString::to_string),
             });
             if let Ok(dump) = dump {

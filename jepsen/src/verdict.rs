@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::Context;
 use quorate_checkers::history::{self, Entry, Phase};
 use quorate_checkers::indexed::IndexedHistory;
+use quorate_checkers::objects::Kind;
 use quorate_checkers::properties::{self, CheckResult, Stall, Tolerance, Violation};
 use serde::{Deserialize, Serialize};
 
@@ -181,11 +182,12 @@ fn inconclusive_reasons(
         required.extend([DROP_PROPERTY, "acknowledged delivery", "shared delivery"]);
     }
     for object in &history.objects {
-        required.extend(if object.is_queue() {
-            ["queue delivery", "queue order", "delayed delivery"]
-        } else {
-            ["stream offsets", "stream continuity", "stream capture"]
-        });
+        let names: &[&str] = match object.kind {
+            Kind::Stream { .. } => &["stream offsets", "stream continuity", "stream capture"],
+            Kind::Queue { .. } => &["queue delivery", "queue order", "delayed delivery"],
+            Kind::Sink { .. } => &["sink delivery", "sink order"],
+        };
+        required.extend_from_slice(names);
     }
     // The default workload must exercise every property that the default configuration can.
     let requires_all = plan.settings.workload == workload::ALL;

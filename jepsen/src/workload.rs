@@ -19,6 +19,7 @@ struct Workload {
 
 const STREAM: &str = "stream";
 const QUEUE: &str = "queue";
+const SINK: &str = "sink";
 
 const WORKLOADS: &[Workload] = &[
     Workload {
@@ -85,6 +86,11 @@ const WORKLOADS: &[Workload] = &[
         name: QUEUE,
         help: "workers of queues come and go, and fail some messages; delayed messages",
         generate: queue,
+    },
+    Workload {
+        name: SINK,
+        help: "sinks post single messages and batches to an unreliable webhook",
+        generate: sink,
     },
 ];
 
@@ -182,13 +188,14 @@ pub(crate) fn log_limit(settings: &Settings) -> Option<u64> {
     (settings.workload == BACKLOG.name).then_some(BACKLOG_LOG_BYTES)
 }
 
-/// The streams and queues that must exist before the load.
+/// The streams, queues and sinks that must exist before the load.
 pub(crate) fn objects(settings: &Settings) -> Vec<Object> {
     let mut objects = Vec::new();
     for workload in select(settings) {
         match workload.name {
             STREAM => objects.extend(Object::streams()),
             QUEUE => objects.extend(Object::queues()),
+            SINK => objects.extend(Object::sinks()),
             _ => {}
         }
     }
@@ -570,6 +577,14 @@ fn queue(builder: &mut ScriptBuilder<'_>) {
             add_reconnects(builder, 0.15, 3_000);
         }
     }
+}
+
+/// Tests that sinks send each message, in order, until it is accepted or a dead letter.
+fn sink(builder: &mut ScriptBuilder<'_>) {
+    let rate = f64::from(builder.rate);
+    // No padding: the webhook receiver reads only text payloads.
+    add_object_publishers(builder, "hooks", rate * 0.3, 0);
+    add_object_publishers(builder, "batches", rate * 0.7, 0);
 }
 
 /// Adds one with a clean session, and one that reconnects and retransmits. They share `rate`.

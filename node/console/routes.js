@@ -21,9 +21,14 @@ import { queuePage } from './pages/queue.js';
 import { queuesPage } from './pages/queues.js';
 import { retainedPage } from './pages/retained.js';
 import { routesPage } from './pages/routes.js';
+import { ruleTesterPage } from './pages/rule-tester.js';
 import { rulesPage } from './pages/rules.js';
 import { sessionsPage } from './pages/sessions.js';
 import { shardsPage } from './pages/shards.js';
+import { sinkPage } from './pages/sink.js';
+import { sinksPage } from './pages/sinks.js';
+import { sourcePage } from './pages/source.js';
+import { sourcesPage } from './pages/sources.js';
 import { streamPage } from './pages/stream.js';
 import { streamsPage } from './pages/streams.js';
 import { subscribersPage } from './pages/subscribers.js';
@@ -86,6 +91,14 @@ export const NAVIGATION = [
     ],
   },
   {
+    title: 'Sinks and sources',
+    routes: [
+      { path: '/sinks', title: 'Sinks', icon: 'sink', page: sinksPage },
+      { path: '/sources', title: 'Sources', icon: 'source', page: sourcesPage },
+      { path: '/rule-tester', title: 'SQL rule tester', icon: 'funnel', page: ruleTesterPage },
+    ],
+  },
+  {
     title: 'Access',
     routes: [
       { path: '/users', title: 'Users', icon: 'user', page: usersPage },
@@ -120,6 +133,14 @@ const DETAILS = [
     page: streamPage,
   },
   { path: '/queue', title: 'Queue', parent: listed('/queues'), subject: 'name', page: queuePage },
+  { path: '/sink', title: 'Sink', parent: listed('/sinks'), subject: 'name', page: sinkPage },
+  {
+    path: '/source',
+    title: 'Source',
+    parent: listed('/sources'),
+    subject: 'name',
+    page: sourcePage,
+  },
 ];
 
 /** @returns {Route} */

@@ -5,6 +5,7 @@ const assert = require('node:assert/strict');
 const { PERSISTENT } = require('./support/cluster');
 const { suite } = require('./support/suite');
 const { waitUntil } = require('./support/wait');
+const { webhook } = require('./support/webhook');
 
 const hostile = (label) => `${label}"'><img src=x onerror=alert(1)>&amp;?id=%2e`;
 const CLIENT = `${hostile('client')}/../#key=x`;
@@ -15,6 +16,7 @@ const PAYLOAD = `${hostile('payload')}<iframe src=//example.invalid>`;
 const REASON = hostile('reason');
 const PROPERTY = hostile('property');
 
+const target = webhook();
 const { cluster, test } = suite({
   async prepare(cluster) {
     await cluster.post('users', { name: USER, password: 'secret', superuser: true });
@@ -118,6 +120,41 @@ test('pages about messages', async (tab) => {
   assert.equal((await cluster.get('retained', { filter: TOPIC })).total, 0);
 });
 
+test('pages about sinks, sources and rules', async (tab) => {
+  const sql = `SELECT payload, '<img src=x onerror=alert(1)>' AS markup FROM "+/+/+"`;
+  const options = { username: USER };
+  const publish = () => cluster.post('publish', { topic: TOPIC, payload: PAYLOAD, qos: 1 });
+  const hook = target.endpoint('hostile', { status: 400, text: REASON });
+  await cluster.post('sinks?no_test=true', { name: 'out', url: hook.url, sql, options });
+  await cluster.post('sources?no_test=true', {
+    name: 'in',
+    url: 'mqtt://127.0.0.1:1',
+    topics: [TOPIC],
+    options,
+  });
+  await publish();
+  await waitUntil(async () => (await cluster.get('sinks/out')).stats.dead_letters > 0);
+  hook.status = 503;
+  await publish();
+
+  await tab.logIn();
+  await tab.visit('Sinks');
+  await tab.follow('out');
+  await showsAsText(tab, [sql, USER, TOPIC, PAYLOAD]);
+  await showsAsText(tab, [REASON], tab.region('Activity'));
+  await tab.main.getByRole('radio', { name: 'Dead letters' }).check();
+  await showsAsText(tab, [TOPIC, PAYLOAD, REASON], tab.rows('Dead letters'));
+  await dialogShowsAsText(tab, tab.button('Edit'), [sql]);
+
+  await tab.link('Test rule').click();
+  await tab.submit(tab.main, { Topic: TOPIC, Payload: PAYLOAD }, 'Test');
+  await showsAsText(tab, ['<iframe src=//example.invalid>'], tab.region('Result'));
+
+  await tab.visit('Sources');
+  await tab.follow('in');
+  await showsAsText(tab, [TOPIC, USER], tab.region('Settings'));
+});
+
 test('pages about access, and errors that quote their input', async (tab) => {
   const name = hostile('key');
   await cluster.post('acl', { permission: 'deny', action: 'all', topic: TOPIC, client: CLIENT });
@@ -141,7 +178,7 @@ test('pages about access, and errors that quote their input', async (tab) => {
 
 test('parameters of a crafted link', async (tab) => {
   await tab.logIn();
-  for (const page of ['client?id', 'node?name']) {
+  for (const page of ['client?id', 'node?name', 'sink?name', 'source?name']) {
     await tab.page.goto(`${cluster.url}/#/${page}=${encodeURIComponent(hostile(page))}`);
     await showsAsText(tab, [hostile(page)]);
     await tab.loaded();

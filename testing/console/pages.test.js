@@ -35,6 +35,12 @@ const PAGES = {
   Streams: row('Streams', 'archive'),
   Queues: row('Queues', 'reports'),
   'Delayed messages': row('Delayed messages', 'reports/weekly'),
+  Sinks: row('Sinks', 'webhook', 'Failing'),
+  Sources: row('Sources', 'factory', 'Failing'),
+  async 'SQL rule tester'(tab) {
+    await tab.button('Test').click();
+    await tab.sees('"temperature": 31.5', tab.region('Result'));
+  },
   // A user would lock the demo's anonymous devices out, so this page is empty.
   Users: (tab) => tab.sees('No users'),
   async Rules(tab) {
@@ -65,6 +71,16 @@ const { cluster, test } = suite({
     await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
     await cluster.post('streams', { name: 'archive', topics: ['reports/#'] });
     await cluster.post('queues', { name: 'reports', topics: ['reports/#'] });
+    await cluster.post('sinks?no_test=true', {
+      name: 'webhook',
+      url: 'http://127.0.0.1:1/hook',
+      sql: 'SELECT * FROM "reports/#"',
+    });
+    await cluster.post('sources?no_test=true', {
+      name: 'factory',
+      url: 'mqtt://127.0.0.1:1',
+      topics: ['factory/#'],
+    });
     for (const topic of ['reports/daily', '$delayed/3600/reports/weekly']) {
       await cluster.post('publish', { topic, payload: '{}', qos: 1 });
     }
@@ -133,6 +149,22 @@ test('page: a queue', async (tab) => {
   await tab.visit('Queues');
   await tab.follow('reports');
   await tab.seesRow('Waiting messages', 'reports/daily');
+  await checkLayout(tab);
+});
+
+test('page: a sink', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Sinks');
+  await tab.follow('webhook');
+  await tab.seesRow('Waiting messages', 'reports/daily');
+  await checkLayout(tab);
+});
+
+test('page: a source', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Sources');
+  await tab.follow('factory');
+  await tab.sees('Failing', tab.region('Activity'));
   await checkLayout(tab);
 });
 

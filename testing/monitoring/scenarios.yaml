@@ -69,3 +69,18 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="QuorateStreamReaderLagging", job="east"}', value: 1 }
+
+  - name: a failing sink alerts although it changes nodes, and a short outage does not
+    interval: 1m
+    input_series:
+      - series: quorate_connector_failing{job="east", instance="a", kind="sink", name="s"}
+        values: 1x3 stale
+      - series: quorate_connector_failing{job="east", instance="b", kind="sink", name="s"}
+        values: _x4 1x2
+      - series: quorate_connector_failing{job="west", instance="a", kind="sink", name="s"}
+        values: 0x3 1x2
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="QuorateConnectorFailing", job="east"}', value: 1 }

@@ -148,7 +148,7 @@ impl<'a> SinkWorker<'a> {
                 connection.idle().await;
                 self.connection = None;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             () = event => {}

@@ -22,6 +22,7 @@ mod work_dir;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -116,6 +117,14 @@ impl Cluster {
                 .map(|config| (self.layout.tls_address(node), config)),
         });
         endpoints.collect()
+    }
+
+    /// The address at which every node reaches the harness, whatever the network faults.
+    pub(crate) const fn harness_ip(&self) -> Ipv4Addr {
+        match self.layout.network_mode {
+            NetworkMode::Loopback { .. } => Ipv4Addr::LOCALHOST,
+            NetworkMode::Namespaces => self.layout.gateway_ip(0),
+        }
     }
 
     /// Replaces the faulty links of one fault, and keeps those of the others.

@@ -91,7 +91,7 @@ pub(super) const NEMESES: &[Nemesis] = &[
     },
     Nemesis {
         name: RESTORE,
-        help: "back up, destroy all nodes and restore; for session, fleet, stream and queue",
+        help: "back up, destroy all nodes and restore; for session, fleet, stream, queue and sink",
         generate: Generator::One(|_, _| FaultKind::Restore),
     },
     Nemesis {
@@ -134,8 +134,9 @@ pub(crate) fn check_settings(settings: &Settings, faults: &[PlannedFault]) -> an
     // checkers do not know which of those changes a restore undoes.
     ensure!(
         faults.iter().all(|fault| fault.kind != FaultKind::Restore)
-            || ["session", "fleet", "stream", "queue"].contains(&settings.workload.as_str()),
-        "a restore needs the workload session, fleet, stream or queue"
+            || ["session", "fleet", "stream", "queue", "sink"]
+                .contains(&settings.workload.as_str()),
+        "a restore needs the workload session, fleet, stream, queue or sink"
     );
     let needed_s = faults.last().map_or(0, |last| last.end_ms / 1_000) * 5 / 4;
     ensure!(

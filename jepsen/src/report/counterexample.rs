@@ -304,6 +304,13 @@ impl EventSelector<'_> {
                 self.is_subject(&revision)
                     .then(|| (node.clone(), description))
             }
+            Event::SinkDelivery(delivery) => self.is_subject(&delivery.id).then(|| {
+                let description = format!(
+                    "post {} with ID {}: {:?}",
+                    delivery.id, delivery.stable_id, delivery.outcome
+                );
+                (format!("sink {}", delivery.sink), description)
+            }),
             Event::Leader { node, term } => self.violation.subjects.is_empty().then(|| {
                 let node = node.as_deref().unwrap_or("none");
                 ("cluster".to_owned(), format!("leader: {node}, term {term}"))

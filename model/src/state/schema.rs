@@ -442,5 +442,6 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::NodeTooOld { .. } => 23,
         Rejection::ConfigChanged => 24,
         Rejection::Catalog(_) => 25,
+        Rejection::NoRoomForEvent => 26,
     }
 }

@@ -3,7 +3,7 @@
  */
 
 import { h } from './dom.js';
-import { NONE, ago, capitalise, dateTime, printable } from './format.js';
+import { NONE, ago, capitalise, dateTime, printable, printableLines } from './format.js';
 import { icon } from './icons.js';
 import { href } from './router.js';
 
@@ -16,6 +16,11 @@ export function untrusted(text) {
 /** Like `untrusted`, for topics, addresses and other text in a fixed-width font. */
 export function mono(text) {
   return h('span.mono', untrusted(text));
+}
+
+/** Like `mono`, for text of several lines. */
+export function codeBlock(text) {
+  return h('pre.code-block', { tabindex: 0, dir: 'ltr' }, printableLines(text));
 }
 
 /** Shows a sentence from the API, which has commands in backquotes and may quote clients. */

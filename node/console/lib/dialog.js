@@ -39,8 +39,8 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
  * @param {(values: object) => Promise<*>} spec.submit
  * @param {string | ((result: *) => void)} spec.done A message, or what to do with the result.
  */
-export function formDialog({ title, text, fields, action, danger, submit, done }) {
-  openDialog(title, (close) =>
+export function formDialog({ title, text, fields, action, danger, wide, submit, done }) {
+  const content = (close) =>
     form({
       fields: [text && h('p', text), fields],
       buttons: [
@@ -54,8 +54,8 @@ export function formDialog({ title, text, fields, action, danger, submit, done }
         if (typeof done === 'string') toast(done);
         else done(result);
       },
-    }),
-  );
+    });
+  openDialog(title, content, { wide });
 }
 
 export function confirmDialog(spec) {

@@ -14,6 +14,11 @@ export const QOS_OPTIONS = [
   ['2', '2: exactly once'],
 ];
 
+export const ENCODING_OPTIONS = [
+  ['plain', 'Text'],
+  ['base64', 'Base64'],
+];
+
 let nextId = 0;
 
 /**
@@ -90,6 +95,13 @@ export function fieldRow(...fields) {
   return h('div.field-row', fields);
 }
 
+/** Fields that are folded away until the operator opens them, or one of them is invalid. */
+export function foldedFields(title, ...fields) {
+  const element = h('details.folded', h('summary', title), h('div.form', fields));
+  element.addEventListener('invalid', () => (element.open = true), { capture: true });
+  return element;
+}
+
 /** A row of mutually exclusive choices. */
 export function segmented(label, options, selected, onchange) {
   const name = `choice-${nextId++}`;
@@ -126,11 +138,13 @@ export function form({ label, fields, buttons, submit, inline }) {
     if (element.ariaBusy) return;
     element.ariaBusy = 'true';
     patch(outcome);
-    const controls = [...element.querySelectorAll('[name]')];
+    // The radio buttons of `segmented` have generated names, and report through `onchange`.
+    const controls = [...element.querySelectorAll('[name]:not([type=radio])')];
     try {
       await submit(Object.fromEntries(controls.map((control) => [control.name, valueOf(control)])));
     } catch (error) {
       patch(outcome, errorNotice(error));
+      outcome.scrollIntoView({ block: 'nearest' });
     }
     element.ariaBusy = null;
   }

@@ -23,6 +23,12 @@ export function printable(text, maxLength = 200) {
   return beginning.toWellFormed().replace(UNPRINTABLE, escape);
 }
 
+/** Like `printable`, but keeps the line breaks and the length. */
+export function printableLines(text) {
+  const lines = text.replaceAll('\t', '  ').split(/\r?\n/);
+  return lines.map((line) => printable(line, Infinity)).join('\n');
+}
+
 export function count(value) {
   return Number.isFinite(value) ? INTEGER.format(value) : NONE;
 }

@@ -23,7 +23,7 @@ export const CONTENT_COLUMNS = [
   column('Payload', (message) => muted(payloadPreview(message.payload))),
 ];
 
-/** Opens a message of a stream or queue, or a delayed one. */
+/** Opens a message of a stream, queue or sink, or a delayed one. */
 export function viewButton(message) {
   const content = () =>
     h('div.stack', messageFacts(message, storageFacts(message)), payloadViewer(message.payload));

@@ -1,4 +1,4 @@
-/** Creating, editing and deleting a stream or queue. */
+/** Creating, editing and deleting an object. `connector-dialogs.js` builds on these forms. */
 
 import { prose, untrusted } from './components.js';
 import { confirmDialog, formDialog } from './dialog.js';
@@ -14,7 +14,7 @@ export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse n
 const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
 
 /** The initial values of a new object's form. */
-const DEFAULTS = {
+export const DEFAULTS = {
   stream: { max_bytes: '1GB', max_age: '7d', overflow: 'drop-oldest' },
   queue: {
     max_bytes: '1GB',
@@ -26,6 +26,7 @@ const DEFAULTS = {
     max_backoff: '1m',
     alarm_age: '15m',
   },
+  sink: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse', alarm_age: '15m' },
 };
 
 /** The object's path in the API. */
@@ -37,10 +38,7 @@ export function createObject(kind) {
   formDialog({
     title: `Create ${kind}`,
     fields: [
-      field('name', 'Name', {
-        required: true,
-        hint: 'Letters, digits, dots, hyphens and underscores.',
-      }),
+      nameField(),
       settingFields(kind, DEFAULTS[kind]),
       kind === 'queue' &&
         field('ordered', "Keep each publisher's order", {
@@ -50,20 +48,42 @@ export function createObject(kind) {
     ],
     action: 'Create',
     submit: (values) => api.post(`${kind}s`, toSettings(values)),
-    done({ name }) {
-      toast(`${capitalise(kind)} created`);
-      location.hash = href(`/${kind}`, { name });
-    },
+    done: showCreated,
   });
 }
 
-export function editObject(object) {
-  const initial = {
+export function nameField() {
+  return field('name', 'Name', {
+    required: true,
+    hint: 'Letters, digits, dots, hyphens and underscores.',
+  });
+}
+
+export function showCreated({ kind, name }) {
+  toast(`${capitalise(kind)} created`);
+  location.hash = href(`/${kind}`, { name });
+}
+
+/** The initial values of an existing object's form. */
+export function formValues(object) {
+  return {
     ...object,
     ...object.delivery,
+    ...object.connector,
     topics: object.topics.join('\n'),
     max_bytes: exactSize(object.max_bytes),
   };
+}
+
+/** Sending only the changes preserves what another operator has changed meanwhile. */
+export function changedValues(values, initial) {
+  // A textarea normalises line breaks.
+  const shown = (key) => String(initial[key] ?? '').replace(/\r\n?/g, '\n');
+  return Object.fromEntries(Object.entries(values).filter(([key, value]) => value !== shown(key)));
+}
+
+export function editObject(object) {
+  const initial = formValues(object);
   formDialog({
     title: `Edit ${object.kind}`,
     text: [
@@ -74,12 +94,9 @@ export function editObject(object) {
     fields: settingFields(object.kind, initial),
     action: 'Save',
     submit(values) {
-      // Sending only the changes preserves what another operator has changed meanwhile.
-      const changes = Object.entries(values).filter(
-        ([key, value]) => value !== String(initial[key]),
-      );
-      if (changes.length === 0) return null;
-      return api.patch(objectPath(object), toSettings(Object.fromEntries(changes)));
+      const changes = changedValues(values, initial);
+      if (Object.keys(changes).length === 0) return null;
+      return api.patch(objectPath(object), toSettings(changes));
     },
     done: `${capitalise(object.kind)} updated`,
   });
@@ -93,8 +110,8 @@ export function deleteObject(object) {
     text: [
       'Delete ',
       h('strong', untrusted(name)),
-      ' and disconnect its subscribers? ',
-      isEmpty ? 'It holds no messages.' : describeLoss(stats),
+      object.connector ? '? ' : ' and disconnect its subscribers? ',
+      isEmpty ? 'It holds no messages.' : describeLoss(object),
     ],
     action: 'Delete',
     async submit() {
@@ -113,7 +130,8 @@ export function deleteObject(object) {
   });
 }
 
-function describeLoss(stats) {
+function describeLoss({ kind, stats }) {
+  if (kind === 'source') return 'It stops publishing, and its position is lost.';
   if (!stats) return 'All its messages will be lost. They cannot be counted at the moment.';
   const deadLetters = stats.dead_letters > 0 && ` and ${plural(stats.dead_letters, 'dead letter')}`;
   return [
@@ -123,20 +141,31 @@ function describeLoss(stats) {
 }
 
 function settingFields(kind, values) {
+  return [topicsField(values.topics), limitFields(kind, values)];
+}
+
+export function topicsField(value, spec) {
+  return field('topics', 'Topic filters', {
+    type: 'textarea',
+    required: true,
+    value,
+    rows: 2,
+    class: 'mono',
+    placeholder: 'plant/+/events',
+    hint: 'One per line. Only new messages are captured.',
+    ...spec,
+  });
+}
+
+export function limitFields(kind, values) {
   const setting = (name, label, spec) =>
     field(name, label, { required: true, value: values[name], ...spec });
   return [
-    setting('topics', 'Topic filters', {
-      type: 'textarea',
-      rows: 2,
-      class: 'mono',
-      placeholder: 'plant/+/events',
-      hint: 'One per line. Only new messages are captured.',
-    }),
     fieldRow(
       setting('max_bytes', 'Size limit'),
       setting('overflow', 'When full', { options: Object.entries(OVERFLOW_LABELS) }),
       setting('max_age', 'Age limit'),
+      kind === 'sink' && setting('alarm_age', 'Alarm age'),
     ),
     kind === 'queue' && [
       fieldRow(
@@ -150,7 +179,7 @@ function settingFields(kind, values) {
   ];
 }
 
-function toSettings({ topics, max_attempts, ...rest }) {
+export function toSettings({ topics, max_attempts, ...rest }) {
   return {
     ...rest,
     topics: topics

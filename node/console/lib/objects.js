@@ -1,4 +1,4 @@
-/** What the pages of streams and queues share. An object's `kind` is `stream` or `queue`. */
+/** What the pages of objects share. An object's `kind` is `stream`, `queue`, `sink` or `source`. */
 
 import {
   absoluteTime,
@@ -32,7 +32,7 @@ import { column, countColumn, list, searchField } from './table.js';
 
 const NEARLY_FULL_PERCENT = 80;
 const OBJECT_ALARMS = ['object_full', 'object_dropping', 'no_disk_for_objects'];
-const QUEUE_ALARMS = ['object_lagging', 'object_dead_letters'];
+const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([
   ['full', 'Publishes that match its topic filters are refused until it has room.'],
@@ -41,12 +41,25 @@ const EXPLANATIONS = new Map([
   ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
 ]);
 
-const conditionTone = (condition) => (condition === 'full' ? 'bad' : 'warn');
+const TONES = new Map([
+  ['full', 'bad'],
+  ['failing', 'bad'],
+  ['paused', 'info'],
+  ['starting', 'info'],
+]);
 
-export function objectListPage(signal, { kind, label, description, empty }) {
+const conditionTone = (condition) => TONES.get(condition) ?? 'warn';
+
+export const DEAD_LETTERS_COLUMN = countColumn('Dead letters', ({ stats }) => stats?.dead_letters);
+export const OLDEST_COLUMN = column('Oldest', ({ stats }) => oldestAge(stats), 'number');
+
+/** `spec.columns` follow the name and status. The defaults are those of streams and queues. */
+export function objectListPage(signal, spec) {
+  const { kind, label, description, empty } = spec;
+  const { columns = storageColumns(kind), create = createObject } = spec;
   return {
     description,
-    actions: isAdmin() && addButton(`Create ${kind}`, () => createObject(kind)),
+    actions: isAdmin() && addButton(`Create ${kind}`, () => create(kind)),
     content: list(signal, {
       label,
       path: `${kind}s`,
@@ -57,26 +70,51 @@ export function objectListPage(signal, { kind, label, description, empty }) {
       columns: [
         column('Name', ({ name }) => link(`/${kind}`, { name }, untrusted(name))),
         column('Status', statusBadges),
-        countColumn('Messages', ({ stats }) => stats?.messages),
-        kind === 'queue' && countColumn('Dead letters', ({ stats }) => stats?.dead_letters),
-        column('Oldest', ({ stats }) => oldestAge(stats), 'number'),
-        column('Size', usage),
-        column('Topic filters', ({ topics: [first, ...rest] }) =>
-          inline(mono(first), rest.length > 0 && muted(`and ${rest.length} more`)),
-        ),
-      ].filter(Boolean),
+        ...columns,
+      ],
     }),
   };
+}
+
+function storageColumns(kind) {
+  return [
+    countColumn('Messages', ({ stats }) => stats?.messages),
+    kind === 'queue' && DEAD_LETTERS_COLUMN,
+    OLDEST_COLUMN,
+    column('Size', usage),
+    column('Topic filters', ({ topics: [first, ...rest] }) =>
+      inline(mono(first), rest.length > 0 && muted(`and ${rest.length} more`)),
+    ),
+  ].filter(Boolean);
+}
+
+/**
+ * The `objectPage` of a stream or queue.
+ *
+ * @param {object} spec
+ * @param {(object: *) => object} spec.tile The key figure that only this kind has.
+ * @param {(name: string) => Array<[string, string]>} spec.examples Explanations and what to type.
+ */
+export function subscribablePage(signal, { tile, examples, ...spec }) {
+  return objectPage(signal, {
+    ...spec,
+    edit: editObject,
+    summary: (object) => [
+      object.status.map((condition) => conditionNotice(condition)),
+      keyFigures(object, 'Messages', tile),
+      h('div.columns', settingsCard(object), examplesCard(examples(object.name))),
+    ],
+  });
 }
 
 /**
  * The page of the object that the URL names.
  *
  * @param {object} spec
- * @param {(object: *) => object} spec.tile The key figure that only this kind has.
- * @param {(name: string) => Array<[string, string]>} spec.examples Explanations and what to type.
+ * @param {(object: *) => *} spec.summary
+ * @param {(object: *) => void} spec.edit
  * @param {(object: *) => *} [spec.actions]
- * @param {(path: string) => *} spec.browser Called once, when the object is known to exist.
+ * @param {(path: string) => *} [spec.browser] Called once, when the object is known to exist.
  */
 export function objectPage(signal, spec) {
   const { kind } = spec;
@@ -86,53 +124,52 @@ export function objectPage(signal, spec) {
   const browser = h('div.stack');
 
   resource.subscribe(({ data: object }) => {
-    patch(actions, object && [spec.actions?.(object), isAdmin() && adminButtons(object)]);
+    patch(
+      actions,
+      object && [spec.actions?.(object), isAdmin() && adminButtons(object, spec.edit)],
+    );
     browser.hidden = !object;
-    if (object && !browser.hasChildNodes()) patch(browser, spec.browser(path));
+    if (object && !browser.hasChildNodes()) patch(browser, spec.browser?.(path));
   }, signal);
 
   function render(object) {
     if (!object) return h('div.card', emptyState(`No such ${kind}`, 'It may have been deleted.'));
-    return h(
-      'div.stack',
-      object.status.map(conditionNotice),
-      object.stats
-        ? keyFigures(object, spec.tile(object))
-        : notice('warn', 'No statistics', 'The message log did not respond.'),
-      h('div.columns', settingsCard(object), examplesCard(spec.examples(object.name))),
-    );
+    return h('div.stack', spec.summary(object));
   }
   return { actions, content: [live(resource, signal, render), browser] };
 }
 
-/** Links to the streams, queues or delayed messages that an alarm concerns, if any. */
+/** Links to the objects or delayed messages that an alarm concerns, if any. */
 export function objectAlarmLinks(alarm, summary) {
   if (alarm === 'delayed_quota_full') return [link('/delayed', {}, 'Show delayed messages')];
-  if (!OBJECT_ALARMS.includes(alarm) && !QUEUE_ALARMS.includes(alarm)) return [];
+  if (!OBJECT_ALARMS.includes(alarm) && !BACKLOG_ALARMS.includes(alarm)) return [];
   // An alarm names its object only in the summary.
-  const [, kind, name] = summary.match(/^The (stream|queue) "([^"]+)"/) ?? [];
+  const [, kind, name] = summary.match(/^The (stream|queue|sink|source) "([^"]+)"/) ?? [];
   if (name) {
     const view = alarm === 'object_dead_letters' ? 'dead-letters' : '';
     return [link(`/${kind}`, { name, view }, `Show ${kind}`)];
   }
-  const lists = QUEUE_ALARMS.includes(alarm) ? ['queues'] : ['streams', 'queues'];
+  const lists = BACKLOG_ALARMS.includes(alarm)
+    ? ['queues', 'sinks']
+    : ['streams', 'queues', 'sinks'];
   return lists.map((page) => link(`/${page}`, {}, `Show ${page}`));
 }
 
-function adminButtons(object) {
+function adminButtons(object, edit) {
   return [
-    button('Edit', () => editObject(object), { admin: true }),
+    button('Edit', () => edit(object), { admin: true }),
     button('Delete', () => deleteObject(object), { kind: 'danger', admin: true }),
   ];
 }
 
-function statusBadges({ status: conditions, stats }) {
+export function statusBadges({ status: conditions, stats, connector }) {
+  if (conditions.length === 0 && connector) return status('Running', 'good');
   if (conditions.length === 0) return stats ? status('OK', 'good') : status('Unknown', 'neutral');
   return inline(conditions.map((name) => status(humanise(name), conditionTone(name))));
 }
 
-function conditionNotice(condition) {
-  return notice(conditionTone(condition), humanise(condition), EXPLANATIONS.get(condition));
+export function conditionNotice(condition, explanation = EXPLANATIONS.get(condition)) {
+  return notice(conditionTone(condition), humanise(condition), explanation);
 }
 
 function oldestAge(stats) {
@@ -149,14 +186,16 @@ function usage({ stats, max_bytes }) {
   );
 }
 
-function keyFigures({ stats, max_bytes }, ownTile) {
+export function keyFigures(object, messagesLabel, ownTile) {
+  const { stats, max_bytes } = object;
+  if (!stats) return notice('warn', 'No statistics', 'The message log did not respond.');
   return tiles([
     {
-      label: 'Messages',
+      label: messagesLabel,
       value: count(stats.messages),
       detail: `${count(stats.appended)} captured in total`,
     },
-    ownTile,
+    ownTile(object),
     { label: 'Size', value: bytes(stats.bytes), detail: `of ${bytes(max_bytes)}` },
     { label: 'Oldest', value: oldestAge(stats), detail: 'since it was stored' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },

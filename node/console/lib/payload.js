@@ -3,7 +3,7 @@
 import { badge, inline, mono, muted, notice } from './components.js';
 import { h, patch } from './dom.js';
 import { segmented } from './form.js';
-import { bytes, printable } from './format.js';
+import { bytes, printableLines } from './format.js';
 
 const MAX_TEXT_LENGTH = 65_536;
 const MAX_HEX_BYTES = 4_096;
@@ -28,12 +28,11 @@ export function payloadViewer(payload) {
 
   const output = h('div.payload-output');
   function show(format) {
-    const lines = formats.get(format)().split(/\r?\n/);
-    const content = lines.map((line) => printable(line.replaceAll('\t', '  '), Infinity));
+    const content = printableLines(formats.get(format)());
     const isPartial = isCut || (format === 'Hex' && payload.size > MAX_HEX_BYTES);
     patch(
       output,
-      h('pre', { class: format === 'Hex' && 'hex', tabindex: 0, dir: 'ltr' }, content.join('\n')),
+      h('pre.code-block', { class: format === 'Hex' && 'hex', tabindex: 0, dir: 'ltr' }, content),
       isPartial && notice('info', `Only the beginning of the ${bytes(payload.size)} is shown`),
     );
   }
@@ -74,7 +73,7 @@ function isJson(text) {
 }
 
 /** Indents token by token, because parsing would round large numbers and drop duplicate keys. */
-function indentJson(text) {
+export function indentJson(text) {
   let depth = 0;
   const newline = () => `\n${'  '.repeat(Math.min(depth, MAX_JSON_INDENT))}`;
   const pieces = text.match(JSON_TOKEN).map((token) => {

@@ -1,16 +1,11 @@
 import { card, clientLink, mono, muted, untrusted } from '../lib/components.js';
 import { h } from '../lib/dom.js';
 import { EventLog, payloadColumn, timeColumn } from '../lib/event-log.js';
-import { QOS_OPTIONS, field, fieldRow, form, submitButton } from '../lib/form.js';
+import { ENCODING_OPTIONS, QOS_OPTIONS, field, fieldRow, form, submitButton } from '../lib/form.js';
 import { param, setParams } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import { column, filterField } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
-
-const ENCODINGS = [
-  ['plain', 'Text'],
-  ['base64', 'Base64'],
-];
 
 export function publishPage(signal) {
   const log = new EventLog(signal, {
@@ -44,7 +39,7 @@ function publishForm() {
       field('payload', 'Payload', { type: 'textarea', rows: 2, class: 'mono' }),
       fieldRow(
         field('qos', 'QoS', { options: QOS_OPTIONS }),
-        field('payload_encoding', 'Encoding', { options: ENCODINGS }),
+        field('payload_encoding', 'Encoding', { options: ENCODING_OPTIONS }),
         field('retain', 'Retain', { type: 'checkbox' }),
       ),
     ],

@@ -2,7 +2,7 @@ import { absoluteTime, clientLink, notice } from '../lib/components.js';
 import { field } from '../lib/form.js';
 import { bytes } from '../lib/format.js';
 import { CONTENT_COLUMNS, viewButton } from '../lib/messages.js';
-import { objectPage } from '../lib/objects.js';
+import { subscribablePage } from '../lib/objects.js';
 import { param } from '../lib/router.js';
 import { streamLoader } from '../lib/stream-reader.js';
 import { actionsColumn, column, filterField, list, searchField } from '../lib/table.js';
@@ -16,7 +16,7 @@ const STARTS = [
 ];
 
 export function streamPage(signal) {
-  return objectPage(signal, {
+  return subscribablePage(signal, {
     kind: 'stream',
     tile: ({ stats }) => ({
       label: 'Next offset',

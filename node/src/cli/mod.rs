@@ -88,7 +88,7 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Retained(command) => block_on(retained::run(global.client()?, command, output)),
         Command::Stream(command) => block_on(streams::run(global.client()?, command, output)),
         Command::Queue(command) => block_on(queues::run(global.client()?, command, output)),
-        Command::Sink(command) => block_on(sinks::run(global, command, output)),
+        Command::Sink(command) => block_on(sinks::run(&global, command, output)),
         Command::Source(command) => block_on(sources::run(global.client()?, command, output)),
         Command::Delayed(command) => block_on(delayed::run(global.client()?, command, output)),
         Command::Apply(args) => block_on(apply::run(global.client()?, args, output)),

@@ -54,6 +54,7 @@ mod clocks;
 mod cluster;
 mod cluster_commands;
 mod config;
+mod connectors;
 mod cookie;
 mod corruption;
 mod crash_points;

@@ -10,7 +10,7 @@ use std::io::{self, BufRead};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::objects::{Object, QueueDump, Source};
+use crate::objects::{Object, QueueDump, SinkDelivery, Source};
 
 /// Microseconds since the start of the run, measured by one monotonic clock.
 pub type Micros = u64;
@@ -46,9 +46,11 @@ pub enum Event {
         message: ReceivedMessage,
         source: Source,
     },
-    /// A stream or queue exists from the start of the load.
+    /// The webhook receiver is about to respond to a sink.
+    SinkDelivery(SinkDelivery),
+    /// A stream, queue or sink exists from the start of the load.
     ObjectCreated(Object),
-    /// What a queue held once its workers had had time to empty it.
+    /// What a queue or sink held once its workers had had time to empty it.
     QueueDump(QueueDump),
     /// The node or the network closed a connection.
     ConnectionLost { connection: u32, reason: String },

@@ -2,7 +2,7 @@
 //!
 //! - [`history`]: the events of a run, stored as JSON lines.
 //! - `indexed`: the same events grouped into connections, sessions, messages and faults.
-//! - [`objects`]: streams and queues in a history, and how their test clients behave.
+//! - [`objects`]: streams, queues and sinks in a history, and how their test clients behave.
 //! - `properties`: one checker per property; each reports human-readable violations.
 //! - [`linearizable`]: general-purpose linearizability checkers.
 //! - [`rng`]: the seeded random number generator from which test plans are generated.

@@ -1,5 +1,5 @@
-//! Streams and queues (*objects*) as a history records them, and what the `stream` and `queue`
-//! workloads of the harness and the simulator have in common.
+//! Streams, queues and sinks (*objects*) as a history records them, and what the `stream` and
+//! `queue` workloads of the harness and the simulator have in common.
 //!
 //! Objects are created before the load. A session subscribes to at most one, which identifies the
 //! object of each delivery.
@@ -35,6 +35,10 @@ pub enum Kind {
     Queue {
         is_ordered: bool,
     },
+    /// Posts to the harness's webhook receiver.
+    Sink {
+        batch_size: u64,
+    },
 }
 
 /// What a stream or queue adds to a delivery.
@@ -64,7 +68,30 @@ pub enum Reaction {
     Ignore,
 }
 
-/// What a queue holds at the end of a run.
+/// One message of a request that a sink sent to the webhook receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SinkDelivery {
+    pub sink: String,
+    /// The message ID in the payload.
+    pub id: String,
+    /// The ID that the sink gave the message.
+    pub stable_id: String,
+    pub topic: String,
+    pub outcome: SinkOutcome,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SinkOutcome {
+    /// Status 2xx.
+    Accepted,
+    /// Status 400, because of this message.
+    Rejected,
+    /// The sink must retry. This includes the other messages of a rejected batch.
+    Failed,
+}
+
+/// What a queue or sink holds at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueueDump {
     pub queue: String,
@@ -95,12 +122,21 @@ impl Object {
         [queue("tasks", false), queue("steps", true)]
     }
 
+    pub fn sinks() -> [Self; 2] {
+        let sink = |name, batch_size| Self::new(name, Kind::Sink { batch_size });
+        [sink("hooks", 1), sink("batches", 16)]
+    }
+
     fn new(name: &str, kind: Kind) -> Self {
         Self {
             name: name.to_owned(),
             filter: format!("{name}/#"),
             kind,
         }
+    }
+
+    pub const fn is_sink(&self) -> bool {
+        matches!(self.kind, Kind::Sink { .. })
     }
 
     pub const fn is_queue(&self) -> bool {

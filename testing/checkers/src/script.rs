@@ -10,7 +10,7 @@ use crate::history::{
     Response, Right, RightChange, StateDump,
 };
 use crate::indexed::IndexedHistory;
-use crate::objects::{Object, QueueDump, Source, split_delayed};
+use crate::objects::{Object, QueueDump, SinkDelivery, Source, split_delayed};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Script {
@@ -282,6 +282,10 @@ impl Script {
     pub(crate) fn create(self, objects: [Object; 2]) -> Self {
         let events = objects.into_iter().map(Event::ObjectCreated);
         events.fold(self, Self::record)
+    }
+
+    pub(crate) fn sink_delivery(self, delivery: SinkDelivery) -> Self {
+        self.record(Event::SinkDelivery(delivery))
     }
 
     pub(crate) fn queue_dump(self, dump: QueueDump) -> Self {

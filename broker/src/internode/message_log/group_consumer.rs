@@ -53,7 +53,7 @@ pub(crate) enum MemberStatus {
 }
 
 /// What has become of a held message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Settlement {
     Acked,
     Returned,
@@ -220,9 +220,11 @@ impl GroupState {
             report.acked.extend(self.acked.keys());
             report.acked.sort_unstable();
             report.acked.dedup();
-            report
-                .failed
-                .extend(self.uncommitted_failures.iter().map(|(attempt, _)| attempt));
+            report.failed.extend(
+                self.uncommitted_failures
+                    .iter()
+                    .map(|(attempt, _)| attempt.clone()),
+            );
             let held = self.held.iter().map(|(offset, cost)| (*offset, *cost));
             report.held = Some(held.collect());
         }
@@ -410,7 +412,7 @@ impl GroupConsumer {
                     number: failed_attempts.saturating_add(1),
                     failure,
                 };
-                state.failed.push(attempt);
+                state.failed.push(attempt.clone());
                 state
                     .uncommitted_failures
                     .push((attempt, self.reports_sent + 1));

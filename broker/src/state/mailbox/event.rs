@@ -12,6 +12,7 @@ use quorate_model::ids::{ObjectId, Offset, Revision};
 use quorate_model::message_log::objects::{ObjectResponse, StreamBatch};
 use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
 use quorate_model::object::StreamStart;
+use quorate_model::session::client_id::ClientId;
 
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;

@@ -12,7 +12,10 @@ const UNTRIED: Pending = Pending::new(NOW, 1, 0, NOW);
 const DEAD: Pending = Pending {
     due: Timestamp::NEVER,
     failed_attempts: 1,
-    ..UNTRIED
+    time: NOW,
+    bytes: 1,
+    key: 0,
+    last_failure: None,
 };
 
 /// Each message has one byte, and its ordinal as its offset.
@@ -44,7 +47,7 @@ fn checkpoint(tables: &mut ObjectTables, cursor: u64, unacked: &[(u64, Pending)]
         },
         unacked: unacked
             .iter()
-            .map(|(offset, row)| (Offset::new(*offset), *row))
+            .map(|(offset, row)| (Offset::new(*offset), row.clone()))
             .collect(),
         acked: acked.iter().copied().map(Offset::new).collect(),
     };

@@ -234,6 +234,9 @@ fn command() -> impl Strategy<Value = Command> {
             |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
         2 => will_id().prop_map(|id| Command::TakeWill { id }),
+        2 => (will_id(), will()).prop_map(|(id, event)| Command::StoreEvent { id, event }),
+        1 => ((0..3_u64).prop_map(ObjectId::new), "[ab]")
+            .prop_map(|(source, position)| Command::SaveSourcePosition { source, position }),
         1 => will_id().prop_map(|id| Command::RemoveWill { id }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
@@ -480,10 +483,19 @@ fn retained_owner() -> impl Strategy<Value = RetainedOwner> {
 /// Small enough to cause rejections.
 fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
     let id = || (0..3_u64).prop_map(ObjectId::new);
-    let create = ("[ab]", filter()).prop_map(|(name, filter)| CatalogCommand::Create {
-        name: ObjectName::new(name).unwrap(),
-        spec: ObjectSpec::new(ObjectKind::Queue, vec![filter]),
-        secrets: Options::default(),
+    let kind = prop::sample::select(vec![
+        ObjectKind::Queue,
+        ObjectKind::Sink,
+        ObjectKind::Source,
+    ]);
+    let create = ("[ab]", kind, filter()).prop_map(|(name, kind, filter)| {
+        let mut secrets = Options::default();
+        secrets.set("password", &name);
+        CatalogCommand::Create {
+            name: ObjectName::new(name).unwrap(),
+            spec: ObjectSpec::new(kind, vec![filter]),
+            secrets,
+        }
     });
     let set_status = (id(), any::<bool>()).prop_map(|(id, is_lagging)| {
         let status = ObjectStatus {

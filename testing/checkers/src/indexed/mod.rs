@@ -21,7 +21,7 @@ use crate::history::{
     Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, RightChange,
     StateDump,
 };
-use crate::objects::{Object, QueueDump, split_delayed};
+use crate::objects::{Object, QueueDump, SinkDelivery, split_delayed};
 
 /// The history of a run, grouped by subject.
 #[derive(Debug, Default)]
@@ -38,6 +38,7 @@ pub struct IndexedHistory {
     pub log_limit: Option<u64>,
     pub objects: Vec<Object>,
     pub queue_dumps: Vec<QueueDump>,
+    pub sink_deliveries: Vec<(Micros, SinkDelivery)>,
     pub faults: Vec<Fault>,
     /// When cores first became voters. Any other core has been one from the start.
     pub promotions: BTreeMap<String, Micros>,
@@ -159,6 +160,7 @@ impl IndexedHistory {
                     });
                 }
             }
+            Event::SinkDelivery(delivery) => self.sink_deliveries.push((at, delivery.clone())),
             Event::ObjectCreated(object) => self.objects.push(object.clone()),
             Event::QueueDump(dump) => self.queue_dumps.push(dump.clone()),
             Event::ConnectionLost { connection, .. } => {

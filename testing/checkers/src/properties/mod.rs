@@ -222,6 +222,17 @@ pub const ALL: &[Property] = &[
         checker: objects::queues::check_order,
     },
     Property {
+        name: "sink delivery",
+        description: "A sink sends every acknowledged message with a stable ID, until its target \
+                      accepts it, or rejects it and so makes it a dead letter.",
+        checker: objects::sinks::check_delivery,
+    },
+    Property {
+        name: "sink order",
+        description: "A sink's target first accepts each publisher's messages in order.",
+        checker: objects::sinks::check_order,
+    },
+    Property {
         name: "delayed delivery",
         description: "An acknowledged delayed message is published at least once, and never early.",
         checker: objects::delayed::check,

@@ -214,8 +214,8 @@ impl Queues {
         let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
-        self.consumer.settle(&queue.key, offset, settlement, now);
         queue.acks_since_review += usize::from(settlement == Settlement::Acked);
+        self.consumer.settle(&queue.key, offset, settlement, now);
         // The publisher's next message waits for this ack.
         if queue.policy.is_ordered {
             self.consumer.flush();

@@ -1,7 +1,8 @@
-//! The properties of streams, queues and delayed messages, and the rules that they share.
+//! The properties of streams, queues, sinks and delayed messages, and the rules that they share.
 
 pub(super) mod delayed;
 pub(super) mod queues;
+pub(super) mod sinks;
 pub(super) mod streams;
 
 use super::{CheckResult, Tolerance};

@@ -138,6 +138,7 @@ async fn create(node: CoreNode, object: Object) -> Option<()> {
             }),
             ..ObjectSpec::new(ObjectKind::Queue, topics)
         },
+        Kind::Sink { .. } => unreachable!("no simulator plan has a sink"),
     };
     let command = Command::Catalog(Box::new(CatalogCommand::Create {
         name,

@@ -130,3 +130,19 @@ fn messages_with_the_same_delay_keep_their_order() {
         }
     });
 }
+
+#[test]
+fn delayed_message_is_retained_wherever_its_author_is_connected() {
+    run(cluster(1, 2), |sim| {
+        for (machine, topic) in [(2, "a"), (3, "b")] {
+            let mut author = sim.connect(machine, topic);
+            author.publish(&Publish {
+                retain: true,
+                ..qos1(&format!("$delayed/1/{topic}"), b"late")
+            });
+            sim.sleep(1_000 + SETTLE_MS);
+            sim.subscribed(2, "subscriber", topic)
+                .expect_message(topic, b"late");
+        }
+    });
+}

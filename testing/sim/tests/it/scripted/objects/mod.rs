@@ -1,8 +1,9 @@
-//! Streams, queues and delayed messages. Machine 1 is a core, and the clients use replicants.
+//! Streams, queues, sinks and delayed messages. Machine 1 is a core, and the clients use replicants.
 
 mod delayed;
 mod queues;
 mod retransmissions;
+mod sinks;
 mod streams;
 
 use quorate_core::Role;

@@ -82,7 +82,10 @@ fn failing_message_is_retried_with_backoff_and_becomes_a_dead_letter() {
         reject(&mut client, &third);
         assert_eq!(stats(sim, queue).dead_letters, 1);
         assert!(status(sim, queue).has_dead_letters);
-        let dead = list(sim, queue, Selection::DeadLetters).pending[0].unwrap();
+        let dead = list(sim, queue, Selection::DeadLetters)
+            .pending
+            .remove(0)
+            .unwrap();
         assert_eq!(dead.last_failure, Some(Failure::Rejected(0x80)));
         sim.sleep(3_000);
         client.expect_nothing_pending();
@@ -256,7 +259,10 @@ fn expired_job_becomes_a_dead_letter() {
         sim.connect(2, "publisher").publish(&job);
         sim.sleep(1_100);
         expect_silence(sim, &mut worker(sim, 2, "worker"));
-        let dead = list(sim, queue, Selection::DeadLetters).pending[0].unwrap();
+        let dead = list(sim, queue, Selection::DeadLetters)
+            .pending
+            .remove(0)
+            .unwrap();
         assert_eq!(dead.last_failure, Some(Failure::Expired));
     });
 }

@@ -1,0 +1,152 @@
+/** Creating, editing, pausing and resuming a sink or source. */
+
+import { prose, untrusted } from './components.js';
+import { OptionFields } from './connector-options.js';
+import { formDialog } from './dialog.js';
+import { h, patch } from './dom.js';
+import { field, foldedFields, segmented } from './form.js';
+import { capitalise } from './format.js';
+import {
+  DEFAULTS,
+  changedValues,
+  formValues,
+  limitFields,
+  nameField,
+  objectPath,
+  showCreated,
+  toSettings,
+  topicsField,
+} from './object-dialogs.js';
+import { queryString } from './router.js';
+import { ruleField, selectMistake } from './rule-field.js';
+import { api } from './session.js';
+import { toast } from './toast.js';
+
+const SELECTIONS = [
+  ['topics', 'By topic'],
+  ['rule', 'By SQL rule'],
+];
+
+const PAUSE_EFFECTS = {
+  sink: 'It keeps capturing messages, up to its limits, and delivers them when it is resumed.',
+  source: 'Its messages wait on the other server, for as long as that keeps them.',
+};
+
+export function createConnector(kind) {
+  connectorDialog(kind, DEFAULTS[kind] ?? {}, {
+    title: `Create ${kind}`,
+    action: 'Create',
+    send: (query, settings) => api.post(`${kind}s${query}`, settings),
+    done: showCreated,
+  });
+}
+
+export function editConnector(object) {
+  const { kind } = object;
+  connectorDialog(kind, formValues(object), {
+    title: `Edit ${kind}`,
+    text: kind === 'sink' && 'The changes also apply to the messages that it already holds.',
+    action: 'Save',
+    send: (query, settings) => api.patch(`${objectPath(object)}${query}`, settings),
+    done: `${capitalise(kind)} updated`,
+  });
+}
+
+/** @param {'pause' | 'resume'} verb */
+export function pauseOrResume(object, verb) {
+  const { kind, name } = object;
+  const action = capitalise(verb);
+  formDialog({
+    title: `${action} ${kind}`,
+    text: [
+      `${action} `,
+      h('strong', untrusted(name)),
+      '? ',
+      verb === 'pause' && PAUSE_EFFECTS[kind],
+    ],
+    action,
+    submit: () => api.post(`${objectPath(object)}/${verb}`),
+    done: `${capitalise(kind)} ${verb}d`,
+  });
+}
+
+async function connectorDialog(kind, initial, { send, ...dialog }) {
+  const systems = await loadSystems(kind);
+  if (!systems) return;
+  const options = new OptionFields(systems, initial);
+  const rule = ruleField(initial.sql);
+  const progress = h('p.hint', { role: 'status' });
+
+  async function submit({ no_test, url, sql = '', ...values }) {
+    const changes = changedValues({ ...values, url: url.trim(), sql }, initial);
+    const changedOptions = options.changes(changes.url);
+    // Even empty `options` would cause a connection test.
+    if (Object.keys(changedOptions).length > 0) changes.options = changedOptions;
+    if (Object.keys(changes).length === 0) return null;
+
+    const isTested = !no_test && ['url', 'sql', 'options'].some((key) => key in changes);
+    patch(progress, isTested ? 'Testing the connection…' : 'Saving…');
+    try {
+      return await send(queryString({ no_test }), toSettings(changes));
+    } catch (error) {
+      selectMistake(rule, error);
+      if (error.hint?.includes('no_test'))
+        error.hint = 'correct the settings, or select "Skip connection test"';
+      throw error;
+    } finally {
+      patch(progress);
+    }
+  }
+
+  const fields = [
+    !initial.name && nameField(),
+    field('url', 'URL', {
+      required: true,
+      value: initial.url,
+      class: 'mono',
+      hint: 'Its credentials and query become options. Secrets are never shown again.',
+      oninput: ({ target }) => options.show(target.value),
+    }),
+    options.element,
+    kind === 'sink' ? sinkFields(initial, rule) : sourceFields(initial),
+    field('no_test', 'Skip connection test', {
+      type: 'checkbox',
+      hint: 'Saves the settings even if the server is down. The test can take 10 seconds.',
+    }),
+    progress,
+  ];
+  formDialog({ ...dialog, wide: true, fields, submit });
+}
+
+/** Returns null if the request fails, or if the operator has moved on meanwhile. */
+async function loadSystems(kind) {
+  const page = location.hash;
+  try {
+    const systems = await api.get('connector-kinds');
+    if (location.hash !== page || document.querySelector('dialog')) return null;
+    return systems.filter(({ direction }) => direction === kind);
+  } catch (error) {
+    toast('Cannot open the form', prose(error.message), 'bad');
+    return null;
+  }
+}
+
+/** The API accepts topics or a rule, so only one of the two fields is in the form at a time. */
+function sinkFields(initial, rule) {
+  const fields = { topics: topicsField(initial.topics), rule };
+  const selected = initial.sql ? 'rule' : 'topics';
+  const slot = h('div', fields[selected]);
+  const select = (choice) => slot.replaceChildren(fields[choice]);
+  return [
+    h('div', segmented('How to select messages', SELECTIONS, selected, select)),
+    slot,
+    foldedFields('Limits', limitFields('sink', initial)),
+  ];
+}
+
+function sourceFields({ topics }) {
+  return topicsField(topics, {
+    required: false,
+    hint: 'MQTT only: the subscriptions on the other broker, one per line.',
+  });
+}

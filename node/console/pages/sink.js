@@ -1,0 +1,40 @@
+import { backlogBrowser, reasonColumn } from '../lib/backlog.js';
+import { clientLink, linkButton } from '../lib/components.js';
+import { connectorPage } from '../lib/connectors.js';
+import { count } from '../lib/format.js';
+import { keyFigures } from '../lib/objects.js';
+import { isAdmin } from '../lib/session.js';
+import { column } from '../lib/table.js';
+
+const VIEWS = {
+  waiting: {
+    explanation: 'A message is listed here until the target accepts it.',
+    columns: [column('Publisher', (message) => clientLink(message.client))],
+  },
+  dead: {
+    explanation: 'A message that the rule or the target rejects is kept here.',
+    columns: [reasonColumn('Reason')],
+  },
+};
+
+export function sinkPage(signal) {
+  return connectorPage(signal, {
+    kind: 'sink',
+    counters: { delivered: 'Delivered', skipped: 'Skipped', rejected: 'Rejected' },
+    actions: (sink) => isAdmin() && testerLink(sink),
+    figures: (sink) => keyFigures(sink, 'Lag', deadLettersTile),
+    browser: (path) => backlogBrowser(signal, path, VIEWS),
+  });
+}
+
+function deadLettersTile({ stats }) {
+  return { label: 'Dead letters', value: count(stats.dead_letters), detail: 'to retry or purge' };
+}
+
+function testerLink({ topics, connector }) {
+  const filters = topics.map((filter) => JSON.stringify(filter));
+  return linkButton('Test rule', 'funnel', '/rule-tester', {
+    sql: connector.sql ?? `SELECT * FROM ${filters.join(', ')}`,
+    topic: topics[0].replace(/[+#]/g, 'test'),
+  });
+}

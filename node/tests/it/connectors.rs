@@ -1,0 +1,114 @@
+//! Sinks and sources between two real nodes. `testing/connectors` tests the other servers.
+
+use quorate_model::retained::QoS;
+use serde_json::Value;
+
+use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
+use crate::support::client::{connect_v5, message};
+use crate::support::node::Node;
+use crate::support::wait::{wait_for_text, wait_for_value};
+
+#[track_caller]
+fn stdout(node: &Node, line: &str) -> String {
+    node.cli(line).expect_success().to_owned()
+}
+
+fn wait_for_output(node: &Node, line: &str, part: &str) -> String {
+    wait_for_text(&[part], || Ok(stdout(node, line)))
+}
+
+fn publish(node: &Node, topic: &str, payloads: &[&str]) {
+    let mut client = connect_v5(node.mqtt_address(), "publisher");
+    for payload in payloads {
+        client.publish(&message(topic, payload.as_bytes(), QoS::AtLeastOnce));
+    }
+}
+
+/// `pointer` selects a number from the JSON output of a `show` command.
+fn wait_for_count(node: &Node, line: &str, pointer: &str, expected: u64) {
+    wait_for_value(pointer, Some(expected), || {
+        let info: Value = serde_json::from_str(&stdout(node, &format!("{line} --json"))).unwrap();
+        info.pointer(pointer).and_then(Value::as_u64)
+    });
+}
+
+#[test]
+fn bridge_survives_restarts_keeps_dead_letters_and_does_not_loop() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut edge = Node::start_serving(dir.path(), "edge", Vec::new());
+    let mut hub = Node::start_serving(dir.path(), "hub", Vec::new());
+    let url = format!("mqtt://{}", hub.mqtt_address());
+    for node in [&edge, &hub] {
+        stdout(node, "stream create all --topic #");
+    }
+    let rule = r#"SELECT * FROM "t/#" WHERE payload.n > 0"#;
+    edge.run_cli(&[
+        "sink",
+        "create",
+        "up",
+        "--sql",
+        rule,
+        "--to",
+        &url,
+        "--remote-prefix",
+        "site/",
+    ])
+    .expect_success();
+    stdout(
+        &edge,
+        &format!("source create down --from {url} --topic site/# --remote-prefix site/"),
+    );
+
+    hub.kill();
+    publish(
+        &edge,
+        "t/a",
+        &[r#"{"n":1}"#, "poison", r#"{"n":0}"#, r#"{"n":2}"#],
+    );
+    wait_for_output(&edge, "sink show up", "cannot connect");
+    edge.kill();
+    hub.start();
+    hub.wait_ready();
+    publish(&hub, "site/t/b", &[r#"{"n":3}"#]);
+    edge.start();
+    edge.wait_ready();
+
+    // The source skips two echoes. The sink skips one, and the message that its rule filters.
+    wait_for_count(&edge, "source show down", "/connector/worker/skipped", 2);
+    wait_for_count(&edge, "sink show up", "/connector/worker/skipped", 2);
+    assert_eq!(stdout(&hub, "stream read all").lines().count(), 3);
+    assert_contains(
+        &stdout(&edge, "stream read all --topic t/b --json"),
+        "source:down",
+    );
+
+    wait_for_output(&edge, "sink dead-letters up", "rule: ");
+    edge.run_cli(&["sink", "update", "up", "--sql", ""])
+        .expect_success();
+    stdout(&edge, "sink dead-letters up --retry");
+    wait_for_output(&hub, "stream read all", "poison");
+    wait_for_count(&edge, "sink show up", "/stats/bytes", 0);
+
+    check_secrets(&edge);
+}
+
+fn check_secrets(node: &Node) {
+    let create = "sink create hook --topic h --to http://u:hunter2@127.0.0.1:1/?token=hunter2";
+    let mut text = node.cli(create).expect_failure(EXIT_CONFIG).to_owned();
+    assert_contains(&text, "connection test failed");
+    text += &stdout(node, &format!("{create} --no-test --json"));
+    for line in [
+        "sink pause hook",
+        "sink list",
+        "sink show hook",
+        "export",
+        "audit list",
+    ] {
+        text += &stdout(node, line);
+    }
+    text += &node.full_log();
+    assert_contains(&text, "sink.pause");
+    assert!(!text.contains("hunter2"), "{text}");
+    let output = node.cli("sink update hook --table t");
+    assert_contains(output.expect_failure(EXIT_USAGE), "no option `table`");
+}

@@ -1,0 +1,197 @@
+// Sinks, sources and the SQL rule tester.
+const assert = require('node:assert/strict');
+const { suite } = require('./support/suite');
+const { waitUntil } = require('./support/wait');
+const { webhook } = require('./support/webhook');
+
+const CLOSED_PORT = '127.0.0.1:1';
+
+const target = webhook();
+const { cluster, test } = suite({ options: ['--cores', '1', '--replicants', '1'] });
+
+const publish = (topic, payload = '{}') => cluster.post('publish', { topic, payload, qos: 1 });
+const create = (kind, name, url, settings) =>
+  cluster.post(`${kind}s?no_test=true`, { name, url, topics: [`${name}/#`], ...settings });
+const delivery = (hook, text) =>
+  waitUntil(() => hook.accepted.find(({ body }) => body.includes(text)));
+
+async function open(tab, location) {
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/${location}`);
+}
+
+/** Edits the sink or source that is shown, and returns the body of the request. */
+async function edit(tab, values) {
+  await tab.page.reload();
+  await tab.button('Edit').click();
+  await tab.dialog.waitFor();
+  for (const summary of await tab.dialog.locator('summary').all()) await summary.click();
+  const [request] = await Promise.all([
+    tab.page.waitForRequest((request) => request.method() === 'PATCH'),
+    tab.submit(tab.dialog, values, 'Save'),
+  ]);
+  await tab.dialog.waitFor({ state: 'detached' });
+  return request.postDataJSON();
+}
+
+/** Creates a sink with dead letters on the topics `NAME/0` and `NAME/1`. */
+async function createRejectedSink(name) {
+  const hook = target.endpoint(name, { status: 422 });
+  await create('sink', name, hook.url);
+  for (const index of [0, 1]) await publish(`${name}/${index}`);
+  await waitUntil(async () => (await cluster.get(`sinks/${name}`)).stats.dead_letters === 2);
+  return hook;
+}
+
+test('a sink is created, paused, resumed and deleted', async (tab) => {
+  const hook = target.endpoint('orders');
+  await open(tab, 'sinks');
+  await tab.button('Create sink').click();
+  await tab.fill(tab.dialog, { Name: 'orders', URL: 'postgres://db/app', Table: 'not_sent' });
+  await tab.fill(tab.dialog, { URL: hook.url, Header: 'X-Plant: lyon' });
+  assert.ok(await tab.dialog.getByLabel('Method').isHidden());
+  await tab.dialog.getByText('More HTTP options').click();
+  await tab.checkAccessibility();
+  await tab.submit(tab.dialog, { Method: 'PUT', 'Topic filters': 'orders/#' }, 'Create');
+  await tab.sees('Running', tab.region('Activity'));
+  const { connector } = await cluster.get('sinks/orders');
+  assert.deepEqual(connector.options, { header: '***', method: 'PUT' });
+
+  await tab.complete(tab.button('Pause'), 'Pause');
+  await publish('orders/1');
+  await tab.seesRow('Waiting messages', 'orders/1');
+  await tab.complete(tab.button('Resume'), 'Resume');
+  assert.equal((await delivery(hook, 'orders/1')).headers['x-plant'], 'lyon');
+  await tab.sees(/^Delivered1$/, tab.region('Activity'));
+  await tab.sees('No waiting messages');
+
+  await tab.complete(tab.button('Delete'), 'Delete');
+  await tab.sees('No sinks');
+});
+
+test('a failed connection test can be skipped, and the sink shows its error', async (tab) => {
+  await open(tab, 'sinks');
+  await tab.button('Create sink').click();
+  const values = { Name: 'down', URL: `http://${CLOSED_PORT}`, 'Topic filters': 'down/#' };
+  await tab.submit(tab.dialog, values, 'Create');
+  await tab.sees('select "Skip connection test"', tab.dialog.getByRole('alert'));
+  await tab.submit(tab.dialog, { 'Skip connection test': true }, 'Create');
+  await tab.heading('down').waitFor();
+  await publish('down/1');
+  await tab.sees('refused', tab.region('Activity'));
+  assert.deepEqual(await edit(tab, { 'Size limit': '5MB' }), { max_bytes: '5MB' });
+  await tab.visit('Sinks');
+  await tab.seesRow('Sinks', 'down', 'Failing');
+});
+
+test('an edit sends only the changes, and keeps secrets without showing them', async (tab) => {
+  const options = { header: 'X-Key: hunter2' };
+  await create('sink', 'secret', `${target.endpoint('old').url}?token=hunter2`, { options });
+  await open(tab, 'sink?name=secret');
+  await tab.button('Edit').click();
+  await tab.fill(tab.dialog, { Header: '***\nX-More: 1' });
+  await tab.dialog.locator('textarea:invalid').waitFor();
+  assert.doesNotMatch(await tab.page.content(), /hunter2/);
+  assert.deepEqual(await edit(tab, { Timeout: '5s' }), { options: { timeout: '5s' } });
+
+  const hook = target.endpoint('new');
+  await edit(tab, { URL: hook.url });
+  await publish('secret/1');
+  const request = await delivery(hook, 'secret/1');
+  assert.equal(request.url, '/new?token=hunter2');
+  assert.equal(request.headers['x-key'], 'hunter2');
+
+  const url = `${hook.url}?token=other`;
+  assert.deepEqual(await edit(tab, { URL: url, Header: '' }), { url, options: { header: '' } });
+});
+
+test('a URL of another kind replaces the options', async (tab) => {
+  await create('sink', 'moved', `http://old:old@${CLOSED_PORT}/?token=old`, {
+    options: { method: 'PUT' },
+  });
+  await open(tab, 'sink?name=moved');
+  await edit(tab, { URL: `mqtt://new:new@${CLOSED_PORT}`, 'Skip connection test': true });
+  const { connector } = await cluster.get('sinks/moved');
+  assert.deepEqual(connector.options, { username: 'new', password: '***' });
+});
+
+test('an alarm leads to dead letters, which are retried and purged', async (tab) => {
+  const hook = await createRejectedSink('strict');
+  await tab.logIn();
+  await tab.region('Alarms').locator('a[href*="name=strict"]').click();
+  await tab.seesRow('Dead letters', 'strict/0', '422');
+  hook.status = 200;
+  await tab.complete(tab.button('Retry', tab.rows('Dead letters', 'strict/0')), 'Retry');
+  await delivery(hook, 'strict/0');
+  await tab.complete(tab.button('Purge all'), 'Purge');
+  await tab.sees('Purged 1 dead letter', tab.page);
+  await tab.sees('No dead letters');
+});
+
+test("a sink's rule is added, tested and removed", async (tab) => {
+  const sql = 'SELECT payload.t AS t FROM "heat/+" WHERE payload.t > 30';
+  await create('sink', 'heat', target.endpoint('heat').url);
+  await open(tab, 'sink?name=heat');
+  assert.deepEqual(await edit(tab, { 'By SQL rule': true, Rule: sql }), { sql });
+  await tab.sees(sql, tab.region('Rule'));
+  await tab.link('Test rule').click();
+  for (const [values, expected] of [
+    [{ Payload: '{"t": 31}' }, '"t": 31'],
+    [{ Payload: '{"t": 29}' }, 'Would be skipped'],
+    [{ Payload: 'not JSON' }, 'Would become a dead letter'],
+    [{ Topic: 'cold/1' }, 'Would not be captured'],
+  ]) {
+    await tab.submit(tab.main, values, 'Test');
+    await tab.sees(expected, tab.region('Result'));
+  }
+  await tab.page.goBack();
+  assert.deepEqual(await edit(tab, { 'By topic': true }), { sql: '' });
+});
+
+test('a mistake in a rule is selected', async (tab) => {
+  await open(tab, 'rule-tester');
+  await tab.submit(tab.main, { Rule: `SELECT\n'🔥' AS a, nonsense(1) AS b FROM "t"` }, 'Test');
+  await tab.sees('line 2, column 11', tab.main.getByRole('alert'));
+  const selection = ({ value, selectionStart, selectionEnd }) =>
+    value.slice(selectionStart, selectionEnd);
+  assert.equal(await tab.main.locator('textarea:focus').evaluate(selection), 'nonsense');
+});
+
+test('a source is created, edited, paused and deleted', async (tab) => {
+  const subscriber = await cluster.connect('subscriber', { node: 'rep1' });
+  await subscriber.subscribeAsync('local/#', { qos: 1 });
+  await open(tab, 'sources');
+  await tab.complete(tab.button('Create source'), 'Create', {
+    Name: 'bridge',
+    URL: `mqtt://${cluster.node('rep1').mqtt}`,
+    'Local prefix': 'local/',
+    'Topic filters': 'remote/#',
+  });
+  await tab.sees('Running', tab.region('Activity'));
+  await publish('remote/1');
+  await waitUntil(() => subscriber.received.some(({ topic }) => topic === 'local/remote/1'));
+  await tab.sees(/^Published1$/, tab.region('Activity'));
+
+  assert.deepEqual(await edit(tab, { Retain: false }), { options: { retain: 'false' } });
+  await tab.complete(tab.button('Pause'), 'Pause');
+  await tab.sees('Paused', tab.region('Activity'));
+  await tab.complete(tab.button('Delete'), 'Delete');
+  await tab.sees('No sources');
+});
+
+test('a viewer can browse, but is offered no changes', async (tab) => {
+  await createRejectedSink('mail');
+  await create('source', 'inbox', `mqtt://${CLOSED_PORT}`);
+  await tab.logIn((await cluster.post('api-keys', { role: 'viewer', name: 'victor' })).key);
+  for (const [location, text, buttons] of [
+    ['sinks', 'mail', []],
+    ['sink?name=mail&view=dead-letters', 'mail/1', ['View', 'View']],
+    ['sources', 'inbox', []],
+    ['source?name=inbox', 'source:inbox', []],
+    ['rule-tester', 'needs the admin role', []],
+  ]) {
+    await tab.page.goto(`${cluster.url}/#/${location}`);
+    await tab.sees(text);
+    assert.deepEqual(await tab.main.locator('.button').allInnerTexts(), buttons);
+  }
+});
