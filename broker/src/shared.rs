@@ -2,6 +2,7 @@
 //! this module only connects them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
 use quorate_auth::Authenticator;
@@ -59,6 +60,8 @@ pub(crate) struct Shared {
     pub(crate) pending_retained: PendingRetained,
     pub(crate) recent_routes: RecentRoutes,
     pub(crate) not_retained_warning: LogThrottle,
+    /// An object has captured a client event of this node at some time.
+    pub(crate) has_captured_events: AtomicBool,
     pub(crate) max_sessions_warning: LogThrottle,
     pub(crate) denial_notice: LogThrottle,
     pub(crate) reserved_prefix_warning: LogThrottle,
@@ -132,6 +135,7 @@ impl Shared {
             policy,
             pending_retained: PendingRetained::default(),
             recent_routes: RecentRoutes::default(),
+            has_captured_events: AtomicBool::new(false),
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),

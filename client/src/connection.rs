@@ -266,6 +266,16 @@ impl Connection {
         }
     }
 
+    /// Sends the queued output and pings, but reads nothing. Returns if the connection has failed, which
+    /// [`next`](Self::next) then reports. Cancel safe.
+    pub async fn keep_alive(&mut self) {
+        while flush(&mut self.writer, &mut self.output).await.is_ok() {
+            sleep_until(self.next_ping).await;
+            self.queue(&Packet::PingReq);
+            self.next_ping = Instant::now() + self.keep_alive;
+        }
+    }
+
     /// Briefly waits for the open flows, then disconnects normally. Messages that arrive meanwhile
     /// stay unacknowledged, so that a persistent session keeps them.
     pub async fn close(mut self) -> Result<(), Error> {

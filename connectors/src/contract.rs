@@ -23,8 +23,7 @@ pub(crate) const MESSAGE_ID: &str = "message-id";
 /// A connection to a sink's target. It is dropped after any error.
 pub(crate) trait Sink: Send {
     /// Settles the deliveries, each as soon as the target has confirmed or rejected it. Those that
-    /// remain unsettled are passed again. The target must not get a message before its publisher's
-    /// earlier ones, except for those that are settled.
+    /// remain unsettled are passed again. Each publisher's messages must reach the target in order.
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()>;
 
     /// Keeps the connection alive between batches, and returns if it is lost. Cancel safe.
@@ -40,6 +39,12 @@ pub(crate) trait Source: Send {
 
     /// Acknowledges the next `count` messages of the batch.
     fn acknowledge(&mut self, count: usize);
+
+    /// Sends the acknowledgements and keeps the connection alive, while the worker waits for Quorate.
+    /// Cancel safe.
+    fn idle(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 
     /// What the next connection needs in order to continue after the acknowledged messages.
     fn position(&self) -> String;

@@ -39,6 +39,13 @@ pub fn set_url(
     text: &str,
 ) -> Result<(), InvalidSetting> {
     let url = Url::parse(text).map_err(InvalidSetting::new)?;
+    // A password such as `12/ab` would pass for a port and a path.
+    let has_port = url.hosts.iter().any(|host| host.port().is_some());
+    if has_port && url.path.contains('@') {
+        return Err(InvalidSetting::new(
+            "write a `/` in a password as %2F, and an `@` in a path as %40",
+        ));
+    }
     draft.url = url.to_string();
     let kind = find_kind(direction, &draft.url)?;
     for (option, value) in [(USERNAME, &url.username), (PASSWORD, &url.password)] {
@@ -49,11 +56,6 @@ pub fn set_url(
     if kind.own_options.contains(&QUERY) {
         set_option(draft, QUERY.name, url.query.as_deref().unwrap_or_default());
         return Ok(());
-    }
-    if url.path.contains('@') {
-        return Err(InvalidSetting::new(
-            "write any `/` in the URL's password as %2F",
-        ));
     }
     for (name, value) in url.parameters() {
         set_option(draft, &name, &value);
@@ -103,6 +105,9 @@ pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Invalid
                 option
                     .invalid("`***` stands for a stored secret, and there is none; give its value")
             })?;
+        }
+        if value.lines().any(|line| line == MASK) {
+            return Err(option.invalid("`***` stands for all stored values; give each of them"));
         }
         secrets.set(name, value);
         connector.options.set(name, MASK);

@@ -203,10 +203,11 @@ fn property_fields(encoded: &[u8]) -> Fields<'static> {
     fields
 }
 
+/// Binary data, such as a counter, can happen to be UTF-8. Not every target takes U+0000 in JSON.
 fn owned_value(bytes: &[u8]) -> Value<'static> {
-    match String::from_utf8(bytes.to_vec()) {
-        Ok(text) => text.into(),
-        Err(error) => Value::Bytes(error.into_bytes().into()),
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => text.to_owned().into(),
+        _ => Value::Bytes(bytes.to_vec().into()),
     }
 }
 

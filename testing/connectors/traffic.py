@@ -143,7 +143,7 @@ class Traffic:
 
 
 def check_arrivals(report, acknowledged, payloads):
-    """Requires all acknowledged numbers, with their first copies in order. Counts the duplicates."""
+    """Requires all acknowledged numbers, with their first copies in order. Counts duplicates."""
     numbers = array("q", map(int, payloads))
     first_copies = dict.fromkeys(numbers)
     highest = [-1] * PUBLISHERS

@@ -148,6 +148,15 @@ test("a sink's rule is added, tested and removed", async (tab) => {
   assert.deepEqual(await edit(tab, { 'By topic': true }), { sql: '' });
 });
 
+test('a sink of client events is tested on a sample event', async (tab) => {
+  const topics = ['$events/client/connected'];
+  await create('sink', 'presence', target.endpoint('presence').url, { topics });
+  await open(tab, 'sink?name=presence');
+  await tab.link('Test rule').click();
+  await tab.button('Test').click();
+  await tab.sees('"event": "client.connected"', tab.region('Result'));
+});
+
 test('a mistake in a rule is selected', async (tab) => {
   await open(tab, 'rule-tester');
   await tab.submit(tab.main, { Rule: `SELECT\n'🔥' AS a, nonsense(1) AS b FROM "t"` }, 'Test');

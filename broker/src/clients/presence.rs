@@ -140,12 +140,15 @@ fn announce(
     let topic = event.topic();
     // These lookups bypass the match caches, which a wave of connects would flush.
     let mut is_wanted = shared.tracer.is_active() || shared.router.read().has_match(topic.as_str());
-    let mut objects = Vec::new();
+    // This guess applies only while the node reloads its view.
+    let mut is_captured = shared.has_captured_events.load(Ordering::Relaxed);
     shared.control.view(&mut |view| {
         view.for_each_target(&topic, |_| is_wanted = true);
+        let mut objects = Vec::new();
         view.catalog().find_matching(topic.as_str(), &mut objects);
+        is_captured = !objects.is_empty();
     });
-    if !is_wanted && objects.is_empty() {
+    if !is_wanted && !is_captured {
         return;
     }
     let id = WillId {
@@ -155,12 +158,13 @@ fn announce(
     };
     let event = event.to_will();
     let due = DueWill::from_stored(id.clone(), &event, turn.now());
-    if objects.is_empty() {
-        turn.emit(Effect::PublishEvent(due.will.message));
-    } else {
+    if is_captured {
+        shared.has_captured_events.store(true, Ordering::Relaxed);
         turn.propose(
             Command::StoreEvent { id, event },
             Continuation::Will(Box::new(due)),
         );
+    } else {
+        turn.emit(Effect::PublishEvent(due.will.message));
     }
 }

@@ -85,7 +85,8 @@ const MISSING_TOPIC_MEMORY: Duration = Duration::from_secs(2);
 const MAX_REQUEST_BYTES: usize = 900 * 1024;
 const MAX_SINK_CONNECTIONS: usize = 256;
 const FETCH_BYTES: i32 = 256 * 1024;
-const MAX_FETCH_BYTES: i32 = 16 << 20;
+/// A broker returns the first record batch whole, however small the limit is.
+const SINGLE_BATCH_BYTES: i32 = 2;
 const FETCH_WAIT: Duration = Duration::from_secs(5);
 const EMPTY_FETCH_PAUSE: Duration = Duration::from_millis(250);
 const MAX_SOURCE_BATCH: usize = 1_024;
@@ -102,6 +103,8 @@ struct Cluster<'a> {
 struct Partition {
     client: PartitionClient,
     permit: SocketPermit,
+    /// Set when a fetch meets the marker that ends a transaction.
+    reads_single_batches: bool,
 }
 
 fn bootstrap_addresses(settings: &Settings) -> Vec<String> {
@@ -233,7 +236,11 @@ impl<'a> Cluster<'a> {
             .client
             .partition_client(topic, number, UnknownTopicHandling::Error)
             .await?;
-        Ok(Partition { client, permit })
+        Ok(Partition {
+            client,
+            permit,
+            reads_single_batches: false,
+        })
     }
 }
 
@@ -369,13 +376,14 @@ type ByPartition<'a> = BTreeMap<PartitionId, Vec<Encoded<'a, Record>>>;
 impl Sink for KafkaSink<'_> {
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
         Box::pin(async move {
+            let has_fixed_topic = self.format.topic.as_literal().is_some();
             let mut remaining = self.divide(batch).await?;
             while !remaining.is_empty() {
                 self.open_partitions(&remaining).await?;
                 let mut sends = Vec::new();
                 for (id, partition) in &self.partitions {
                     if let Some(records) = remaining.remove(id) {
-                        sends.push(partition.produce(records, self.compression));
+                        sends.push(partition.produce(records, self.compression, has_fixed_topic));
                     }
                 }
                 for result in join_all(sends).await {
@@ -473,6 +481,7 @@ impl Partition {
         &self,
         records: Vec<Encoded<'_, Record>>,
         compression: Compression,
+        has_fixed_topic: bool,
     ) -> Result<(), Unavailable> {
         let mut requests = Requests::new(&records, usize::MAX);
         while let Some(request) = requests.pop() {
@@ -487,7 +496,7 @@ impl Partition {
             let copies = request.iter().map(|(_, record)| record.clone()).collect();
             let outcome = match self.client.produce(copies, compression).await {
                 Ok(_) => Outcome::Delivered,
-                Err(error) => Outcome::Rejected(rejection(&error).ok_or(error)?),
+                Err(error) => Outcome::Rejected(rejection(&error, has_fixed_topic).ok_or(error)?),
             };
             requests.settle(request, &outcome);
         }
@@ -495,9 +504,16 @@ impl Partition {
     }
 
     /// Waits for the records from `offset` on, and returns the partition with them.
-    async fn fetch(self, mut offset: i64, limit: Duration) -> Result<Fetched, Unavailable> {
-        let mut max_bytes = FETCH_BYTES;
+    ///
+    /// The client fails on any response with a transaction marker. Such a partition is therefore read
+    /// one batch at a time, so that a failure means a marker alone, which takes one offset.
+    async fn fetch(mut self, mut offset: i64, limit: Duration) -> Result<Fetched, Unavailable> {
         loop {
+            let max_bytes = if self.reads_single_batches {
+                SINGLE_BATCH_BYTES
+            } else {
+                FETCH_BYTES
+            };
             let request =
                 self.client
                     .fetch_records(offset, 1..max_bytes, FETCH_WAIT.as_millis() as i32);
@@ -508,13 +524,19 @@ impl Partition {
                         records: records.into(),
                     });
                 }
-                // The client hides the marker that ends a transaction. The next response must have
-                // room for that and the following batch.
+                // A transaction is open, or compaction has emptied the first batch. A larger response
+                // gets past the latter.
                 Ok((_, end)) if end > offset => {
-                    max_bytes = MAX_FETCH_BYTES;
+                    self.reads_single_batches = false;
                     sleep(EMPTY_FETCH_PAUSE).await;
                 }
                 Ok(_) => {}
+                Err(error) if is_transaction_marker(&error) => {
+                    if self.reads_single_batches {
+                        offset += 1;
+                    }
+                    self.reads_single_batches = true;
+                }
                 Err(error) if protocol_error(&error) == Some(ProtocolError::OffsetOutOfRange) => {
                     let earliest =
                         timeout(limit, self.client.get_offset(OffsetAt::Earliest)).await??;
@@ -534,15 +556,20 @@ impl Partition {
     }
 }
 
+fn is_transaction_marker(error: &Error) -> bool {
+    matches!(error, Error::Request(_)) && error.to_string().contains("Unknown control batch record")
+}
+
 /// The reason for a dead letter, if the error blames a record.
-fn rejection(error: &Error) -> Option<String> {
+fn rejection(error: &Error, has_fixed_topic: bool) -> Option<String> {
     use ProtocolError::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
     let code = protocol_error(error)?;
     let blames_record = matches!(
         code,
         MessageTooLarge | RecordListTooLarge | InvalidRecord | InvalidTimestamp
     );
-    blames_record.then(|| format!("Kafka rejected the record: {code}"))
+    let blames_chosen_topic = !has_fixed_topic && code == ProtocolError::TopicAuthorizationFailed;
+    (blames_record || blames_chosen_topic).then(|| format!("Kafka rejected the record: {code}"))
 }
 
 struct KafkaSource<'a> {

@@ -246,7 +246,7 @@ impl Sink for MqttSink<'_> {
                     return Ok(());
                 }
                 if let Err(error) = self.connection.next().await {
-                    reject_culprit(error, &mut in_flight)?;
+                    reject_culprit(error, &mut in_flight, self.has_succeeded)?;
                 }
                 while let Some((id, delivery)) = in_flight.front()
                     && !self.connection.is_pending(*id)
@@ -342,26 +342,30 @@ fn seconds_until(expires: Instant) -> Result<u32, Outcome> {
 }
 
 /// Settles the message that has caused `error`, if any. Fails unless the connection can go on.
-fn reject_culprit(error: Error, in_flight: &mut InFlight<'_>) -> Result<(), Unavailable> {
+fn reject_culprit(
+    error: Error,
+    in_flight: &mut InFlight<'_>,
+    has_succeeded: bool,
+) -> Result<(), Unavailable> {
     let Error::Refused {
         reason, request, ..
     } = error
     else {
         return Err(error.into());
     };
-    let is_malformed = matches!(
+    let blames_message = matches!(
         reason,
-        ReasonCode::TopicNameInvalid
+        ReasonCode::NotAuthorized
+            | ReasonCode::TopicNameInvalid
             | ReasonCode::PayloadFormatInvalid
             | ReasonCode::PacketTooLarge
             | ReasonCode::MalformedPacket
             | ReasonCode::RetainNotSupported
     );
     let culprit = match request {
-        Some(request) if is_malformed || reason == ReasonCode::NotAuthorized => {
-            in_flight.iter().position(|(id, _)| *id == request)
-        }
-        None if is_malformed && in_flight.len() == 1 => Some(0),
+        Some(request) if blames_message => in_flight.iter().position(|(id, _)| *id == request),
+        // Later, a DISCONNECT may be about any message, or about credentials that have expired.
+        None if blames_message && !has_succeeded => Some(0),
         _ => None,
     };
     if let Some((_, delivery)) = culprit.and_then(|index| in_flight.remove(index)) {
@@ -398,8 +402,8 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
     Ok(Box::pin(async move {
         let permit = settings.context.sockets.acquire()?;
         // A test under the configured client ID must not discard that client's session.
-        let is_test = settings.context.is_test;
-        let is_persistent = !is_test || settings.get(CLIENT_ID).is_some();
+        let is_connection_test = settings.context.is_connection_test;
+        let is_persistent = !is_connection_test || settings.get(CLIENT_ID).is_some();
         let mut connection = bridge.connect(is_persistent.then_some(expiry_s)).await?;
         let mut subscribed: Vec<String> = serde_json::from_str(&position).unwrap_or_default();
         if !connection.is_session_present() && !subscribed.is_empty() {
@@ -409,7 +413,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
             );
             subscribed.clear();
         }
-        if !is_test {
+        if !is_connection_test {
             update_subscriptions(&mut connection, &subscribed, &settings.topics)?;
         }
         let mut source = MqttSource {
@@ -430,7 +434,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
     }))
 }
 
-/// Repeating a subscription would make an MQTT 3 broker send its retained messages again.
+/// Repeats the subscriptions that the session should have, because it may be another than expected.
 fn update_subscriptions(
     connection: &mut Connection,
     old: &[String],
@@ -442,9 +446,7 @@ fn update_subscriptions(
         ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
     };
     for filter in new {
-        if !old.iter().any(|old| old == filter.as_str()) {
-            connection.subscribe(filter.as_str(), options)?;
-        }
+        connection.subscribe(filter.as_str(), options)?;
     }
     for filter in old {
         if !new.iter().any(|new| new.as_str() == filter) {
@@ -535,6 +537,14 @@ impl Source for MqttSource<'_> {
                 connection.acknowledge(&message);
             }
         }
+    }
+
+    fn idle(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(connection) = &mut self.connection {
+                connection.keep_alive().await;
+            }
+        })
     }
 
     fn position(&self) -> String {

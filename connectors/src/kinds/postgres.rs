@@ -3,7 +3,7 @@
 //! quoted itself.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use data_encoding::{BASE64, HEXLOWER};
 use futures::future::BoxFuture;
@@ -100,6 +100,9 @@ const LIST_UNIQUE_KEYS: &str = "SELECT array_agg(quote_ident(attname)) FROM pg_i
 /// The SQLSTATE classes that blame a row: data, constraints, views' checks, limits, and an exception
 /// that a trigger raises.
 const REJECTION_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
+/// These blame a row if the statement works without one: row-level security, and the input functions
+/// of types such as `tsvector` and PostGIS's `geometry`.
+const AMBIGUOUS_CODES: [&str; 3] = ["42501", "42601", "XX000"];
 /// A smaller number is a Unix time in seconds, and a larger one in milliseconds. As seconds, this is in
 /// the year 5138, and as milliseconds in 1973.
 const MIN_MILLISECONDS: f64 = 1e11;
@@ -109,6 +112,10 @@ struct PostgresSink {
     driver: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
     columns: Vec<Column>,
     statement: String,
+    /// Starts at 1, and doubles after each full statement that was quick. A table with slow triggers thus
+    /// gets statements that finish in time.
+    max_rows: usize,
+    timeout: Duration,
     _permit: SocketPermit,
 }
 
@@ -139,10 +146,12 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
             driver,
             columns,
             statement,
+            max_rows: 1,
+            timeout,
             _permit: permit,
         };
         // Inserting nothing checks the statement and the privileges.
-        sink.insert(&[]).await?;
+        sink.execute(&[]).await?;
         let sink: Box<dyn Sink> = Box::new(sink);
         Ok(sink)
     }))
@@ -338,14 +347,16 @@ fn upsert_statement(
         .map(quote)
         .collect::<Result<Vec<_>, _>>()?
         .join(", ");
-    let mut order = key.clone();
+    // Rows with a NULL in the key do not conflict, so each is a group of its own.
+    let group = format!("{key}, CASE WHEN num_nulls({key}) > 0 THEN quorate_order END");
+    let mut order = group.clone();
     let mut condition = String::new();
     if let Some(version) = version.map(quote).transpose()? {
-        order = format!("{key}, {version} DESC NULLS LAST");
+        order = format!("{group}, {version} DESC NULLS LAST");
         condition =
             format!("WHERE stored.{version} IS NULL OR stored.{version} < excluded.{version}");
     }
-    let insert = insert_from_arrays(table, columns, &format!("DISTINCT ON ({key})"));
+    let insert = insert_from_arrays(table, columns, &format!("DISTINCT ON ({group})"));
     let assignments = list(columns, |_, column| {
         format!("{0} = excluded.{0}", column.quoted)
     });
@@ -381,7 +392,17 @@ impl Sink for PostgresSink {
             let rows = encode_all(batch, |delivery| Ok(self.cells(delivery)));
             let mut requests = Requests::new(&rows, usize::MAX);
             while let Some(request) = requests.pop() {
+                if request.len() > self.max_rows {
+                    requests.halve(request);
+                    continue;
+                }
+                let started = Instant::now();
                 let outcome = self.insert(request).await?;
+                let is_full = request.len() > self.max_rows / 2;
+                if is_full && outcome == Outcome::Delivered && started.elapsed() < self.timeout / 8
+                {
+                    self.max_rows *= 2;
+                }
                 requests.settle(request, &outcome);
             }
             Ok(())
@@ -418,6 +439,28 @@ impl PostgresSink {
     }
 
     async fn insert(&self, rows: &[Encoded<'_, Cells<'_>>]) -> Result<Outcome, Unavailable> {
+        let Err(error) = self.execute(rows).await else {
+            return Ok(Outcome::Delivered);
+        };
+        let Some(refusal) = error.as_db_error() else {
+            return Err(error.into());
+        };
+        let code = refusal.code().code();
+        if AMBIGUOUS_CODES.contains(&code) {
+            self.execute(&[]).await?;
+        } else if !REJECTION_CLASSES
+            .iter()
+            .any(|class| code.starts_with(class))
+        {
+            return Err(error.into());
+        }
+        Ok(Outcome::Rejected(format!(
+            "PostgreSQL {code}: {}",
+            refusal.message()
+        )))
+    }
+
+    async fn execute(&self, rows: &[Encoded<'_, Cells<'_>>]) -> Result<u64, tokio_postgres::Error> {
         let mut arrays: Vec<Vec<Option<&str>>> = Vec::new();
         for index in 0..self.columns.len() {
             arrays.push(
@@ -430,27 +473,9 @@ impl PostgresSink {
         for array in &arrays {
             parameters.push((array, Type::TEXT_ARRAY));
         }
-        let Err(error) = self
-            .client
+        self.client
             .execute_typed(&self.statement, &parameters)
             .await
-        else {
-            return Ok(Outcome::Delivered);
-        };
-        if let Some(refusal) = error.as_db_error() {
-            let code = refusal.code().code();
-            if !rows.is_empty()
-                && REJECTION_CLASSES
-                    .iter()
-                    .any(|class| code.starts_with(class))
-            {
-                return Ok(Outcome::Rejected(format!(
-                    "PostgreSQL {code}: {}",
-                    refusal.message()
-                )));
-            }
-        }
-        Err(error.into())
     }
 }
 

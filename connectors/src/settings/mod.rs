@@ -146,7 +146,7 @@ pub(crate) struct Context {
     /// Once this is cancelled, a sink should finish its requests and start no more.
     pub(crate) stop: CancellationToken,
     /// The connection is only a test, and must not consume messages or leave a session behind.
-    pub(crate) is_test: bool,
+    pub(crate) is_connection_test: bool,
 }
 
 impl Context {
@@ -157,7 +157,7 @@ impl Context {
             cluster_id: String::new(),
             sockets,
             stop: CancellationToken::new(),
-            is_test: true,
+            is_connection_test: true,
         }
     }
 }

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::contract::Unavailable;
 use crate::definition::MASK;
+use crate::settings::PASSWORD;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// Limits the reason of a dead letter, of which every core keeps up to 100,000 per sink.
@@ -151,6 +152,12 @@ pub(super) fn sanitize(text: &str, secrets: &Options, max_bytes: usize) -> Strin
                 text = text.replace(part, MASK);
             }
         }
+    }
+    // HTTP sends the password in Base64.
+    if secrets.get(PASSWORD.name).is_some()
+        && let Some((before, _)) = text.split_once("Basic ")
+    {
+        text = format!("{before}Basic {MASK}");
     }
     let mut line = String::new();
     for character in text.chars() {

@@ -63,14 +63,18 @@ impl<'a> SourceWorker<'a> {
     }
 
     pub(super) async fn run(mut self) {
+        let loaded = self.position.borrow().clone();
         let saving = save_positions(self.host, self.id, self.position.subscribe());
         tokio::select! {
             never = saving => match never {},
             () = self.consume_until_stopped() => {}
         }
         let position = self.position.borrow().clone();
-        // If this fails, the next worker repeats a few messages.
-        let _ = self.host.save_position(self.id, position).await;
+        // The loaded position may be empty, and must not replace one that a successor has saved.
+        if position != loaded {
+            // If this fails, the next worker repeats a few messages.
+            let _ = self.host.save_position(self.id, position).await;
+        }
     }
 
     async fn consume_until_stopped(&mut self) {
@@ -124,14 +128,14 @@ impl<'a> SourceWorker<'a> {
     /// Returns once all messages are acknowledged, or the worker is to stop.
     async fn publish_all(&mut self, mut batch: &[Incoming], source: &mut (dyn Source + 'a)) {
         while !batch.is_empty() && !self.settings.context.stop.is_cancelled() {
-            let count = match self.publish_some(batch).await {
+            let count = match keeping_alive(source, self.publish_some(batch)).await {
                 Ok(count) => count,
                 Err(Refusal::Permanent(reason)) if self.skips_rejected => {
                     self.retrier.on_discarded(&reason);
                     1
                 }
                 Err(refusal) => {
-                    self.retrier.on_failure(refusal.into_error()).await;
+                    keeping_alive(source, self.retrier.on_failure(refusal.into_error())).await;
                     continue;
                 }
             };
@@ -195,6 +199,14 @@ impl Refusal {
             Self::Temporary(reason) => format!("Quorate cannot take the messages now: {reason}"),
             Self::Permanent(reason) => format!("{reason}; correct that, or set `skip_rejected`"),
         })
+    }
+}
+
+async fn keeping_alive<T>(source: &mut (dyn Source + '_), work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    tokio::select! {
+        result = &mut work => result,
+        () = source.idle() => work.await,
     }
 }
 

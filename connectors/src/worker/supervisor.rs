@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -33,8 +34,8 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(1_250);
 const NEW_CONNECTOR_AGE_MS: u64 = 2_000;
 /// A worker that is to stop is aborted after this time. That only repeats messages.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
-const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(6);
+const RECONCILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node that runs the connector of this name, by rendezvous hashing over the serving nodes.
@@ -80,8 +81,8 @@ struct Worker {
     assignment: Assignment,
     status: Arc<Mutex<Status>>,
     stop: CancellationToken,
-    /// Cancelled once the previous worker has stopped, so that `status` is this one's.
-    has_started: CancellationToken,
+    /// Set once the previous worker has stopped, so that `status` is this one's.
+    has_started: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -142,15 +143,15 @@ impl Workers {
 
     /// Puts the view into effect at once, and waits briefly until the connector has connected, failed
     /// or stopped.
-    pub async fn settle(&self, id: ObjectId) {
+    pub async fn reconcile(&self, id: ObjectId) {
         self.review();
-        let is_settled = || self.by_id.lock().get(&id).is_none_or(Worker::is_settled);
-        let settled = async {
-            while !is_settled() {
-                sleep(SETTLE_POLL_INTERVAL).await;
+        let is_reconciled = || self.by_id.lock().get(&id).is_none_or(Worker::is_reconciled);
+        let reconciled = async {
+            while !is_reconciled() {
+                sleep(RECONCILE_POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(SETTLE_TIMEOUT, settled).await;
+        let _ = timeout(RECONCILE_TIMEOUT, reconciled).await;
     }
 
     /// Connects with a sealed spec, and sends no message.
@@ -220,13 +221,13 @@ impl Workers {
             .as_ref()
             .map_or_else(Arc::default, |worker| Arc::clone(&worker.status));
         let stop = self.shutdown.child_token();
-        let has_started = CancellationToken::new();
+        let has_started = Arc::default();
         let task = Task {
             shared: Arc::clone(&self.shared),
             assignment: assignment.clone(),
             status: Arc::clone(&status),
             stop: stop.clone(),
-            has_started: has_started.clone(),
+            has_started: Arc::clone(&has_started),
         };
         let task = self
             .runtime
@@ -242,11 +243,11 @@ impl Workers {
 }
 
 impl Worker {
-    fn is_settled(&self) -> bool {
+    fn is_reconciled(&self) -> bool {
         if self.stop.is_cancelled() {
             return self.task.is_finished();
         }
-        self.has_started.is_cancelled() && self.status.lock().state != State::Starting
+        self.has_started.load(Ordering::Acquire) && self.status.lock().state != State::Starting
     }
 }
 
@@ -279,7 +280,7 @@ struct Task {
     assignment: Assignment,
     status: Arc<Mutex<Status>>,
     stop: CancellationToken,
-    has_started: CancellationToken,
+    has_started: Arc<AtomicBool>,
 }
 
 impl Task {
@@ -302,7 +303,7 @@ impl Task {
         } else {
             State::Starting
         };
-        self.has_started.cancel();
+        self.has_started.store(true, Ordering::Release);
         if is_paused {
             return self.stop.cancelled().await;
         }
@@ -345,7 +346,7 @@ impl Task {
             cluster_id: self.assignment.cluster_id.clone(),
             sockets: self.shared.sockets.clone(),
             stop: self.stop.clone(),
-            is_test: false,
+            is_connection_test: false,
         };
         let (open, settings) = definition::load(spec, &state.secrets, context)?;
         retrier.secrets = state.secrets;

@@ -31,7 +31,12 @@ import { api, isAdmin } from './session.js';
 import { column, countColumn, list, searchField } from './table.js';
 
 const NEARLY_FULL_PERCENT = 80;
-const OBJECT_ALARMS = ['object_full', 'object_dropping', 'no_disk_for_objects'];
+const OBJECT_ALARMS = [
+  'object_full',
+  'object_dropping',
+  'no_disk_for_objects',
+  'connector_failing',
+];
 const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([

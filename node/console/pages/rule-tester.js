@@ -21,7 +21,7 @@ export function ruleTesterPage(signal) {
       : notice(
           'info',
           'Testing a rule needs the admin role',
-          prose('`quorate rule test` needs no cluster or login.'),
+          prose('`quorate sink test` needs no cluster or login.'),
         ),
   };
 }

@@ -35,6 +35,12 @@ function testerLink({ topics, connector }) {
   const filters = topics.map((filter) => JSON.stringify(filter));
   return linkButton('Test rule', 'funnel', '/rule-tester', {
     sql: connector.sql ?? `SELECT * FROM ${filters.join(', ')}`,
-    topic: topics[0].replace(/[+#]/g, 'test'),
+    topic: sampleTopic(topics[0]),
   });
+}
+
+/** A sink captures client events by their `$SYS` topics, but the tester takes their names. */
+function sampleTopic(filter) {
+  const event = filter.match(/^\$SYS\/brokers\/\+\/clients\/\+\/(connected|disconnected)$/)?.[1];
+  return event ? `$events/client/${event}` : filter.replace(/[+#]/g, 'test');
 }

@@ -98,7 +98,7 @@ pub(super) enum Query {
     /// `Vec<(u64, WorkerInfo)>`, by object ID
     Workers,
     /// `()`, once the worker of this sink or source has adopted its settings
-    SettleWorker { id: u64 },
+    ReconcileWorker { id: u64 },
     /// Privileged: `()`
     TestConnection(ObjectType, Box<ObjectSettings>),
     /// To a core: `(Options, String)`, the secrets and position of one of the sender's connectors

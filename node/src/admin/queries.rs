@@ -81,8 +81,8 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             encode(&Ok(()))
         }
         Query::Workers => encode(&Ok(workers::local_statuses(node))),
-        Query::SettleWorker { id } => {
-            encode(&workers::settle_locally(node, ObjectId::new(id)).await)
+        Query::ReconcileWorker { id } => {
+            encode(&workers::reconcile_locally(node, ObjectId::new(id)).await)
         }
         Query::TestConnection(kind, settings) => {
             encode(&workers::test_locally(node, kind, &settings).await)

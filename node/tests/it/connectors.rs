@@ -73,9 +73,9 @@ fn bridge_survives_restarts_keeps_dead_letters_and_does_not_loop() {
     edge.start();
     edge.wait_ready();
 
-    // The source skips two echoes. The sink skips one, and the message that its rule filters.
+    // The source skips two echoes, and the sink must not return the hub's own message.
     wait_for_count(&edge, "source show down", "/connector/worker/skipped", 2);
-    wait_for_count(&edge, "sink show up", "/connector/worker/skipped", 2);
+    wait_for_count(&edge, "sink show up", "/stats/messages", 0);
     assert_eq!(stdout(&hub, "stream read all").lines().count(), 3);
     assert_contains(
         &stdout(&edge, "stream read all --topic t/b --json"),

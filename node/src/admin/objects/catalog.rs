@@ -134,7 +134,7 @@ pub(super) async fn create(
     }
     commit(node, caller, change).await?;
     let object = find(&local(node)?, kind, name.as_str())?;
-    workers::settle(node, &object).await;
+    workers::reconcile(node, &object).await;
     show(node, kind, name.as_str()).await
 }
 
@@ -163,7 +163,7 @@ pub(super) async fn update(
         workers::test_connection(node, &object.name, spec, secrets).await?;
     }
     commit(node, caller, change).await?;
-    workers::settle(node, &object).await;
+    workers::reconcile(node, &object).await;
     show(node, kind, name).await
 }
 
@@ -192,7 +192,7 @@ pub(super) async fn set_paused(
         .commit(caller, &action, name.to_owned(), command)
         .await?;
     confirm(node, revision).await?;
-    workers::settle(node, &object).await;
+    workers::reconcile(node, &object).await;
     show(node, kind, name).await
 }
 
@@ -229,7 +229,7 @@ pub(super) async fn delete(
         require_empty(node, &[&object]).await?;
     }
     commit(node, caller, Change::delete(&object)).await?;
-    workers::settle(node, &object).await;
+    workers::reconcile(node, &object).await;
     Ok(())
 }
 

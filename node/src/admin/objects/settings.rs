@@ -67,7 +67,7 @@ pub(super) fn merge(
     match &mut spec.mode {
         Mode::Queue(policy) => merge_policy(policy, settings)?,
         Mode::Sink(connector) | Mode::Source(connector) => {
-            merge_connector(connector, kind, settings)?
+            merge_connector(connector, kind, settings)?;
         }
         Mode::Stream => {}
     }

@@ -192,11 +192,11 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
 
 /// Waits briefly until a visible change of a connector is in effect. A new source has then subscribed,
 /// and a paused sink sends nothing more.
-pub(super) async fn settle(node: &LocalNode, object: &Object) {
+pub(super) async fn reconcile(node: &LocalNode, object: &Object) {
     if object.spec.connector().is_some()
         && let Some(assigned) = node_of(node, &object.name)
     {
-        let query = Query::SettleWorker {
+        let query = Query::ReconcileWorker {
             id: object.id.get(),
         };
         // The status shows whether the worker's node has responded.
@@ -207,12 +207,12 @@ pub(super) async fn settle(node: &LocalNode, object: &Object) {
     }
 }
 
-/// Serves `Query::SettleWorker`.
-pub(in crate::admin) async fn settle_locally(
+/// Serves `Query::ReconcileWorker`.
+pub(in crate::admin) async fn reconcile_locally(
     node: &LocalNode,
     id: ObjectId,
 ) -> Result<(), Problem> {
-    local_workers(node)?.settle(id).await;
+    local_workers(node)?.reconcile(id).await;
     Ok(())
 }
 
