@@ -126,15 +126,16 @@ impl<'a> SinkWorker<'a> {
             self.idle_until(sleep_until(next_read)).await;
         } else {
             self.process(&read.batch, Origin::AfterCursor).await?;
+            self.confirm_health().await?;
             self.idle_until(sleep_until(next_read)).await;
         }
         Ok(())
     }
 
-    /// Without a message to send, a connection is the only evidence that the sink works.
+    /// If no message had to be sent, a connection is the only evidence that the sink works.
     async fn confirm_health(&mut self) -> Result<(), Unavailable> {
         let is_running = self.retrier.status().state == State::Running;
-        if !is_running {
+        if !is_running && !self.is_stopping() {
             self.connection = self.take_connection().await?;
             self.retrier.on_success();
         }

@@ -20,7 +20,7 @@ fn wait_for_output(node: &Node, line: &str, part: &str) -> String {
 fn publish(node: &Node, topic: &str, payloads: &[&str]) {
     let mut client = connect_v5(node.mqtt_address(), "publisher");
     for payload in payloads {
-        client.publish(&message(topic, payload.as_bytes(), QoS::AtLeastOnce));
+        client.publish(&message(topic, QoS::AtLeastOnce, payload.as_bytes()));
     }
 }
 
