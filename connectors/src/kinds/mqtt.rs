@@ -360,6 +360,7 @@ fn reject_culprit(
             | ReasonCode::PayloadFormatInvalid
             | ReasonCode::PacketTooLarge
             | ReasonCode::MalformedPacket
+            | ReasonCode::ProtocolError
             | ReasonCode::RetainNotSupported
     );
     let culprit = match request {

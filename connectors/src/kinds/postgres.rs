@@ -107,11 +107,16 @@ const AMBIGUOUS_CODES: [&str; 3] = ["42501", "42601", "XX000"];
 /// the year 5138, and as milliseconds in 1973.
 const MIN_MILLISECONDS: f64 = 1e11;
 
-struct PostgresSink {
+/// How soon a change of the table is noticed. Until then, values are cast to its former types.
+const SCHEMA_INTERVAL: Duration = Duration::from_secs(2);
+
+struct PostgresSink<'a> {
+    settings: &'a Settings,
     client: Client,
     driver: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
     columns: Vec<Column>,
     statement: String,
+    prepared_at: Instant,
     /// Starts at 1, and doubles after each full statement that was quick. A table with slow triggers thus
     /// gets statements that finish in time.
     max_rows: usize,
@@ -142,10 +147,12 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
         let driver = AbortOnDropHandle::new(tokio::spawn(connection));
         let (columns, statement) = prepare(&client, settings, timeout).await?;
         let sink = PostgresSink {
+            settings,
             client,
             driver,
             columns,
             statement,
+            prepared_at: Instant::now(),
             max_rows: 1,
             timeout,
             _permit: permit,
@@ -386,9 +393,14 @@ fn list(columns: &[Column], format: impl Fn(usize, &Column) -> String) -> String
     items.collect::<Vec<_>>().join(", ")
 }
 
-impl Sink for PostgresSink {
+impl Sink for PostgresSink<'_> {
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
         Box::pin(async move {
+            if self.prepared_at.elapsed() >= SCHEMA_INTERVAL {
+                (self.columns, self.statement) =
+                    prepare(&self.client, self.settings, self.timeout).await?;
+                self.prepared_at = Instant::now();
+            }
             let rows = encode_all(batch, |delivery| Ok(self.cells(delivery)));
             let mut requests = Requests::new(&rows, usize::MAX);
             while let Some(request) = requests.pop() {
@@ -417,7 +429,7 @@ impl Sink for PostgresSink {
     }
 }
 
-impl PostgresSink {
+impl PostgresSink<'_> {
     fn cells<'a>(&self, delivery: &'a Delivery<'a>) -> Cells<'a> {
         // PostgreSQL's text cannot hold U+0000. Such a payload is encoded if the row can say so.
         let payload = delivery.message.record.payload;

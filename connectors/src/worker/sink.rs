@@ -33,8 +33,8 @@ pub(super) struct SinkWorker<'a> {
     timeout: Duration,
     batch_delay: Duration,
     connection: Option<Box<dyn Sink + 'a>>,
-    /// Every earlier message is delivered, skipped, or committed as pending. `None` before the first
-    /// read.
+    /// Every earlier message is delivered, skipped, or committed as pending. `None` stands for the
+    /// committed cursor.
     cursor: Option<Offset>,
     /// Was read from `cursor`.
     prefetched: Option<SinkBatch>,
@@ -170,7 +170,7 @@ impl<'a> SinkWorker<'a> {
         Ok(connection)
     }
 
-    /// Settles all messages, unless the worker is to stop first, and records the outcomes.
+    /// Delivers the messages, and records the outcomes of those that have been settled.
     async fn process(
         &mut self,
         messages: &MessageBatch,
@@ -195,8 +195,14 @@ impl<'a> SinkWorker<'a> {
             stored: &stored,
             deliveries: &deliveries,
         };
-        self.deliver(&batch).await;
+        let result = self.deliver(&batch).await;
         let outcomes = self.outcomes(&batch);
+        if result.is_err() {
+            // Only a linearizable read is sure to see the messages that this makes pending.
+            self.log.commit(vec![outcomes]).await;
+            self.cursor = None;
+            return result;
+        }
         let cursor = outcomes.cursor;
         if outcomes.unacked.is_empty() && outcomes.acked.is_empty() {
             self.log.advance(self.id, cursor);
@@ -237,14 +243,26 @@ impl<'a> SinkWorker<'a> {
         delivery
     }
 
-    async fn deliver(&mut self, batch: &Batch<'_>) {
+    /// Retries the same batch, so that its requests keep their IDs. Fails instead if a limit may have
+    /// removed some of its messages, which must not hold back the others.
+    async fn deliver(&mut self, batch: &Batch<'_>) -> Result<(), Unavailable> {
         let mut unsettled: Vec<&Delivery<'_>> = batch.deliveries.iter().collect();
         self.record_progress(batch, &mut unsettled);
         while !unsettled.is_empty() && !self.is_stopping() {
-            if let Err(error) = self.attempt(batch, &mut unsettled).await {
-                self.retrier.on_failure(error).await;
+            match self.attempt(batch, &mut unsettled).await {
+                Ok(()) => {}
+                Err(error) if self.is_dropping() => return Err(error),
+                Err(error) => self.retrier.on_failure(error).await,
             }
         }
+        Ok(())
+    }
+
+    fn is_dropping(&self) -> bool {
+        let mut is_dropping = false;
+        self.host
+            .view(&mut |view| is_dropping = view.catalog().status(self.id).is_dropping);
+        is_dropping
     }
 
     /// Sends the `unsettled` deliveries once. The timeout restarts whenever one is settled.
