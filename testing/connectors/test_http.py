@@ -173,3 +173,12 @@ class Http(ConnectorTest):
         sink.run("resume")
         sink.wait_drained()
         self.assertEqual(self.accepted(), numbered(400))
+
+    def test_expired_message_stops_blocking_the_others(self):
+        self.webhook.respond = lambda request: (500 if b"stuck" in request.body else 200, {})
+        sink = self.sink(self.webhook.url, max_age="3s", max_backoff="100ms")
+        self.publish("stuck")
+        sink.wait_drained()
+        self.publish("good")
+        sink.wait_drained()
+        self.assertEqual(self.accepted(), [b"good"])

@@ -89,6 +89,12 @@ class PostgresSink(ConnectorTest):
         self.assertEqual(self.rows("code, n"), [["a", "1"], ["z", "3"]])
         self.assert_dead_letters(sink, *by_sqlstate)
 
+    def test_syntax_error_in_a_value_becomes_a_dead_letter(self):
+        sink = self.table_sink("v tsvector", "payload AS v")
+        self.deliver(sink, "'unclosed", "fine")
+        self.assertEqual(self.rows("v"), [["'fine'"]])
+        self.assert_dead_letters(sink, "42601")
+
     def upsert_sink(self, **options):
         fields = "payload.k AS k, payload.n AS n"
         return self.table_sink("k text PRIMARY KEY, n integer", fields, upsert_key="k", **options)
