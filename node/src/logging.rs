@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn library_defaults_apply_only_at_info_level() {
-        let library_defaults = "openraft=off,quinn=warn,quinn_proto=warn,rustls=warn,sled=warn,";
+        let library_defaults =
+            "openraft=off,quinn=warn,quinn_proto=warn,rskafka=off,rustls=warn,sled=warn,";
         for level in ["info", "INFO", "info,openraft=debug"] {
             assert_eq!(directives_for(level), format!("{library_defaults}{level}"));
         }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
 use crate::support::client::{connect_v5, message};
 use crate::support::node::Node;
-use crate::support::wait::{wait_for_text, wait_for_value};
+use crate::support::wait::{wait_for_listener, wait_for_text, wait_for_value};
 
 #[track_caller]
 fn stdout(node: &Node, line: &str) -> String {
@@ -68,10 +68,10 @@ fn bridge_survives_restarts_keeps_dead_letters_and_does_not_loop() {
     wait_for_output(&edge, "sink show up", "cannot connect");
     edge.kill();
     hub.start();
-    hub.wait_ready();
+    wait_for_listener(hub.mqtt_address());
     publish(&hub, "site/t/b", &[r#"{"n":3}"#]);
     edge.start();
-    edge.wait_ready();
+    wait_for_listener(edge.mqtt_address());
 
     // The source skips two echoes, and the sink must not return the hub's own message.
     wait_for_count(&edge, "source show down", "/connector/worker/skipped", 2);

@@ -10,8 +10,8 @@ use crate::script::{cluster, run};
 use crate::scripted::qos1;
 
 fn request(sim: &Script, request: ObjectRequest) -> Option<ObjectResponse> {
-    let node = sim.node(2);
-    sim.block_on(2, async move { node.request_objects(request).await })
+    let node = sim.node(1);
+    sim.block_on(1, async move { node.request_objects(request).await })
         .ok()
 }
 
