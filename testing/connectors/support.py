@@ -92,8 +92,8 @@ class ConnectorTest(unittest.TestCase):
 
     @classmethod
     @contextmanager
-    def single_node(cls, backup=None):
-        with local_cluster(cls.binary, 1, 0, cls.overrides) as cluster:
+    def single_node(cls, backup=None, overrides=()):
+        with local_cluster(cls.binary, 1, 0, [*cls.overrides, *overrides]) as cluster:
             # unittest would take the cluster's SystemExit for a failure, and go on.
             for number in (signal.SIGTERM, signal.SIGHUP):
                 signal.signal(number, signal.default_int_handler)

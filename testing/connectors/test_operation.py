@@ -5,7 +5,7 @@ import secrets
 import urllib.request
 from base64 import b64encode
 
-from cluster import HOST, HTTP
+from cluster import HOST, HTTP, local_cluster
 from connectors import TIMEOUT_SECONDS, Connector, execute
 from servers import Kafka, Mosquitto, Postgres, Webhook
 from support import ConnectorTest, numbered
@@ -188,3 +188,23 @@ class Operation(ConnectorTest):
         self.webhook.respond = lambda _request: (200, {})
         sink.wait_until("clears the alarm", lambda: not has_alarm())
         self.assertEqual(self.node.metric(series), 0)
+
+    def test_node_without_listeners_takes_no_clients(self):
+        cluster = self.enterContext(local_cluster(self.binary, 1, 1, cores_serve_mqtt=True))
+        first, second = cluster.nodes
+        first.extra_settings["listeners.tcp.default.enabled"] = "false"
+        cluster.start()
+        for _ in range(20):
+            self.client(second.mqtt_port)
+        self.assertEqual(first.query("cluster", "rebalance")["moved"], 0)
+
+    def test_node_without_listeners_publishes_delayed_messages(self):
+        node = self.enterContext(self.single_node())
+        sink = self.sink(self.webhook.url, node=node)
+        client = self.client(node.mqtt_port)
+        client.publish(f"$delayed/3/{self.topic}", "x")
+        client.close()
+        node.stop()
+        node.extra_settings["listeners.tcp.default.enabled"] = "false"
+        node.cluster.start()
+        sink.wait_until("has delivered the message", lambda: self.webhook.requests)

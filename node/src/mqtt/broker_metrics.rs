@@ -39,7 +39,6 @@ impl ServingState {
 
 #[derive(Clone)]
 pub(crate) struct BrokerMetricsHandle {
-    /// Whether the node is configured to start a broker.
     has_listeners: bool,
     broker: Arc<OnceLock<Arc<Metrics>>>,
     admin: Arc<OnceLock<BrokerAdmin>>,
@@ -97,6 +96,7 @@ impl BrokerMetricsHandle {
     /// `None` if the node has no listeners.
     fn serving_state(&self) -> Option<ServingState> {
         match self.get() {
+            _ if !self.has_listeners => None,
             Some(broker) if broker.is_shutting_down.load(Ordering::Relaxed) => {
                 Some(ServingState::ShuttingDown)
             }
@@ -105,8 +105,7 @@ impl BrokerMetricsHandle {
             None if self.has_awaited_file.load(Ordering::Relaxed) => {
                 Some(ServingState::AwaitingAccessFile)
             }
-            None if self.has_listeners => Some(ServingState::Starting),
-            None => None,
+            None => Some(ServingState::Starting),
         }
     }
 

@@ -29,8 +29,8 @@ use crate::platform::random_seed;
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves MQTT from when the node first holds a lease until `stop` completes. If no listeners are
-/// enabled, it only waits for `stop`.
+/// Serves MQTT from when the node first holds a lease until `stop` completes. A replicant needs its
+/// broker even without listeners, because it can be chosen for sources and delayed messages.
 pub(crate) async fn serve(
     live_config: Arc<LiveConfig>,
     cluster: ClusterHandle,
@@ -39,7 +39,7 @@ pub(crate) async fn serve(
     stop: impl Future<Output = ()>,
 ) -> Result<(), Problem> {
     let config = live_config.get().config.clone();
-    if config.listeners.enabled.is_empty() {
+    if !config.node.roles.is_replicant() {
         stop.await;
         return Ok(());
     }

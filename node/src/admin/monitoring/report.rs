@@ -30,6 +30,7 @@ use crate::process::ResourceUsage;
 pub(in crate::admin) struct Report {
     pub(super) state: NodeState,
     pub(super) details: NodeDetails,
+    has_listeners: bool,
     pub(super) activity: Activity,
     /// The percentage of `node.max_memory` that is in use.
     pub(super) memory_percent: Option<u64>,
@@ -42,8 +43,10 @@ impl Report {
     /// The number of connected clients, if the node is fit to take more.
     pub(in crate::admin) fn clients_if_ready(&self) -> Option<u64> {
         let details = &self.details;
-        let is_ready =
-            details.lease_left_ms > 0 && details.problems.is_empty() && details.drain.is_none();
+        let is_ready = self.has_listeners
+            && details.lease_left_ms > 0
+            && details.problems.is_empty()
+            && details.drain.is_none();
         Some(details.broker.as_ref().filter(|_| is_ready)?.clients)
     }
 }
@@ -117,6 +120,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     let mut report = Report {
         state: node_state(status.role),
+        has_listeners: node.broker.has_listeners(),
         details: NodeDetails {
             term: status.term,
             revision: status.applied,
