@@ -142,6 +142,11 @@ impl Connection {
         self.is_session_present
     }
 
+    /// The highest QoS at which the server accepts messages.
+    pub const fn max_qos(&self) -> QoS {
+        self.limits.qos
+    }
+
     /// The [`CLUSTER_PROPERTY`] of the CONNACK.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()

@@ -16,7 +16,8 @@ use crate::wire::reader::StringListIter;
 use crate::wire::writer::write_string;
 
 /// A bridge from Quorate sends this user property in its CONNECT. Quorate responds with its cluster ID
-/// under the same name, so that the bridge can tell where a message has already been.
+/// under the same name, so that the bridge can tell where a message has already been. That response
+/// also promises that no message will overtake one that is refused temporarily.
 pub const CLUSTER_PROPERTY: &str = "quorate-cluster";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,37 @@
 """The MQTT sink and source."""
 
+import select
+import socket
+import socketserver
+import threading
 import unittest
+from contextlib import contextmanager, suppress
 
 from cluster import HOST
 from servers import Mosquitto
 from support import BINARY_PAYLOAD, ConnectorTest, numbered, payloads, stream_messages
+
+
+@contextmanager
+def disguised(port):
+    """Yields the port of a proxy behind which Quorate acts like any other MQTT 5 broker."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((HOST, port)) as broker, suppress(ConnectionError):
+                peers = {broker: self.request, self.request: broker}
+                while True:
+                    readable, _, _ = select.select(list(peers), [], [])
+                    data = readable[0].recv(65536)
+                    if not data:
+                        return
+                    peers[readable[0]].sendall(data.replace(b"quorate-cluster", b"unknown-cluster"))
+
+    with socketserver.ThreadingTCPServer((HOST, 0), Relay) as proxy:
+        proxy.daemon_threads = True
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        yield proxy.server_address[1]
+        proxy.shutdown()
 
 
 class MqttConnectors(ConnectorTest):
@@ -42,6 +69,59 @@ class MqttConnectors(ConnectorTest):
         self.publish("end")
         for _, client in clients:
             self.assertCountEqual(client.receive_until(b"end"), numbered(40))
+
+    def assert_refusal_keeps_order(self, port, **options):
+        """`port` leads back to this node, where a full queue refuses the second message."""
+        refused = f"remote/{self.name}/refused"
+        self.node.cli("queue", "create", self.name, "--topic", refused, "--max-bytes=1MB")
+        filler = self.client()
+        with self.assertRaisesRegex(AssertionError, "(?i)quota"):
+            for _ in range(10_000):
+                filler.publish(refused, bytes(10_000))
+        subscriber = self.subscriber(f"remote/{self.name}/#")
+        sink = self.sink(f"mqtt://{HOST}:{port}", remote_prefix="remote/", **options)
+        sink.run("pause")
+        self.publish("0")
+        self.publisher.publish(f"{self.name}/refused", "1")
+        self.publish("2")
+        sink.run("resume")
+        sink.wait_for_worker(state="failing")
+        self.node.cli("queue", "delete", self.name, "--yes")
+        self.publish("end")
+        self.assertEqual(list(dict.fromkeys(subscriber.receive_until(b"end"))), numbered(3))
+
+    def test_refusal_keeps_order_with_quorate(self):
+        self.assert_refusal_keeps_order(self.node.mqtt_port)
+
+    def test_refusal_keeps_order_with_another_broker(self):
+        self.assert_refusal_keeps_order(self.enterContext(disguised(self.node.mqtt_port)))
+
+    def test_refusal_keeps_order_with_3_1_1(self):
+        self.assert_refusal_keeps_order(self.node.mqtt_port, protocol="3.1.1")
+
+    def test_pipeline(self):
+        subscriber = self.subscriber(self.topic, self.mosquitto.port)
+        self.deliver(self.sink(self.url, pipeline=True), *numbered(100), "end")
+        self.assertEqual(subscriber.receive_until(b"end"), numbered(100))
+
+    def test_broker_without_qos_1_is_refused(self):
+        other = self.enterContext(self.single_node(overrides=["mqtt.max_qos=0"]))
+        self.assert_refused("only QoS 0", f"mqtt://{HOST}:{other.mqtt_port}")
+
+    def test_source_runs_on_a_node_without_listeners(self):
+        node = self.enterContext(self.single_node(overrides=["listeners.tcp.default.enabled=false"]))
+        node.cli("stream", "create", "all", "--topic", self.topic)
+        source = self.source(self.url, node=node, topic=self.topic)
+        self.client(self.mosquitto.port).publish(self.topic, "x")
+        source.wait_for_worker(delivered=1)
+        self.assertEqual(len(stream_messages(node, "all")), 1)
+
+    def test_source_subscribes_in_a_session_that_it_adopts(self):
+        self.source(self.url, topic="unrelated", client_id=self.name).run("pause")
+        source = self.source(self.url, topic=self.topic)
+        source.run("update", client_id=self.name)
+        self.client(self.mosquitto.port).publish(self.topic, "x")
+        source.wait_for_worker(delivered=1)
 
     def test_prefixes(self):
         prefixes = {"local_prefix": f"{self.name}/", "remote_prefix": "site/1/"}

@@ -265,9 +265,9 @@ impl BrokerAdmin {
         principal: &str,
         messages: &[Publication<'_>],
     ) -> Result<(), (usize, ReasonCode)> {
-        let (Ok(client), Ok(user)) = (ClientId::new(principal), UserName::new(principal)) else {
-            return Err((0, ReasonCode::NotAuthorized));
-        };
+        let invalid_principal = (0, ReasonCode::NotAuthorized);
+        let client = ClientId::new(principal).map_err(|_| invalid_principal)?;
+        let user = UserName::new(principal).map_err(|_| invalid_principal)?;
         let source = Arc::new(SourceBatch {
             client,
             author: WillAuthor {

@@ -4,7 +4,7 @@
 //! persistent one, in which the other broker keeps the messages until Quorate has them.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroU16;
 
 use futures::FutureExt;
@@ -58,6 +58,11 @@ const MAX_INFLIGHT: OptionSpec = OptionSpec::new(
     "Most unacknowledged messages, within the broker's own limit",
 )
 .or("1024");
+const PIPELINE: OptionSpec = OptionSpec::new(
+    "pipeline",
+    "Never wait for a publisher's previous PUBACK, although a refusal can then break the order",
+)
+.switch("false");
 const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session_expiry",
     "How long the other broker keeps messages for a disconnected source",
@@ -77,6 +82,7 @@ pub(super) const SINK: Kind = Kind {
         PROTOCOL,
         RETAIN,
         MAX_INFLIGHT,
+        PIPELINE,
         LOOP_GUARD,
     ],
     open: Open::Sink(open_sink),
@@ -198,8 +204,10 @@ struct MqttSink<'a> {
     topic: Option<Template>,
     body: Option<Template>,
     max_inflight: usize,
-    /// Until the broker has accepted a message, one is sent at a time. A message that it keeps
-    /// refusing is then not overtaken, and one for which it disconnects can be identified.
+    /// Several messages of one publisher may be in flight.
+    may_pipeline: bool,
+    /// Until the broker has accepted a message, one is sent at a time, so that one for which it
+    /// disconnects can be identified.
     has_succeeded: bool,
     _permit: SocketPermit,
 }
@@ -211,10 +219,19 @@ fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let topic = settings.template(TOPIC)?;
     let body = settings.template(BODY)?;
     let max_inflight = settings.number(MAX_INFLIGHT, 1..=1_024)?;
+    let always_pipelines = settings.is_on(PIPELINE)?;
     Ok(Box::pin(async move {
         let permit = settings.context.sockets.acquire()?;
         let connection = bridge.connect(None).await?;
+        if connection.max_qos() == QoS::AtMostOnce {
+            return Err(Unavailable::new(
+                "the broker allows only QoS 0, so it cannot confirm a message",
+            ));
+        }
+        // These refuse a message temporarily only by disconnecting, which refuses its successors too.
+        let refuses_in_order = !bridge.version.is_v5() || connection.cluster_id().is_some();
         let sink: Box<dyn Sink> = Box::new(MqttSink {
+            may_pipeline: refuses_in_order || always_pipelines,
             guard: bridge.loop_guard(&connection),
             bridge,
             connection,
@@ -231,31 +248,18 @@ fn open_sink(settings: &Settings) -> OpenedSink<'_> {
 impl Sink for MqttSink<'_> {
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
         Box::pin(async move {
-            let mut unsent = batch.iter();
-            let mut in_flight = InFlight::new();
-            loop {
-                while self.has_room(in_flight.len())
-                    && let Some(delivery) = unsent.next()
-                {
-                    match self.publish(delivery) {
-                        Ok(id) => in_flight.push_back((id, delivery)),
-                        Err(outcome) => delivery.settle(outcome),
-                    }
-                }
-                if in_flight.is_empty() {
-                    return Ok(());
-                }
-                if let Err(error) = self.connection.next().await {
-                    reject_culprit(error, &mut in_flight, self.has_succeeded)?;
-                }
-                while let Some((id, delivery)) = in_flight.front()
-                    && !self.connection.is_pending(*id)
-                {
-                    delivery.settle(Outcome::Delivered);
-                    self.has_succeeded = true;
-                    in_flight.pop_front();
-                }
+            if self.may_pipeline {
+                return self.publish_all(batch).await;
             }
+            let mut rounds = Rounds::new();
+            for delivery in batch {
+                let retained_topic = self.retained_topic(delivery);
+                rounds.add(delivery.message.publisher(), retained_topic, *delivery);
+            }
+            for round in &rounds.messages {
+                self.publish_all(round).await?;
+            }
+            Ok(())
         })
     }
 
@@ -264,13 +268,74 @@ impl Sink for MqttSink<'_> {
     }
 }
 
+/// Divides messages into *rounds*, each of which is settled before the next is sent. A message comes in
+/// a later round than its publisher's previous one, and than the retained message that it replaces.
+struct Rounds<T> {
+    messages: Vec<Vec<T>>,
+    next_of_publisher: HashMap<u64, usize>,
+    next_of_retained_topic: HashMap<String, usize>,
+}
+
+impl<T> Rounds<T> {
+    fn new() -> Self {
+        Self {
+            messages: Vec::new(),
+            next_of_publisher: HashMap::new(),
+            next_of_retained_topic: HashMap::new(),
+        }
+    }
+
+    fn add(&mut self, publisher: u64, retained_topic: Option<String>, message: T) {
+        let mut round = self.next_of_publisher.get(&publisher).copied().unwrap_or(0);
+        if let Some(topic) = retained_topic {
+            let next_of_topic = self.next_of_retained_topic.entry(topic).or_default();
+            round = round.max(*next_of_topic);
+            *next_of_topic = round + 1;
+        }
+        self.next_of_publisher.insert(publisher, round + 1);
+        if round == self.messages.len() {
+            self.messages.push(Vec::new());
+        }
+        self.messages[round].push(message);
+    }
+}
+
 impl MqttSink<'_> {
+    /// Sends the messages in order, and settles all of them unless the worker is to stop.
+    async fn publish_all(&mut self, messages: &[&Delivery<'_>]) -> Result<(), Unavailable> {
+        let mut unsent = messages.iter();
+        let mut in_flight = InFlight::new();
+        loop {
+            while self.has_room(in_flight.len())
+                && let Some(delivery) = unsent.next()
+            {
+                match self.publish(delivery) {
+                    Ok(id) => in_flight.push_back((id, delivery)),
+                    Err(outcome) => delivery.settle(outcome),
+                }
+            }
+            if in_flight.is_empty() {
+                return Ok(());
+            }
+            if let Err(error) = self.connection.next().await {
+                reject_culprit(error, &mut in_flight, self.has_succeeded)?;
+            }
+            while let Some((id, delivery)) = in_flight.front()
+                && !self.connection.is_pending(*id)
+            {
+                delivery.settle(Outcome::Delivered);
+                self.has_succeeded = true;
+                in_flight.pop_front();
+            }
+        }
+    }
+
     fn has_room(&self, in_flight: usize) -> bool {
         if self.bridge.settings.context.stop.is_cancelled() {
             return false;
         }
-        let may_pipeline = self.has_succeeded && self.connection.can_publish();
-        in_flight == 0 || may_pipeline && in_flight < self.max_inflight
+        let may_send_more = self.has_succeeded && self.connection.can_publish();
+        in_flight == 0 || may_send_more && in_flight < self.max_inflight
     }
 
     fn publish(&mut self, delivery: &Delivery<'_>) -> Result<PacketId, Outcome> {
@@ -313,6 +378,14 @@ impl MqttSink<'_> {
             Ok(None) => panic!("a QoS 1 message has no packet ID"),
             Err(error) => Err(Outcome::Rejected(error.to_string())),
         }
+    }
+
+    /// The remote topic whose retained message the delivery replaces, if any.
+    fn retained_topic(&self, delivery: &Delivery<'_>) -> Option<String> {
+        if !delivery.message.record.retain || !self.bridge.keeps_retain {
+            return None;
+        }
+        self.remote_topic(delivery).ok()
     }
 
     fn remote_topic(&self, delivery: &Delivery<'_>) -> Result<String, Outcome> {
@@ -564,5 +637,27 @@ impl Source for MqttSource<'_> {
             }
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_separate_the_messages_of_a_publisher_and_of_a_retained_topic() {
+        let mut rounds = Rounds::new();
+        rounds.add(1, None, "first");
+        rounds.add(1, Some("t".into()), "retained");
+        rounds.add(2, Some("t".into()), "replacement");
+        rounds.add(2, None, "last");
+        rounds.add(3, Some("u".into()), "independent");
+        let expected = [
+            vec!["first", "independent"],
+            vec!["retained"],
+            vec!["replacement"],
+            vec!["last"],
+        ];
+        assert_eq!(rounds.messages, expected);
     }
 }

@@ -25,6 +25,8 @@ pub struct NegotiatedLimits {
     pub version: Version,
     /// The client is another broker. Its subscriptions are No Local and Retain As Published.
     pub is_bridge: bool,
+    /// The client is a sink or source of a Quorate cluster: its CONNECT has the [`CLUSTER_PROPERTY`].
+    pub is_connector: bool,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to the client.
     pub send_quota: NonZeroU16,
     /// The same, including the QoS 2 messages whose PUBREL is held until a checkpoint commits.
@@ -76,8 +78,6 @@ pub struct ConnectParams {
     pub will: Option<Box<Will>>,
     /// The MQTT 5 Authentication Method, if the client asked for enhanced authentication.
     pub auth_method: Option<Box<str>>,
-    /// The CONNECT has the [`CLUSTER_PROPERTY`].
-    pub requests_cluster_id: bool,
     overrides: ConnAckOverrides,
 }
 
@@ -162,8 +162,6 @@ impl ConnectParams {
         if connect.request_response_information {
             overrides.response_information = response_information(&client_id, limits);
         }
-        let mut user_properties = connect.user_properties.iter();
-        let requests_cluster_id = user_properties.any(|(name, _)| name == CLUSTER_PROPERTY);
         Ok(Self {
             negotiated: negotiate_limits(connect, keep_alive_s, limits),
             client_id,
@@ -171,7 +169,6 @@ impl ConnectParams {
             session_expiry_s,
             will,
             auth_method: connect.auth_method.map(Into::into),
-            requests_cluster_id,
             overrides,
         })
     }
@@ -255,9 +252,12 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let percent = u64::from(limits.keep_alive_percent);
     // The factor 10 is 1000 ms per second divided by 100 %.
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
+    let mut user_properties = connect.user_properties.iter();
+    let is_connector = user_properties.any(|(name, _)| name == CLUSTER_PROPERTY);
     NegotiatedLimits {
         version,
         is_bridge: connect.is_bridge,
+        is_connector,
         send_quota: requested.min(limits.max_inflight),
         send_window: requested.min(limits.send_window()),
         receive_maximum: version.is_v5().then_some(limits.receive_maximum),

@@ -329,8 +329,13 @@ impl Session {
     }
 
     /// Whether a publish that failed for `reason` closes the connection instead of getting an ack.
-    fn closes_connection(&self, reason: ReasonCode) -> bool {
-        reason == ReasonCode::ServerBusy || reason.is_error() && !self.negotiated.version.is_v5()
+    const fn closes_connection(&self, reason: ReasonCode) -> bool {
+        match reason {
+            ReasonCode::ServerBusy => true,
+            // A sink retries the message, so those behind it must not be accepted first.
+            ReasonCode::QuotaExceeded if self.negotiated.is_connector => true,
+            _ => reason.is_error() && !self.negotiated.version.is_v5(),
+        }
     }
 
     /// Sends the ack for `slot`, followed by any buffered acks that were waiting for it. If an

@@ -722,7 +722,7 @@ impl ClaimHandler<'_> {
         let limits = &self.shared.limits.get();
         let mut connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         let mut user_properties = Vec::new();
-        if params.requests_cluster_id {
+        if params.negotiated.is_connector {
             connack.diagnostics.user_properties = self.cluster_id_property(&mut user_properties);
         }
         let connack = Packet::ConnAck(connack);

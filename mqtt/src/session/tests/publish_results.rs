@@ -1,7 +1,9 @@
 //! Tests of how a session acknowledges a client's publishes once the broker accepts or rejects
 //! them, including results that arrive out of order or after a reconnect.
 
-use super::harness::{v3, v5};
+use super::harness::{open_with_connect, v3, v5};
+use crate::codec::UserProperties;
+use crate::packet::CLUSTER_PROPERTY;
 use crate::reason::ReasonCode;
 use crate::session::Accepted;
 
@@ -192,6 +194,19 @@ fn temporary_failure_closes_the_connection_after_the_earlier_acks() {
             assert_eq!(client.publish("a", qos, 2), format!("inbound a q{qos} #2"));
         }
     }
+}
+
+#[test]
+fn message_of_a_sink_does_not_overtake_one_that_exceeded_a_quota() {
+    let buffer = Box::leak(Box::default());
+    let properties = UserProperties::build([(CLUSTER_PROPERTY, "other")], buffer);
+    let mut client = open_with_connect(|connect| connect.user_properties = properties);
+    client.publish("a", 1, 1);
+    client.publish("a", 1, 2);
+    assert_eq!(client.reject_publish(2, ReasonCode::QuotaExceeded), "");
+    assert_eq!(client.publish("a", 1, 3), "");
+    let trace = client.accept_publish(1);
+    assert!(trace.ends_with("close (quota exceeded)"), "{trace}");
 }
 
 #[test]
