@@ -5,6 +5,8 @@
 //! takes it to a place where it has been. A reply that copies the properties of its request has
 //! another topic, and so is not mistaken for an echo.
 
+use std::fmt::Write;
+
 use quorate_model::stable_hash::stable_hash;
 
 use crate::settings::{Context, OptionSpec};
@@ -21,8 +23,11 @@ const MARK_DIGITS: usize = 12;
 /// Enough for a ring of 20 bridges.
 const MAX_MARKS: usize = 60;
 
+/// A hash that is written as `MARK_DIGITS` hexadecimal digits.
+type Mark = u64;
+
 pub(crate) struct LoopGuard {
-    connector: String,
+    connector: Mark,
     /// Hashes that identify the two systems.
     local: u64,
     remote: u64,
@@ -48,8 +53,8 @@ impl LoopGuard {
     pub(crate) fn outbound(&self, trail: &str, from_topic: &str, to_topic: &str) -> Option<String> {
         self.extend(
             trail,
-            &mark(self.local, from_topic),
-            &mark(self.remote, to_topic),
+            mark(self.local, from_topic),
+            mark(self.remote, to_topic),
         )
     }
 
@@ -57,29 +62,46 @@ impl LoopGuard {
     pub(crate) fn inbound(&self, trail: &str, from_topic: &str, to_topic: &str) -> Option<String> {
         self.extend(
             trail,
-            &mark(self.remote, from_topic),
-            &mark(self.local, to_topic),
+            mark(self.remote, from_topic),
+            mark(self.local, to_topic),
         )
     }
 
-    fn extend(&self, trail: &str, from: &str, to: &str) -> Option<String> {
-        let mut marks = vec![to, &self.connector, from];
-        let earlier = trail.split(',').filter(|mark| mark.len() == MARK_DIGITS);
-        for mark in earlier.take(MAX_MARKS) {
+    fn extend(&self, trail: &str, from: Mark, to: Mark) -> Option<String> {
+        let added = [to, self.connector, from];
+        let mut extended = String::with_capacity(added.len() * (MARK_DIGITS + 1));
+        for mark in added {
+            append_mark(&mut extended, mark);
+        }
+        for mark in trail.split(',').filter_map(parse_mark).take(MAX_MARKS) {
             if mark == to || mark == self.connector {
                 return None;
             }
             if mark != from {
-                marks.push(mark);
+                append_mark(&mut extended, mark);
             }
         }
-        Some(marks.join(","))
+        Some(extended)
     }
 }
 
-fn mark(system: u64, topic: &str) -> String {
-    let hash = stable_hash(system, topic.as_bytes()) >> (64 - 4 * MARK_DIGITS);
-    format!("{hash:0MARK_DIGITS$x}")
+fn mark(system: u64, topic: &str) -> Mark {
+    stable_hash(system, topic.as_bytes()) >> (64 - 4 * MARK_DIGITS)
+}
+
+fn parse_mark(text: &str) -> Option<Mark> {
+    if text.len() != MARK_DIGITS {
+        return None;
+    }
+    Mark::from_str_radix(text, 16).ok()
+}
+
+fn append_mark(trail: &mut String, mark: Mark) {
+    if !trail.is_empty() {
+        trail.push(',');
+    }
+    // Writing to a string cannot fail.
+    let _ = write!(trail, "{mark:0MARK_DIGITS$x}");
 }
 
 #[cfg(test)]

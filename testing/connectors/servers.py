@@ -320,6 +320,11 @@ class Kafka(ServerProcess):
         admin.create_topics([topic])[name].result(TIMEOUT_SECONDS)
         wait_until(f"topic {name} is available", lambda: self.is_available(name))
 
+    def delete_topic(self, name):
+        admin = AdminClient(self.client_config)
+        admin.delete_topics([name])[name].result(TIMEOUT_SECONDS)
+        wait_until(f"topic {name} is gone", lambda: not self.is_available(name))
+
     def is_available(self, topic):
         try:
             self.count(topic)

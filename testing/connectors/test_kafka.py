@@ -119,6 +119,11 @@ class KafkaConnectors(ConnectorTest):
         self.assertEqual(self.values(), numbered(100))
         self.assert_dead_letters(sink, "(?i)large")
 
+    def test_batch_larger_than_a_request_keeps_its_order(self):
+        values = [secrets.token_bytes(30_000) for _ in range(40)]
+        self.deliver(self.sink(self.create_topic(), body="${payload}${payload}"), *values)
+        self.assertTrue(self.values() == [value * 2 for value in values])
+
     def test_missing_topic_is_refused_or_awaited(self):
         url = f"kafka://{self.kafka.bootstrap}/{self.name}"
         self.assert_refused("no topic", url)
@@ -199,6 +204,18 @@ class KafkaConnectors(ConnectorTest):
         source.wait_until("has caught up", lambda: b"199" in stored())
         self.assertEqual(list(dict.fromkeys(stored())), [b"saved", *numbered(200)])
         self.assertEqual(stored().count(b"saved"), 1)
+
+    def test_source_skips_nothing_of_a_recreated_topic(self):
+        subscriber = self.subscriber(self.name)
+        source = self.source(self.create_topic())
+        self.produce(["old"])
+        subscriber.receive(1)
+        source.run("pause")
+        self.kafka.delete_topic(self.name)
+        self.create_topic()
+        self.produce([*numbered(5), "end"])
+        source.run("resume")
+        self.assertEqual(subscriber.receive_until(b"end"), numbered(5))
 
     def test_source_template_and_properties(self):
         subscriber = self.subscriber(f"{self.name}/#")

@@ -220,14 +220,20 @@ impl<'i, 'a> Evaluator<'i, 'a> {
             Predicate::In { list, negated } => Ok(self.is_in(&subject, list)? != *negated),
             Predicate::MatchesTopic(filter) => {
                 let filter = self.evaluate(filter)?;
-                let (Value::Text(topic), Value::Text(filter)) = (&*subject, &*filter) else {
+                let Value::Text(topic) = &*subject else {
+                    return Ok(false);
+                };
+                let Value::Text(filter) = &*filter else {
                     return Ok(false);
                 };
                 topic_matches(topic, filter, &self.budget)
             }
             Predicate::Like { pattern, negated } => {
                 let pattern = self.evaluate(pattern)?;
-                let (Value::Text(text), Value::Text(pattern)) = (&*subject, &*pattern) else {
+                let Value::Text(text) = &*subject else {
+                    return Ok(false);
+                };
+                let Value::Text(pattern) = &*pattern else {
                     return Ok(false);
                 };
                 Ok(like(text, pattern, &self.budget)? != *negated)

@@ -144,7 +144,9 @@ pub(crate) fn same(left: &Value<'_>, right: &Value<'_>, budget: &Budget) -> Eval
 /// `None` if the values differ and have no order.
 fn order(left: &Value<'_>, right: &Value<'_>, budget: &Budget) -> EvalResult<Option<Ordering>> {
     budget.charge(1)?;
-    if let (Some(a), Some(b)) = (left.as_bytes(), right.as_bytes()) {
+    if let Some(a) = left.as_bytes()
+        && let Some(b) = right.as_bytes()
+    {
         budget.charge(a.len().min(b.len()))?;
         return Ok(Some(a.cmp(b)));
     }

@@ -75,6 +75,9 @@ impl Template {
 
     /// Takes each value from the first scope that has it. `${.}` is the first scope as JSON.
     pub fn render(&self, scopes: &[&Value<'_>]) -> Result<Vec<u8>, EvalError> {
+        if let Some(bytes) = self.verbatim(scopes) {
+            return Ok(bytes.to_vec());
+        }
         let mut renderer = Renderer {
             budget: Budget::new(scopes),
             documents: Vec::new(),
@@ -90,6 +93,21 @@ impl Template {
         }
         renderer.out.extend_from_slice(self.suffix.as_bytes());
         Ok(renderer.out)
+    }
+
+    /// The result, if it is a literal or one string field of the first scope. Copying that needs no
+    /// budget, which costs more to compute.
+    fn verbatim<'v>(&'v self, scopes: &[&'v Value<'_>]) -> Option<&'v [u8]> {
+        let [placeholder] = self.placeholders.as_slice() else {
+            return self.as_literal().map(str::as_bytes);
+        };
+        let [Segment::Key(field)] = placeholder.path.as_slice() else {
+            return None;
+        };
+        if !placeholder.prefix.is_empty() || !self.suffix.is_empty() {
+            return None;
+        }
+        scopes.first()?.get(field).as_bytes()
     }
 }
 

@@ -12,6 +12,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use murmur2::{KAFKA_SEED, murmur2};
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::text::{self, has_discouraged_characters};
 use quorate_mqtt::codec::{UserProperties, parse_properties, write_properties};
 use quorate_mqtt::packet::PublishProperties;
@@ -26,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::contract::{
-    Attempt, Delivery, Encoded, Incoming, IncomingMessage, Kind, MESSAGE_ID, Open, OpenedSink,
-    OpenedSource, Outcome, Requests, Sink, Source, Unavailable, encode_all,
+    Attempt, Delivery, Incoming, IncomingMessage, Kind, MESSAGE_ID, Open, OpenedSink, OpenedSource,
+    Outcome, Sink, Source, Unavailable, encode_all,
 };
 use crate::loop_guard::{LOOP_GUARD, LoopGuard, TRAIL};
 use crate::settings::{
@@ -249,7 +250,6 @@ type PartitionId = (String, i32);
 struct KafkaSink<'a> {
     cluster: Cluster<'a>,
     format: RecordFormat,
-    compression: Compression,
     partitions: BTreeMap<PartitionId, Partition>,
 }
 
@@ -259,21 +259,12 @@ struct RecordFormat {
     value: Option<Template>,
     headers: Vec<(String, Template)>,
     guard: Option<LoopGuard>,
+    compression: Compression,
 }
 
 fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let builder = client_builder(settings)?;
     let format = RecordFormat::new(settings)?;
-    let compression = settings.choice(
-        COMPRESSION,
-        &[
-            ("none", Compression::NoCompression),
-            ("gzip", Compression::Gzip),
-            ("snappy", Compression::Snappy),
-            ("lz4", Compression::Lz4),
-            ("zstd", Compression::Zstd),
-        ],
-    )?;
     Ok(Box::pin(async move {
         let mut cluster = Cluster::connect(builder, &settings.context).await?;
         if let Some(topic) = format.topic.as_literal() {
@@ -285,7 +276,6 @@ fn open_sink(settings: &Settings) -> OpenedSink<'_> {
         let sink: Box<dyn Sink> = Box::new(KafkaSink {
             cluster,
             format,
-            compression,
             partitions: BTreeMap::new(),
         });
         Ok(sink)
@@ -307,8 +297,19 @@ impl RecordFormat {
         for (name, value) in settings.headers(HEADER)? {
             headers.push((name.to_owned(), settings.parse_template(HEADER, value)?));
         }
+        let compression = settings.choice(
+            COMPRESSION,
+            &[
+                ("none", Compression::NoCompression),
+                ("gzip", Compression::Gzip),
+                ("snappy", Compression::Snappy),
+                ("lz4", Compression::Lz4),
+                ("zstd", Compression::Zstd),
+            ],
+        )?;
         Ok(Self {
             topic,
+            compression,
             key: settings.parse_template(KEY, settings.text(KEY))?,
             value: settings.template(BODY)?,
             headers,
@@ -316,13 +317,56 @@ impl RecordFormat {
         })
     }
 
-    /// Returns the record and its topic.
-    fn encode(&self, delivery: &Delivery<'_>) -> Result<(String, Record), Outcome> {
-        let message = delivery.message;
+    fn topic_and_key(&self, delivery: &Delivery<'_>) -> Result<(String, Vec<u8>), Outcome> {
         let topic = delivery.render_text(&self.topic)?;
         if !is_valid_topic(&topic) {
             return Err(Outcome::Rejected(format!("invalid Kafka topic {topic:?}")));
         }
+        // An echo is skipped even if it has no key. Only a message with properties can be one.
+        if !delivery.message.record.properties.is_empty() {
+            self.property_headers(delivery, &topic)?;
+        }
+        Ok((topic, delivery.render(&self.key)?))
+    }
+
+    /// Removes and encodes at most `max_records` from the front of `unsent`. Settles any that cannot
+    /// be encoded.
+    fn next_request<'a>(
+        &self,
+        unsent: &mut Unsent<'a>,
+        topic: &str,
+        max_records: usize,
+    ) -> Request<'a> {
+        let mut request = Request::default();
+        let mut bytes = 0;
+        while request.records.len() < max_records
+            && let Some(delivery) = unsent.pop_front()
+        {
+            let record = match self.encode(delivery, topic) {
+                Ok(record) => record,
+                Err(outcome) => {
+                    delivery.settle(outcome);
+                    continue;
+                }
+            };
+            bytes += record.approximate_size();
+            if bytes > MAX_REQUEST_BYTES && !request.records.is_empty() {
+                unsent.push_front(delivery);
+                break;
+            }
+            request.deliveries.push(delivery);
+            request.records.push(record);
+        }
+        request
+    }
+
+    /// The user properties, with the trail extended. Fails if the loop guard excludes the message.
+    fn property_headers(
+        &self,
+        delivery: &Delivery<'_>,
+        topic: &str,
+    ) -> Result<BTreeMap<String, Vec<u8>>, Outcome> {
+        let message = delivery.message;
         let mut headers = BTreeMap::new();
         let mut buffer = Vec::new();
         let properties =
@@ -331,12 +375,18 @@ impl RecordFormat {
             headers.insert(name.to_owned(), value.as_bytes().to_vec());
         }
         if let Some(guard) = &self.guard {
-            let trail = guard.outbound(trail_of(&headers), message.topic, &topic);
+            let trail = guard.outbound(trail_of(&headers), message.topic, topic);
             headers.insert(
                 TRAIL.to_owned(),
                 trail.ok_or(Outcome::Skipped)?.into_bytes(),
             );
         }
+        Ok(headers)
+    }
+
+    fn encode(&self, delivery: &Delivery<'_>, topic: &str) -> Result<Record, Outcome> {
+        let message = delivery.message;
+        let mut headers = self.property_headers(delivery, topic)?;
         headers.insert(MESSAGE_ID.to_owned(), message.id.as_bytes().to_vec());
         headers.insert(
             String::from("mqtt-topic"),
@@ -349,14 +399,13 @@ impl RecordFormat {
             Some(template) => delivery.render(template)?,
             None => delivery.json(),
         };
-        let record = Record {
+        Ok(Record {
             key: Some(delivery.render(&self.key)?),
             value: Some(value),
             headers,
             timestamp: DateTime::from_timestamp_millis(message.received_ms as i64)
                 .unwrap_or_default(),
-        };
-        Ok((topic, record))
+        })
     }
 }
 
@@ -371,19 +420,26 @@ fn partition_of(key: &[u8], partition_count: u32) -> i32 {
     (positive % partition_count) as i32
 }
 
-type ByPartition<'a> = BTreeMap<PartitionId, Vec<Encoded<'a, Record>>>;
+type Unsent<'a> = VecDeque<&'a Delivery<'a>>;
+type ByPartition<'a> = BTreeMap<PartitionId, Unsent<'a>>;
+
+/// Its two lists correspond.
+#[derive(Default)]
+struct Request<'a> {
+    deliveries: Vec<&'a Delivery<'a>>,
+    records: Vec<Record>,
+}
 
 impl Sink for KafkaSink<'_> {
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
         Box::pin(async move {
-            let has_fixed_topic = self.format.topic.as_literal().is_some();
             let mut remaining = self.divide(batch).await?;
             while !remaining.is_empty() {
                 self.open_partitions(&remaining).await?;
                 let mut sends = Vec::new();
                 for (id, partition) in &self.partitions {
-                    if let Some(records) = remaining.remove(id) {
-                        sends.push(partition.produce(records, self.compression, has_fixed_topic));
+                    if let Some(unsent) = remaining.remove(id) {
+                        sends.push(partition.produce(unsent, &self.format));
                     }
                 }
                 for result in join_all(sends).await {
@@ -402,16 +458,15 @@ impl KafkaSink<'_> {
         batch: &[&'a Delivery<'a>],
     ) -> Result<ByPartition<'a>, Unavailable> {
         let mut by_partition = ByPartition::new();
-        for (delivery, (topic, record)) in
-            encode_all(batch, |delivery| self.format.encode(delivery))
-        {
+        let addressed = encode_all(batch, |delivery| self.format.topic_and_key(delivery));
+        for (delivery, (topic, key)) in addressed {
             match self.cluster.partition_count(&topic).await? {
                 Some(count) => {
-                    let number = partition_of(record.key.as_deref().unwrap_or_default(), count);
+                    let number = partition_of(&key, count);
                     by_partition
                         .entry((topic, number))
                         .or_default()
-                        .push((delivery, record));
+                        .push_back(delivery);
                 }
                 None if self.format.topic.as_literal().is_some() => {
                     return Err(Unavailable::new(missing_topic(&topic)));
@@ -477,30 +532,90 @@ impl KafkaSink<'_> {
 }
 
 impl Partition {
+    /// The client consumes the records, so those of a rejected request are encoded again. That is
+    /// cheaper than keeping copies. Requests shrink until the record at fault is alone.
     async fn produce(
         &self,
-        records: Vec<Encoded<'_, Record>>,
-        compression: Compression,
-        has_fixed_topic: bool,
+        mut unsent: Unsent<'_>,
+        format: &RecordFormat,
     ) -> Result<(), Unavailable> {
-        let mut requests = Requests::new(&records, usize::MAX);
-        while let Some(request) = requests.pop() {
-            let bytes: usize = request
-                .iter()
-                .map(|(_, record)| record.approximate_size())
-                .sum();
-            if bytes > MAX_REQUEST_BYTES && request.len() > 1 {
-                requests.halve(request);
-                continue;
-            }
-            let copies = request.iter().map(|(_, record)| record.clone()).collect();
-            let outcome = match self.client.produce(copies, compression).await {
+        let has_fixed_topic = format.topic.as_literal().is_some();
+        let mut max_records = usize::MAX;
+        while !unsent.is_empty() {
+            let Request {
+                deliveries,
+                records,
+            } = format.next_request(&mut unsent, self.client.topic(), max_records);
+            let outcome = match self.client.produce(records, format.compression).await {
                 Ok(_) => Outcome::Delivered,
                 Err(error) => Outcome::Rejected(rejection(&error, has_fixed_topic).ok_or(error)?),
             };
-            requests.settle(request, &outcome);
+            if outcome == Outcome::Delivered {
+                max_records = max_records.saturating_mul(2);
+            } else if deliveries.len() > 1 {
+                max_records = deliveries.len() / 2;
+                for delivery in deliveries.into_iter().rev() {
+                    unsent.push_front(delivery);
+                }
+                continue;
+            }
+            for delivery in deliveries {
+                delivery.settle(outcome.clone());
+            }
         }
         Ok(())
+    }
+
+    /// The checksum of the record at `offset - 1`, if Kafka has one there.
+    async fn checksum_before(&self, offset: i64) -> Result<Option<u32>, Error> {
+        if offset <= 0 {
+            return Ok(None);
+        }
+        let wanted = offset - 1;
+        let records = match self
+            .client
+            .fetch_records(wanted, 1..SINGLE_BATCH_BYTES, 0)
+            .await
+        {
+            Ok((records, _)) => records,
+            Err(error) if is_out_of_range(&error) || is_transaction_marker(&error) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        let found = records.iter().find(|record| record.offset == wanted);
+        Ok(found.map(|found| checksum(&found.record)))
+    }
+
+    /// Returns where to read from: at `stored`, unless that belongs to another cluster or to a former
+    /// topic of this name. Without a stored position, reading begins at `start`.
+    async fn resume(
+        &self,
+        stored: Option<PartitionPosition>,
+        start: OffsetAt,
+    ) -> Result<PartitionPosition, Error> {
+        let Some(stored) = stored else {
+            return self.position_at(start).await;
+        };
+        if let Some(expected) = stored.checksum
+            && let Some(actual) = self.checksum_before(stored.offset).await?
+            && actual != expected
+        {
+            tracing::warn!(
+                topic = self.client.topic(),
+                partition = self.client.partition(),
+                "Kafka has other records than a source has read; continuing with the earliest"
+            );
+            return self.position_at(OffsetAt::Earliest).await;
+        }
+        Ok(stored)
+    }
+
+    async fn position_at(&self, start: OffsetAt) -> Result<PartitionPosition, Error> {
+        let offset = self.client.get_offset(start).await?;
+        // An unreadable record before the start must not stop the source.
+        let checksum = self.checksum_before(offset).await.unwrap_or_default();
+        Ok(PartitionPosition { offset, checksum })
     }
 
     /// Waits for the records from `offset` on, and returns the partition with them.
@@ -537,7 +652,7 @@ impl Partition {
                     }
                     self.reads_single_batches = true;
                 }
-                Err(error) if protocol_error(&error) == Some(ProtocolError::OffsetOutOfRange) => {
+                Err(error) if is_out_of_range(&error) => {
                     let earliest =
                         timeout(limit, self.client.get_offset(OffsetAt::Earliest)).await??;
                     tracing::warn!(
@@ -554,6 +669,16 @@ impl Partition {
             }
         }
     }
+}
+
+/// Leaves out the timestamp, which compaction can rewrite.
+fn checksum(record: &Record) -> u32 {
+    let of_key = stable_hash(0, record.key.as_deref().unwrap_or_default());
+    stable_hash(of_key, record.value.as_deref().unwrap_or_default()) as u32
+}
+
+fn is_out_of_range(error: &Error) -> bool {
+    protocol_error(error) == Some(ProtocolError::OffsetOutOfRange)
 }
 
 fn is_transaction_marker(error: &Error) -> bool {
@@ -593,8 +718,30 @@ struct Fetched {
 #[derive(Default, Serialize, Deserialize)]
 struct Position {
     topic: String,
-    /// The first unacknowledged offset of each partition.
-    offsets: Vec<i64>,
+    partitions: Vec<PartitionPosition>,
+}
+
+/// The short names leave room for about 2,000 partitions in a stored position.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct PartitionPosition {
+    /// The first offset that is not acknowledged.
+    #[serde(rename = "o")]
+    offset: i64,
+    /// That of the record before `offset`, if known.
+    #[serde(rename = "c")]
+    checksum: Option<u32>,
+}
+
+impl Position {
+    /// Starting anew from an unreadable position could skip records.
+    fn parse(stored: &str) -> Result<Self, InvalidSetting> {
+        if stored.is_empty() {
+            return Ok(Self::default());
+        }
+        serde_json::from_str(stored).map_err(|_| {
+            InvalidSetting::new("the stored position is from another kind of source or an earlier build; delete the source and create it again")
+        })
+    }
 }
 
 fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
@@ -619,14 +766,14 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
             ("earliest", OffsetAt::Earliest),
         ],
     )?;
-    let mut position: Position = serde_json::from_str(&position).unwrap_or_default();
+    let mut position = Position::parse(&position)?;
     if position.topic == topic {
         // All records of a partition that has been added since are new.
         start = OffsetAt::Earliest;
     } else {
         position = Position {
             topic,
-            offsets: Vec::new(),
+            partitions: Vec::new(),
         };
     }
     Ok(Box::pin(async move {
@@ -653,17 +800,21 @@ impl KafkaSource<'_> {
         let mut attempts = Vec::new();
         for number in self.open_partitions..count {
             let permit = self.cluster.context.sockets.acquire()?;
-            attempts.push(
-                self.cluster
-                    .open_partition(&self.position.topic, number as i32, permit),
-            );
+            let opening = self
+                .cluster
+                .open_partition(&self.position.topic, number as i32, permit);
+            let stored = self.position.partitions.get(number).copied();
+            attempts.push(async move {
+                let partition = opening.await?;
+                let position = partition.resume(stored, start).await?;
+                Ok::<_, Unavailable>((partition, position))
+            });
         }
         for result in join_all(attempts).await {
-            let partition = result?;
-            if self.open_partitions == self.position.offsets.len() {
-                self.position
-                    .offsets
-                    .push(partition.client.get_offset(start).await?);
+            let (partition, position) = result?;
+            match self.position.partitions.get_mut(self.open_partitions) {
+                Some(stored) => *stored = position,
+                None => self.position.partitions.push(position),
             }
             self.open_partitions += 1;
             self.start_fetch(partition);
@@ -672,7 +823,7 @@ impl KafkaSource<'_> {
     }
 
     fn start_fetch(&self, partition: Partition) {
-        let offset = self.position.offsets[partition.client.partition() as usize];
+        let offset = self.position.partitions[partition.client.partition() as usize].offset;
         self.fetches
             .push(Box::pin(partition.fetch(offset, self.timeout)));
     }
@@ -794,8 +945,12 @@ impl Source for KafkaSource<'_> {
             return;
         };
         let number = fetched.partition.client.partition() as usize;
-        for record in fetched.records.drain(..count) {
-            self.position.offsets[number] = record.offset.saturating_add(1);
+        let last = fetched.records.drain(..count).next_back();
+        if let Some(last) = last {
+            self.position.partitions[number] = PartitionPosition {
+                offset: last.offset.saturating_add(1),
+                checksum: Some(checksum(&last.record)),
+            };
         }
         if fetched.records.is_empty() {
             self.start_fetch(fetched.partition);
