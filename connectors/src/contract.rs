@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::message::Message;
 use crate::settings::{
-    BATCH_DELAY, COMMON_OPTIONS, InvalidSetting, OptionSpec, SKIP_REJECTED, Settings,
+    BATCH_DELAY, COMMON_OPTIONS, InvalidSetting, MAX_RATE, OptionSpec, SKIP_REJECTED, Settings,
 };
 
 /// The user property or header that carries a message's stable ID.
@@ -89,12 +89,12 @@ impl Kind {
     }
 
     pub fn options(&self) -> impl Iterator<Item = OptionSpec> {
-        let for_direction = match self.open {
-            Open::Sink(_) => BATCH_DELAY,
-            Open::Source(_) => SKIP_REJECTED,
+        let for_direction: &[OptionSpec] = match self.open {
+            Open::Sink(_) => &[BATCH_DELAY, MAX_RATE],
+            Open::Source(_) => &[SKIP_REJECTED],
         };
         let declared = self.own_options.iter().chain(COMMON_OPTIONS);
-        declared.copied().chain([for_direction])
+        declared.chain(for_direction).copied()
     }
 }
 

@@ -135,6 +135,7 @@ fn find_option(kind: &Kind, name: &str) -> Result<OptionSpec, InvalidSetting> {
 fn check(spec: &ObjectSpec, secrets: &Options) -> Result<(), InvalidSetting> {
     let context = Context::for_connection_test(Sockets::new(0));
     let (open, settings) = load(spec, secrets, context)?;
+    settings.max_rate()?;
     for option in [TIMEOUT, MAX_BACKOFF, BATCH_DELAY] {
         settings.duration(option)?;
     }

@@ -179,6 +179,43 @@ class Http(ConnectorTest):
         sink = self.sink(self.webhook.url, max_age="3s", max_backoff="100ms")
         self.publish("stuck")
         sink.wait_drained()
-        self.publish("good")
+
+        def is_unblocked():
+            # On a slow machine, any one of these can expire too.
+            self.publish("good")
+            return b"good" in self.accepted()
+
+        sink.wait_until("delivers again", is_unblocked)
+
+    def test_rule_can_skip_a_message_that_always_fails(self):
+        self.webhook.respond = lambda request: (500 if b"stuck" in request.body else 200, {})
+        sink = self.sink(self.webhook.url)
+        self.publish("stuck", "good")
+        sink.wait_for_worker(state="failing")
+        stuck = self.webhook.requests[0].headers["webhook-id"]
+        sink.run("update", sql=f"SELECT * FROM \"{self.name}/#\" WHERE id != '{stuck}'")
         sink.wait_drained()
         self.assertEqual(self.accepted(), [b"good"])
+
+    def test_max_rate_spreads_a_backlog(self):
+        self.assert_refused("max_rate", self.webhook.url, max_rate=0)
+        sink = self.sink(self.webhook.url, max_rate=40, batch_size=100)
+        started = time.monotonic()
+        self.deliver(sink, *numbered(90))
+        self.assertEqual(self.accepted(), numbered(90))
+        self.assertEqual(len(self.webhook.requests), 9)
+        self.assertGreaterEqual(self.webhook.requests[-1].time - started, 2)
+
+    def test_pause_under_a_max_rate_loses_nothing(self):
+        rule = f"SELECT * FROM \"{self.name}/#\" WHERE payload != 'skipped'"
+        self.reject_poison()
+        sink = self.sink(self.webhook.url, sql=rule, max_rate=1)
+        sink.run("pause")
+        self.publish("poison", *numbered(100), "skipped")
+        sink.run("resume")
+        sink.wait_until("has a dead letter", lambda: sink.run("dead-letters")["messages"])
+        sink.run("pause")
+        sink.run("update", max_rate="")
+        sink.run("resume")
+        sink.wait_drained()
+        self.assertEqual(self.accepted(), numbered(100))

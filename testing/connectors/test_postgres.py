@@ -4,7 +4,7 @@ import unittest
 from base64 import b64encode
 
 from servers import Postgres
-from support import BINARY_PAYLOAD, ConnectorTest
+from support import BINARY_PAYLOAD, ConnectorTest, numbered
 
 
 class PostgresSink(ConnectorTest):
@@ -110,6 +110,28 @@ class PostgresSink(ConnectorTest):
         self.deliver(sink, {"k": "a", "n": 10}, {"k": "a", "n": 9}, {"k": "b", "n": 1})
         self.deliver(sink, {"k": "a", "n": 3}, {"k": "b", "n": 2})
         self.assertEqual(self.rows(), [["a", "10"], ["b", "2"]])
+
+    def test_upsert_keeps_every_row_with_a_null_key(self):
+        fields = "payload.n AS n, payload.k AS k"
+        sink = self.table_sink("n integer, k text UNIQUE", fields, upsert_key="k")
+        self.deliver(sink, *({"n": n} for n in range(10)))
+        self.assertEqual(len(self.rows()), 10)
+
+    def test_slow_table_gets_statements_that_finish_in_time(self):
+        columns = "payload text, slept text DEFAULT pg_sleep(0.05)::text"
+        self.deliver(self.table_sink(columns, "payload", timeout="2s"), *numbered(60))
+        self.assertEqual(len(self.rows("DISTINCT payload")), 60)
+
+    def test_changed_column_type_is_noticed(self):
+        sink = self.table_sink("payload integer", "payload")
+        self.deliver(sink, "1")
+        self.postgres.query(f"ALTER TABLE {self.name} ALTER payload TYPE text")
+
+        def stores_text():
+            self.publish("text")
+            return ["text"] in self.rows()
+
+        sink.wait_until("stores text", stores_text)
 
     def test_tls_modes(self):
         self.postgres.query(

@@ -49,6 +49,10 @@ pub(crate) const BATCH_DELAY: OptionSpec = OptionSpec::new(
     "Least time between two batches, unless the sink lags",
 )
 .or("20ms");
+pub(crate) const MAX_RATE: OptionSpec = OptionSpec::new(
+    "max_rate",
+    "Most messages per second, for a target with a quota",
+);
 pub(crate) const SKIP_REJECTED: OptionSpec = OptionSpec::new(
     "skip_rejected",
     "Discard a message that Quorate rejects, instead of stopping at it",
@@ -210,6 +214,14 @@ impl Settings {
             Ok(number) if range.contains(&number) => Ok(number),
             _ => Err(option.invalid(format!("expected {} to {}", range.start(), range.end()))),
         }
+    }
+
+    /// In messages per second.
+    pub(crate) fn max_rate(&self) -> Result<Option<usize>, InvalidSetting> {
+        if self.get(MAX_RATE).is_none() {
+            return Ok(None);
+        }
+        self.number(MAX_RATE, 1..=1_000_000).map(Some)
     }
 
     pub(crate) fn duration(&self, option: OptionSpec) -> Result<Duration, InvalidSetting> {

@@ -178,6 +178,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn quoted_basic_credentials_are_masked() {
+        let mut secrets = Options::default();
+        secrets.set(PASSWORD.name, "p");
+        assert_eq!(
+            sanitize("bad header Basic dTpw", &secrets, 100),
+            "bad header Basic ***"
+        );
+    }
+
+    #[test]
     fn quoted_secret_is_masked_before_the_text_is_cut() {
         let mut secrets = Options::default();
         secrets.set("header", "Authorization: Bearer hunter2hunter2");

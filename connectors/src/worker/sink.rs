@@ -22,6 +22,8 @@ use crate::settings::{BATCH_DELAY, InvalidSetting, Settings, TIMEOUT};
 
 /// How long a worker that is to stop waits for the requests in flight.
 const STOP_GRACE: Duration = Duration::from_secs(2);
+/// A sink with a `max_rate` spreads each second's messages over this many batches.
+const PACED_BATCHES_PER_SECOND: usize = 4;
 
 pub(super) struct SinkWorker<'a> {
     id: ObjectId,
@@ -32,6 +34,10 @@ pub(super) struct SinkWorker<'a> {
     retrier: &'a mut Retrier,
     timeout: Duration,
     batch_delay: Duration,
+    /// In messages per second.
+    max_rate: Option<usize>,
+    /// When `max_rate` allows more messages.
+    next_send: Instant,
     connection: Option<Box<dyn Sink + 'a>>,
     /// Every earlier message is delivered, skipped, or committed as pending. `None` stands for the
     /// committed cursor.
@@ -72,6 +78,8 @@ impl<'a> SinkWorker<'a> {
             retrier,
             timeout: settings.duration(TIMEOUT)?,
             batch_delay: settings.duration(BATCH_DELAY)?,
+            max_rate: settings.max_rate()?,
+            next_send: Instant::now(),
             connection: None,
             cursor: None,
             prefetched: None,
@@ -170,15 +178,34 @@ impl<'a> SinkWorker<'a> {
         Ok(connection)
     }
 
-    /// Delivers the messages, and records the outcomes of those that have been settled.
+    /// Under a `max_rate`, the messages are divided into small batches, each with its own checkpoint.
     async fn process(
         &mut self,
         messages: &MessageBatch,
         origin: Origin,
     ) -> Result<(), Unavailable> {
+        let stored: Vec<FetchedMessage<'_>> = messages.messages().collect();
+        let max_messages = self
+            .max_rate
+            .map_or(usize::MAX, |rate| rate.div_ceil(PACED_BATCHES_PER_SECOND));
+        for batch in stored.chunks(max_messages) {
+            self.process_batch(batch, origin).await?;
+            // A stop can leave messages unsettled, which the next batch's cursor would pass.
+            if self.is_stopping() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Delivers the messages, and records the outcomes of those that have been settled.
+    async fn process_batch(
+        &mut self,
+        stored: &[FetchedMessage<'_>],
+        origin: Origin,
+    ) -> Result<(), Unavailable> {
         let mut clock = ClockOffset::default();
         self.host.view(&mut |view| clock = view.clock_offset());
-        let stored: Vec<FetchedMessage<'_>> = messages.messages().collect();
         let decoded: Option<Vec<Message<'_>>> = stored
             .iter()
             .map(|message| Message::decode(message, clock))
@@ -192,7 +219,7 @@ impl<'a> SinkWorker<'a> {
         }
         let batch = Batch {
             origin,
-            stored: &stored,
+            stored,
             deliveries: &deliveries,
         };
         let result = self.deliver(&batch).await;
@@ -248,6 +275,7 @@ impl<'a> SinkWorker<'a> {
     async fn deliver(&mut self, batch: &Batch<'_>) -> Result<(), Unavailable> {
         let mut unsettled: Vec<&Delivery<'_>> = batch.deliveries.iter().collect();
         self.record_progress(batch, &mut unsettled);
+        self.wait_for_rate(unsettled.len()).await;
         while !unsettled.is_empty() && !self.is_stopping() {
             match self.attempt(batch, &mut unsettled).await {
                 Ok(()) => {}
@@ -256,6 +284,17 @@ impl<'a> SinkWorker<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Waits until `max_rate` allows more messages, and charges `count` of them.
+    async fn wait_for_rate(&mut self, count: usize) {
+        if let Some(max_rate) = self.max_rate
+            && count > 0
+        {
+            self.idle_until(sleep_until(self.next_send)).await;
+            let seconds = count as f64 / max_rate as f64;
+            self.next_send = Instant::now() + Duration::from_secs_f64(seconds);
+        }
     }
 
     fn is_dropping(&self) -> bool {
