@@ -3,9 +3,10 @@
 import json
 import secrets
 import signal
+import time
 import unittest
 
-from cluster import HOST
+from cluster import HOST, wait_until
 from confluent_kafka import Producer
 from connectors import TIMEOUT_SECONDS, CommandFailed
 from servers import Kafka
@@ -15,13 +16,14 @@ from support import BINARY_PAYLOAD, ConnectorTest, numbered, payloads, stream_me
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 # The byte of a record batch whose low three bits are the codec.
 CODEC_POSITION = 22
+COMPACTED = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
 
 
 class KafkaConnectors(ConnectorTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.kafka = unittest.enterModuleContext(Kafka(cls.pki))
+        cls.kafka = unittest.enterModuleContext(Kafka(cls.pki, {"log.cleaner.backoff.ms": 200}))
 
     def create_topic(self, suffix="", **options):
         """Returns the topic's URL."""
@@ -45,6 +47,30 @@ class KafkaConnectors(ConnectorTest):
             producer.flush()
             finish = producer.commit_transaction if commits else producer.abort_transaction
             finish(TIMEOUT_SECONDS)
+
+    def compact_away_end_of_batch(self, size, is_transactional):
+        """Leaves a gap after the first record. Returns the values that remain, apart from "end"."""
+        kept = [secrets.token_bytes(size), secrets.token_bytes(size)]
+        config = {"transactional.id": self.name} if is_transactional else {}
+        producer = Producer(self.kafka.client_config | config | {"linger.ms": 1000})
+        producer.list_topics(self.name, TIMEOUT_SECONDS)
+        if is_transactional:
+            producer.init_transactions(TIMEOUT_SECONDS)
+            producer.begin_transaction()
+        for key, value in [("a", kept[0]), ("b", "replaced"), ("b", "replaced")]:
+            producer.produce(self.name, value, key)
+        producer.flush()
+        if is_transactional:
+            producer.commit_transaction(TIMEOUT_SECONDS)
+        self.kafka.produce(self.name, [{"key": "b", "value": kept[1]}])
+
+        def is_compacted():
+            # Only an append closes a segment.
+            self.kafka.produce(self.name, [{"key": "end", "value": "end"}])
+            return b"replaced" not in self.values()
+
+        wait_until("the topic is compacted", is_compacted)
+        return kept
 
     def test_default_record(self):
         self.deliver(self.sink(self.create_topic()), "x", UserProperty=("unit", "C"))
@@ -180,6 +206,36 @@ class KafkaConnectors(ConnectorTest):
         self.source(self.create_topic())
         self.transact((["aborted"], False), (["committed", "end"], True))
         self.assertEqual(subscriber.receive_until(b"end"), [b"aborted", b"committed"])
+
+    def test_source_crosses_a_gap_between_large_batches(self):
+        url = self.create_topic(config=COMPACTED)
+        kept = self.compact_away_end_of_batch(600_000, is_transactional=False)
+        subscriber = self.subscriber(self.name)
+        self.source(url, start="earliest")
+        self.assertTrue(subscriber.receive_until(b"end") == kept)
+
+    def test_source_crosses_a_gap_before_a_marker_only_when_told_to(self):
+        url = self.create_topic(config=COMPACTED)
+        kept = self.compact_away_end_of_batch(10, is_transactional=True)
+        subscriber = self.subscriber(self.name)
+        source = self.source(url, start="earliest")
+        self.assertIn("`compacted`", source.wait_for_worker(state="failing")["last_error"])
+        source.run("update", compacted=True)
+        self.assertEqual(subscriber.receive_until(b"end"), kept)
+
+    def test_open_transaction_is_not_a_gap(self):
+        subscriber = self.subscriber(self.name)
+        self.source(self.create_topic(), compacted=True)
+        producer = Producer(self.kafka.client_config | {"transactional.id": self.name})
+        producer.init_transactions(TIMEOUT_SECONDS)
+        producer.begin_transaction()
+        producer.produce(self.name, "held back")
+        producer.flush()
+        self.produce(["end"])
+        # Lets two fetches come back empty.
+        time.sleep(12)
+        producer.commit_transaction(TIMEOUT_SECONDS)
+        self.assertEqual(subscriber.receive_until(b"end"), [b"held back"])
 
     def test_source_resumes_after_a_kill(self):
         def stored():

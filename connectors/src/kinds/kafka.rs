@@ -62,6 +62,11 @@ const SOURCE_TOPIC: OptionSpec = OptionSpec::new(
 .or("${topic}");
 const START: OptionSpec =
     OptionSpec::new("start", "Where a new source starts: latest or earliest").or("latest");
+const COMPACTED: OptionSpec = OptionSpec::new(
+    "compacted",
+    "The topic is compacted, so pass any offset for which Kafka returns no record",
+)
+.switch("false");
 
 pub(super) const SINK: Kind = Kind {
     name: "Kafka",
@@ -72,7 +77,7 @@ pub(super) const SINK: Kind = Kind {
 };
 
 pub(super) const SOURCE: Kind = Kind {
-    own_options: &[SOURCE_TOPIC, START, SASL, LOOP_GUARD],
+    own_options: &[SOURCE_TOPIC, START, COMPACTED, SASL, LOOP_GUARD],
     open: Open::Source(open_source),
     ..SINK
 };
@@ -88,6 +93,8 @@ const MAX_SINK_CONNECTIONS: usize = 256;
 const FETCH_BYTES: i32 = 256 * 1024;
 /// A broker returns the first record batch whole, however small the limit is.
 const SINGLE_BATCH_BYTES: i32 = 2;
+/// Reaches from a batch whose last records have been compacted away into the next ones.
+const GAP_FETCH_BYTES: i32 = 4 << 20;
 const FETCH_WAIT: Duration = Duration::from_secs(5);
 const EMPTY_FETCH_PAUSE: Duration = Duration::from_millis(250);
 const MAX_SOURCE_BATCH: usize = 1_024;
@@ -622,13 +629,24 @@ impl Partition {
     ///
     /// The client fails on any response with a transaction marker. Such a partition is therefore read
     /// one batch at a time, so that a failure means a marker alone, which takes one offset.
-    async fn fetch(mut self, mut offset: i64, limit: Duration) -> Result<Fetched, Unavailable> {
+    ///
+    /// The client also hides where a batch ends. A gap that compaction has left there looks like an empty
+    /// response, as from slow tiered storage, so only `is_compacted` makes it safe to step over.
+    async fn fetch(
+        mut self,
+        mut offset: i64,
+        is_compacted: bool,
+        limit: Duration,
+    ) -> Result<Fetched, Unavailable> {
+        let mut max_bytes = if self.reads_single_batches {
+            SINGLE_BATCH_BYTES
+        } else {
+            FETCH_BYTES
+        };
+        // No open transaction holds back an offset below this one.
+        let mut stable_end = offset;
         loop {
-            let max_bytes = if self.reads_single_batches {
-                SINGLE_BATCH_BYTES
-            } else {
-                FETCH_BYTES
-            };
+            let started = Instant::now();
             let request =
                 self.client
                     .fetch_records(offset, 1..max_bytes, FETCH_WAIT.as_millis() as i32);
@@ -639,17 +657,29 @@ impl Partition {
                         records: records.into(),
                     });
                 }
-                // A transaction is open, or compaction has emptied the first batch. A larger response
-                // gets past the latter.
-                Ok((_, end)) if end > offset => {
-                    self.reads_single_batches = false;
-                    sleep(EMPTY_FETCH_PAUSE).await;
+                // A broker that has nothing to send waits for the whole time.
+                Ok(_) if offset < stable_end && started.elapsed() < FETCH_WAIT => {
+                    if !is_compacted {
+                        let reason =
+                            "Kafka returns no record; if the topic is compacted, set `compacted`";
+                        return Err(self.unreadable(offset, reason));
+                    }
+                    offset += 1;
+                }
+                Ok((_, end)) if offset < end => {
+                    stable_end = timeout(limit, self.client.get_offset(OffsetAt::Latest)).await??;
+                    if offset < stable_end {
+                        max_bytes = GAP_FETCH_BYTES;
+                    } else {
+                        sleep(EMPTY_FETCH_PAUSE).await;
+                    }
                 }
                 Ok(_) => {}
                 Err(error) if is_transaction_marker(&error) => {
-                    if self.reads_single_batches {
+                    if max_bytes == SINGLE_BATCH_BYTES {
                         offset += 1;
                     }
+                    max_bytes = SINGLE_BATCH_BYTES;
                     self.reads_single_batches = true;
                 }
                 Err(error) if is_out_of_range(&error) => {
@@ -663,11 +693,19 @@ impl Partition {
                         "Kafka no longer has a source's offset; continuing with the earliest"
                     );
                     offset = earliest;
+                    stable_end = earliest;
                     sleep(EMPTY_FETCH_PAUSE).await;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(self.unreadable(offset, &Unavailable::from(error).reason)),
             }
         }
+    }
+
+    fn unreadable(&self, offset: i64, reason: &str) -> Unavailable {
+        let number = self.client.partition();
+        Unavailable::new(format!(
+            "cannot read partition {number} from offset {offset}: {reason}"
+        ))
     }
 }
 
@@ -702,6 +740,7 @@ struct KafkaSource<'a> {
     mqtt_topic: Template,
     guard: Option<LoopGuard>,
     timeout: Duration,
+    is_compacted: bool,
     position: Position,
     /// Each partition is either here or in `current`.
     fetches: FuturesUnordered<Attempt<'static, Fetched>>,
@@ -757,6 +796,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
     let builder = client_builder(settings)?;
     let guard = loop_guard(settings)?;
     let timeout = settings.duration(TIMEOUT)?;
+    let is_compacted = settings.is_on(COMPACTED)?;
     let mqtt_topic = Template::parse(settings.text(SOURCE_TOPIC), &RECORD_FIELDS);
     let mqtt_topic = mqtt_topic.map_err(|error| SOURCE_TOPIC.invalid(error))?;
     let mut start = settings.choice(
@@ -782,6 +822,7 @@ fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
             mqtt_topic,
             guard,
             timeout,
+            is_compacted,
             position,
             fetches: FuturesUnordered::new(),
             current: None,
@@ -824,8 +865,11 @@ impl KafkaSource<'_> {
 
     fn start_fetch(&self, partition: Partition) {
         let offset = self.position.partitions[partition.client.partition() as usize].offset;
-        self.fetches
-            .push(Box::pin(partition.fetch(offset, self.timeout)));
+        self.fetches.push(Box::pin(partition.fetch(
+            offset,
+            self.is_compacted,
+            self.timeout,
+        )));
     }
 
     fn convert(
