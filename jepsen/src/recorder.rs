@@ -3,17 +3,20 @@
 //! As in Jepsen, an operation is recorded with `invoke` and completes with `ok` (it took effect),
 //! `fail` (it did not) or `info` (the outcome is unknown).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
 use quorate_checkers::history::{Action, Entry, Event, Response};
+
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cloneable handle to the history file.
 #[derive(Clone)]
@@ -27,6 +30,45 @@ struct Shared {
     next_operation: AtomicU64,
     next_connection: AtomicU32,
     counters: Counters,
+    open_connections: Mutex<OpenConnections>,
+}
+
+/// The connections and connection attempts whose end has not been recorded.
+#[derive(Default)]
+struct OpenConnections {
+    ids: BTreeSet<u32>,
+    /// The connection ID of each unanswered CONNECT, by operation.
+    attempts: BTreeMap<u64, u32>,
+}
+
+impl OpenConnections {
+    fn apply(&mut self, event: &Event) {
+        match event {
+            Event::Invoke {
+                operation,
+                action: Action::Connect { connection, .. },
+            } => {
+                self.ids.insert(*connection);
+                self.attempts.insert(*operation, *connection);
+            }
+            Event::Ok { operation, .. } => {
+                self.attempts.remove(operation);
+            }
+            Event::Fail { operation, .. } | Event::Info { operation, .. } => {
+                if let Some(connection) = self.attempts.remove(operation) {
+                    self.ids.remove(&connection);
+                }
+            }
+            Event::ConnectionLost { connection, .. }
+            | Event::Invoke {
+                action: Action::Disconnect { connection } | Action::Abort { connection },
+                ..
+            } => {
+                self.ids.remove(connection);
+            }
+            _ => {}
+        }
+    }
 }
 
 struct HistoryWriter {
@@ -59,6 +101,7 @@ impl Recorder {
             next_operation: AtomicU64::new(0),
             next_connection: AtomicU32::new(0),
             counters: Counters::default(),
+            open_connections: Mutex::default(),
         }));
         let unix_ms = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64);
         recorder.record(Event::Started { unix_ms });
@@ -67,6 +110,7 @@ impl Recorder {
 
     /// Appends an event. A write error is deferred to `check` and `finish`.
     pub(crate) fn record(&self, event: Event) {
+        self.0.open_connections.lock().apply(&event);
         let counters = &self.0.counters;
         match &event {
             Event::Ok { .. } => counters.ok.fetch_add(1, Relaxed),
@@ -115,6 +159,14 @@ impl Recorder {
     /// Allocates a connection ID that is unique within the run.
     pub(crate) fn next_connection(&self) -> u32 {
         self.0.next_connection.fetch_add(1, Relaxed)
+    }
+
+    /// Waits until the history has the end of every connection that is open now.
+    pub(crate) async fn wait_until_connections_end(&self) {
+        let awaited = self.0.open_connections.lock().ids.clone();
+        while !self.0.open_connections.lock().ids.is_disjoint(&awaited) {
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+        }
     }
 
     pub(crate) fn elapsed_secs(&self) -> f64 {

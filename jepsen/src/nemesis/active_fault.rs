@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, ensure};
 use quorate_abuse::{Abuse, Attack, Counts, Endpoint};
 use quorate_checkers::history::{Event, FaultEffect, FaultStage};
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::impact::{self, Members};
 use super::{DiskFault, FaultKind, PlannedFault, Target, links};
@@ -27,6 +27,8 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node opens its message log in the background, so it can seem healthy at first and then find
 /// the damage. It has recovered only once it has stayed healthy for this long.
 const REPAIR_STABLE_TIME: Duration = Duration::from_secs(3);
+/// How long the clients get to notice that all nodes have been destroyed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 enum Stage {
     Active,
@@ -523,6 +525,9 @@ impl ActiveFault {
             let result = cluster.remove_spare_core().await;
             self.record_admin_command("removing a core", result);
         } else if self.kind == FaultKind::Restore {
+            // A packet of the destroyed cluster that a client read later would pass for one of the
+            // restored cluster. Giving up can cause a false violation, but cannot hide one.
+            let _ = timeout(CLOSE_TIMEOUT, self.recorder.wait_until_connections_end()).await;
             cluster.restore().await?;
             self.record_stage(FaultStage::Healed);
         }
