@@ -27,7 +27,7 @@ use crate::local::platform::DiskError;
 
 const MAGIC: &[u8; 16] = b"quorate backup\n\0";
 /// The header is read first, so its version guards the whole file.
-const HEADER_FORMAT: Format = Format::new(*b"QBKH", 10);
+const HEADER_FORMAT: Format = Format::new(*b"QBKH", 11);
 const ITEM_FORMAT: Format = Format::new(*b"QBKI", 1);
 const MAX_FRAME_BYTES: usize = 2 * MAX_ENTRY_BYTES;
 

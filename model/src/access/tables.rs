@@ -57,7 +57,7 @@ impl AccessTables {
         }
     }
 
-    /// `None` in the initial state, so that a snapshot has no chunk that its digest does not cover.
+    /// `None` in the initial state, which needs no chunk in a snapshot.
     pub(crate) fn header(&self) -> Option<AccessHeader> {
         let draft = self.draft.as_ref();
         let is_initial = draft.is_none()

@@ -30,7 +30,7 @@ pub(crate) const ATTACHMENT: Format = Format::new(*b"QPTA", 1);
 
 /// Version of the store as a whole; a store of any other version is refused. Increment it when the
 /// `keys` module changes, or when the payloads of earlier entries and snapshots become unreadable.
-pub(crate) const LAYOUT_VERSION: u16 = 11;
+pub(crate) const LAYOUT_VERSION: u16 = 12;
 
 /// Identifies the layout version that the store was written with.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]

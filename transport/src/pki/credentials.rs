@@ -21,7 +21,7 @@ use crate::pki::verifier::{ChainVerifier, Roots, Trust, UntrustedReason, verify_
 ///
 /// The number in both names is raised only when two builds can exchange no message at all. Other
 /// changes are negotiated through the versions in [`crate::PROTOCOLS`].
-pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/14";
+pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/15";
 /// ALPN protocol for joining nodes, which present no certificate.
 pub(crate) const ADMISSION_PROTOCOL: &[u8] = b"quorate-admission/11";
 

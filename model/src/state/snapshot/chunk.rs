@@ -3,7 +3,7 @@
 //! packed pages.
 //!
 //! ```text
-//! Header Members* RouteSlots? Routes* ... Clients* End(digest)
+//! Header Members* RouteSlots? Routes* ... Clients* End(digest, index)
 //! ```
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -72,6 +72,9 @@ pub(in crate::state) enum Chunk<H> {
     End {
         /// A hash of the state, which the restored state must match.
         digest: Digest,
+        /// The number of chunks before this one. The digest does not reveal every missing chunk,
+        /// because it leaves out what differs between nodes, such as dropped routes.
+        index: u64,
     },
     TakenWills(Vec<(WillId, TakenWill)>),
     Groups(Vec<(TopicFilter, LoggedGroup)>),
@@ -233,6 +236,10 @@ impl ChunkOrder {
         self.chunks_seen += 1;
         self.has_ended = kind == ChunkKind::End;
         Ok(())
+    }
+
+    pub(super) const fn chunks_seen(&self) -> usize {
+        self.chunks_seen
     }
 
     pub(crate) fn finish(&self) -> Result<(), RestoreError> {

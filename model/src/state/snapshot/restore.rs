@@ -26,6 +26,8 @@ pub enum RestoreError {
     },
     #[error("the snapshot ends before its last chunk")]
     Incomplete,
+    #[error("the snapshot is corrupt: {found} chunks precede its end, instead of {recorded}")]
+    ChunkCountMismatch { recorded: u64, found: u64 },
     #[error("the snapshot is corrupt: its digest is {recorded}, but its rows hash to {computed}")]
     DigestMismatch { recorded: Digest, computed: Digest },
     #[error("the snapshot is inconsistent: {detail}")]
@@ -125,6 +127,7 @@ impl Restorer {
         chunk: Result<Chunk<H>, FrameError>,
     ) -> Result<(), RestoreError> {
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
+        let earlier_chunks = self.order.chunks_seen() as u64;
         self.order.push(chunk.kind())?;
         match chunk {
             Chunk::Header(header) => self.set_header(header.into()),
@@ -184,7 +187,15 @@ impl Restorer {
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),
-            Chunk::End { digest } => self.digest = digest,
+            Chunk::End { digest, index } => {
+                if index != earlier_chunks {
+                    return Err(RestoreError::ChunkCountMismatch {
+                        recorded: index,
+                        found: earlier_chunks,
+                    });
+                }
+                self.digest = digest;
+            }
         }
         Ok(())
     }
@@ -305,6 +316,23 @@ mod tests {
             targets += 1;
         });
         assert_eq!(targets, 1);
+    }
+
+    #[test]
+    fn missing_chunk_is_detected_although_the_digest_does_not_cover_it() {
+        let mut state = ClusterState::new(7);
+        // One free slot, as is left when the last route has been removed.
+        state.view.tables.routes = RouteTable::with_slots(vec![None]).unwrap();
+        let mut snapshot = state.snapshot();
+        let mut chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
+        assert!(ClusterState::restore(1, &chunks).is_ok());
+
+        chunks.remove(1);
+        let expected = RestoreError::ChunkCountMismatch {
+            recorded: 2,
+            found: 1,
+        };
+        assert_eq!(ClusterState::restore(1, &chunks).unwrap_err(), expected);
     }
 
     /// Each corruption bypasses `apply`, so the digest is valid and only the invariant check can

@@ -112,7 +112,7 @@ fn chunks<H>(
         .map(|(name, map)| page_batches(map.pages()).map(move |pages| Chunk::Clients(name, pages)));
     let clients: Vec<_> = clients.collect();
     let draft = view.access.draft.as_ref();
-    iter::once(Chunk::Header(header))
+    let contents = iter::once(Chunk::Header(header))
         .chain(row_batches(&view.members).map(Chunk::Members))
         .chain(slots.map(Chunk::RouteSlots))
         .chain(routes.into_iter().flatten())
@@ -152,8 +152,17 @@ fn chunks<H>(
         .chain(row_batches(&core.operators).map(Chunk::Operators))
         .chain(row_batches(&core.audit_log).map(Chunk::AuditLog))
         .chain(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog))
-        .chain(row_batches(&core.connectors).map(Chunk::Connectors))
-        .chain([Chunk::End { digest }])
+        .chain(row_batches(&core.connectors).map(Chunk::Connectors));
+    append_end(contents, digest)
+}
+
+fn append_end<H>(
+    contents: impl Iterator<Item = Chunk<H>>,
+    digest: Digest,
+) -> impl Iterator<Item = Chunk<H>> {
+    let with_place_for_end = contents.map(Some).chain([None]);
+    let numbered = (0..).zip(with_place_for_end);
+    numbered.map(move |(index, chunk)| chunk.unwrap_or(Chunk::End { digest, index }))
 }
 
 fn policy_chunks<H>(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk<H>> + use<H> {

@@ -144,10 +144,7 @@ proptest! {
         // Undo the corruption, and leave out a whole chunk instead.
         chunks[chunk][offset] ^= flip;
         chunks.remove(chunk);
-        // The last object ID is redundant while its object exists.
-        if let Ok(restored) = ClusterState::restore(1, &chunks) {
-            prop_assert!(snapshot_chunks(&restored) == snapshot_chunks(&state));
-        }
+        prop_assert!(ClusterState::restore(1, &chunks).is_err());
     }
 
     /// Arbitrary bytes inside a frame with a valid checksum must neither cause a panic nor be

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 /// ALPN protocol of nodes that request admission to a cluster.
 pub(crate) const ADMISSION_ALPN: &[u8] = b"quorate-admission/11";
 /// ALPN protocol between cluster members.
-pub(crate) const PEER_ALPN: &[u8] = b"quorate-peer/14";
+pub(crate) const PEER_ALPN: &[u8] = b"quorate-peer/15";
 
 /// A QUIC client that accepts any server certificate.
 #[derive(Clone)]
