@@ -198,3 +198,40 @@ impl Recorder {
         result.context("cannot write the history; is the disk full?")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connect(operation: u64, connection: u32) -> Event {
+        let action = Action::Connect {
+            connection,
+            client: "c".into(),
+            user: None,
+            node: "n".into(),
+            is_persistent: false,
+            will: None,
+        };
+        Event::Invoke { operation, action }
+    }
+
+    #[test]
+    fn connection_is_open_from_its_attempt_until_it_fails_or_is_lost() {
+        let mut open = OpenConnections::default();
+        open.apply(&connect(10, 1));
+        open.apply(&connect(11, 2));
+        assert_eq!(open.ids, BTreeSet::from([1, 2]));
+
+        open.apply(&Event::Fail {
+            operation: 10,
+            reason: "refused".into(),
+        });
+        assert_eq!(open.ids, BTreeSet::from([2]));
+
+        open.apply(&Event::ConnectionLost {
+            connection: 2,
+            reason: "reset".into(),
+        });
+        assert!(open.ids.is_empty());
+    }
+}
