@@ -430,7 +430,7 @@ fn partition_of(key: &[u8], partition_count: u32) -> i32 {
 type Unsent<'a> = VecDeque<&'a Delivery<'a>>;
 type ByPartition<'a> = BTreeMap<PartitionId, Unsent<'a>>;
 
-/// Its two lists correspond.
+/// One produce request for one partition. `records[i]` is the encoding of `deliveries[i]`.
 #[derive(Default)]
 struct Request<'a> {
     deliveries: Vec<&'a Delivery<'a>>,
