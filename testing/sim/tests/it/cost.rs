@@ -50,6 +50,7 @@ fn work_per_message_is_the_same_with_4_and_200_replicants() {
 
 /// A simulated broker thread runs up to 6 ms late, so a tick's requests take about two entries.
 #[test]
+#[ignore = "slow: run by .ci/full cost"]
 fn messages_of_different_nodes_share_entries() {
     let per_message = measure(8, 500).per_message;
     assert!(per_message.entries <= 0.45, "{per_message:?}");
