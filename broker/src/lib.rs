@@ -40,14 +40,14 @@ mod util;
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use internode::control_plane::{
-    AssignmentCallback, BRIEF_VISIBILITY_WAIT, CatchUpCallback, Committed, ControlPlane,
+    AssignmentCallback, CatchUpCallback, Committed, ControlPlane, MAX_VISIBILITY_WAIT,
     ObjectCallback, ProposalCallback, ReadCallback, Unavailable, WriteCallback,
 };
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{
-    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SteppedHandle,
-    SteppedReactor, SubscriptionReport,
+    Broker, BrokerAdmin, ClientLoad, ClientReport, GroupLoad, Monitor, StartError, SteppedBroker,
+    SteppedHandle, SteppedReactor, SubscriptionReport,
 };
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
@@ -56,3 +56,6 @@ pub use telemetry::metrics::Metrics;
 pub use telemetry::reader_lag::ReaderLag;
 pub use telemetry::refusals::{RefusalCause, Refusals, RefusedConnection};
 pub use telemetry::trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};
+pub use telemetry::traffic::{
+    BranchReport, MAX_REPORTED_BRANCHES, MessagePreview, Rate, TreeKey, TreeReport, Watched,
+};

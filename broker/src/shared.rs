@@ -28,6 +28,7 @@ use crate::telemetry::disconnects::RecentDisconnects;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::statistics::Statistics;
 use crate::telemetry::trace::Tracer;
+use crate::telemetry::traffic::TopicWatches;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) tracer: Arc<Tracer>,
+    pub(crate) topic_watches: TopicWatches,
     pub(crate) disconnects: RecentDisconnects,
     pub(crate) statistics: Statistics,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -117,6 +119,7 @@ impl Shared {
             clock,
             metrics,
             tracer: Arc::new(Tracer::new(clock)),
+            topic_watches: TopicWatches::default(),
             disconnects: RecentDisconnects::default(),
             statistics: Statistics::default(),
             mailboxes,

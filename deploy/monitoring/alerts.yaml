@@ -124,8 +124,8 @@ groups:
         annotations:
           summary: Subscriptions on {{ $labels.instance }} do not reach all nodes in time.
           description: >-
-            New QoS 0 subscriptions can miss messages, and others are refused. Find the node that
-            lags with `quorate cluster status`.
+            They are refused, and hold back the later publishes of their clients until then. Find
+            the node that lags with `quorate cluster status`.
 
       - alert: QuorateLinksRelayed
         expr: quorate_relayed_peers > 0

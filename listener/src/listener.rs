@@ -115,6 +115,10 @@ impl Listener {
         &self.addresses
     }
 
+    pub fn connection_count(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+
     pub fn is_full(&self) -> bool {
         let max = self.max_connections.load(Ordering::Relaxed) as usize;
         self.connections.load(Ordering::Relaxed) >= max

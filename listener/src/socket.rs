@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
+use rustix::io::ioctl_fionread;
 use socket2::SockRef;
 use tokio::sync::oneshot;
 
@@ -77,6 +78,16 @@ impl Socket {
             Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => Peeked::Unknown,
             Err(_) => Peeked::Eof,
         }
+    }
+
+    /// The number of bytes that have arrived and can be read, or 0 if it is unknown.
+    pub fn unread_bytes(&self) -> usize {
+        let unread = match self {
+            Self::Tcp(stream) => ioctl_fionread(stream),
+            Self::Bridge { stream, .. } => ioctl_fionread(stream),
+            Self::Memory(_) => Ok(0),
+        };
+        unread.unwrap_or(0) as usize
     }
 
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {

@@ -6,6 +6,10 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// A shard rejects an older QoS 2 ID if it may have forgotten the ID's session. It remembers an
+/// ended session for longer than this, so it never takes a late copy of a message for a new one.
+pub const MAX_PUBLISH_ID_AGE_MS: u64 = 30_000;
+
 /// Maximum size of one encoded Raft entry.
 pub const MAX_ENTRY_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum number of commands in one request.

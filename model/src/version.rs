@@ -10,13 +10,13 @@
 //! See ADR 0065 for the rules that a format change must follow.
 
 /// The oldest version that this build supports.
-pub const OLDEST: u16 = 1;
+pub const OLDEST: u16 = 2;
 /// The newest version that this build supports, and the version of the clusters that it forms.
-pub const NEWEST: u16 = 2;
+pub const NEWEST: u16 = 3;
 
-/// Version 2 adds cluster-wide configuration, with a new snapshot header, and the requests that
-/// backup, recovery, drain and rebalancing send between nodes.
-pub const V2: u16 = 2;
+/// Version 3 adds the alarm history: a command, and a table with its own chunks in snapshots. It
+/// also adds `ShardCommand::ReceivedAt`.
+pub const V3: u16 = 3;
 
 /// The cluster has been upgraded beyond this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

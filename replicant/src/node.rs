@@ -224,12 +224,6 @@ impl Replicant {
         self.view.read(read);
     }
 
-    /// Reports that the view lacks an entry that another node has applied. This node then checks at
-    /// once whether its core has failed.
-    pub fn report_view_lag(&self) {
-        self.view.report_lag();
-    }
-
     /// Waits until every node that serves clients has applied `revision` and its broker has put the
     /// changes into effect.
     pub async fn wait_until_visible(&self, revision: Revision) {

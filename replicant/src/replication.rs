@@ -429,23 +429,15 @@ impl<'a> Feed<'a> {
             self.send_due_report()?;
             let waiting_since = Instant::now();
             let deadline = self.schedule.deadline(waiting_since);
-            let mut is_urgent = false;
             let response = tokio::select! {
                 biased;
                 response = self.subscription.next() => Some(response.ok_or_else(stream_closed)?),
                 Ok(()) = awaited.changed() => None,
-                () = self.node.view.wait_for_lag_report() => {
-                    is_urgent = true;
-                    None
-                }
                 () = tokio::time::sleep_until(deadline) => None,
             };
             self.schedule.record_wait(waiting_since.elapsed());
             if let Some(response) = response {
                 return Ok(response);
-            }
-            if is_urgent {
-                self.schedule.demand_answer(Instant::now());
             }
             if self.schedule.has_timed_out() {
                 return Err(Interruption::upstream_failed("no answer to a heartbeat"));

@@ -9,8 +9,6 @@ use tokio::time::Instant;
 
 /// With the interval between heartbeats, a replicant leaves a failed core within 900 ms.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(400);
-/// Applies once messages wait for an entry that the core should have pushed.
-const URGENT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The state of the view that a report states.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -81,16 +79,6 @@ impl ReportSchedule {
             return Some(ReportKind::Progress);
         }
         None
-    }
-
-    /// Has the core show within `URGENT_TIMEOUT` that it is alive.
-    pub(crate) fn demand_answer(&mut self, now: Instant) {
-        if let Some(heartbeat) = &mut self.unanswered {
-            heartbeat.time_left = heartbeat.time_left.min(URGENT_TIMEOUT + self.extra_latency);
-        } else {
-            self.next_heartbeat = now;
-            self.timeout = URGENT_TIMEOUT;
-        }
     }
 
     /// Until when to wait for an update.

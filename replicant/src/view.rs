@@ -15,7 +15,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_sync::ShardedLock;
 use quorate_transport::PeerDirectory;
 use quorate_transport::admission::PeerHint;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::identity_store::IdentityStore;
@@ -47,7 +47,6 @@ pub(crate) struct View {
     watermark: watch::Sender<Revision>,
     /// The highest revision that a task has waited for `watermark` to reach.
     awaited: watch::Sender<Revision>,
-    lag_reported: Notify,
     snapshots: AtomicU64,
     divergences: AtomicU64,
 }
@@ -65,7 +64,6 @@ impl View {
             upstream_revision: AtomicU64::new(0),
             watermark: watch::Sender::default(),
             awaited: watch::Sender::default(),
-            lag_reported: Notify::new(),
             snapshots: AtomicU64::new(0),
             divergences: AtomicU64::new(0),
         }
@@ -111,15 +109,6 @@ impl View {
     pub(crate) fn invalidate(&self) {
         self.is_invalid.store(true, SeqCst);
         *self.updated_at.lock() = None;
-    }
-
-    /// Has no effect unless replication is waiting for its core.
-    pub(crate) fn report_lag(&self) {
-        self.lag_reported.notify_waiters();
-    }
-
-    pub(crate) async fn wait_for_lag_report(&self) {
-        self.lag_reported.notified().await;
     }
 
     pub(crate) fn was_updated_within(&self, period: Duration) -> bool {

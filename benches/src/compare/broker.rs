@@ -61,12 +61,7 @@ impl Broker {
 
     pub(super) fn supports(&self, scenario: &Scenario) -> bool {
         match self.kind {
-            // NATS has QoS 2 since version 2.10, but Debian 12 ships 2.9.
-            Kind::Nats | Kind::NatsCluster => {
-                !(scenario.is_version_5()
-                    || scenario.is_shared()
-                    || scenario.has_option("--qos", "2"))
-            }
+            Kind::Nats | Kind::NatsCluster => !(scenario.is_version_5() || scenario.is_shared()),
             _ => true,
         }
     }
@@ -234,13 +229,8 @@ mod tests {
     #[test]
     fn nats_skips_features_that_it_lacks() {
         let supports = |line| broker(Kind::Nats).supports(&Scenario::parse(line).unwrap());
-        assert!(supports("fan-in --qos 1") && supports("open-suite pairs"));
-        for line in [
-            "shared",
-            "open-suite fan-in",
-            "pairs --mqtt 5",
-            "pairs --qos 2",
-        ] {
+        assert!(supports("fan-in --qos 2") && supports("open-suite pairs"));
+        for line in ["shared", "open-suite fan-in", "pairs --mqtt 5"] {
             assert!(!supports(line), "{line}");
         }
     }

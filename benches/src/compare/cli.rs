@@ -13,7 +13,7 @@ use super::broker::{Broker, Kind, QUORATE_CONFIGURATION};
 use super::comparison::{Comparison, Row};
 use super::sample::{Runner, Sample};
 use super::scenario::{DEFAULT_SCENARIOS, Scenario};
-use super::{page, plot, table};
+use super::{plot, table};
 use crate::load::fd_limit::raise_fd_limit;
 
 /// The open file limit is raised to allow this many connections, enough for all default scenarios.
@@ -42,7 +42,7 @@ pub struct Cli {
     #[arg(long, value_name = "PROGRAM")]
     rumqttd: Option<PathBuf>,
 
-    /// Path to nats-server (Debian: apt-get install nats-server)
+    /// Path to nats-server; the QoS 2 scenarios need version 2.10 or later
     #[arg(long, value_name = "PROGRAM")]
     nats: Option<PathBuf>,
 
@@ -112,10 +112,6 @@ pub struct Cli {
     /// Directory to write the results to
     #[arg(long, default_value = "comparison", value_name = "DIR")]
     out: PathBuf,
-
-    /// Also update the generated tables in this Markdown file, and the charts in images/ next to it
-    #[arg(long, value_name = "FILE")]
-    page: Option<PathBuf>,
 
     /// Print the default scenarios and each broker's configuration, then exit
     #[arg(long)]
@@ -277,9 +273,6 @@ impl Cli {
         for (extension, text) in [("md", &markdown), ("svg", &svg), ("json", &json)] {
             let file = dir.join(format!("{name}.{extension}"));
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-        }
-        if let Some(file) = &self.page {
-            page::update(file, name, &markdown, &svg)?;
         }
         Ok(markdown)
     }

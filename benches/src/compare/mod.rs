@@ -15,13 +15,11 @@
 //! - `broker`, `broker_process`, `pinning`: configure a broker and start it.
 //! - `sample`, `steal_time`: run the load generator once and detect disturbed runs.
 //! - `comparison`, `summary`, `table`, `plot`: aggregate and render the results.
-//! - `page`: puts them on the benchmark page.
 
 mod broker;
 mod broker_process;
 pub mod cli;
 mod comparison;
-mod page;
 mod pinning;
 mod plot;
 mod sample;

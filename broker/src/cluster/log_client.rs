@@ -10,10 +10,11 @@ use parking_lot::RwLock;
 use quorate_model::ids::{NodeId, Offset};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
-    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, ShardReply,
-    TailMessages,
+    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead,
+    ShardCommand, ShardReply, TailMessages,
 };
 use quorate_model::session::Cursor;
+use quorate_model::version;
 
 use quorate_mqtt::time::MonotonicTime;
 
@@ -190,12 +191,26 @@ impl LogClient {
                 let client = Arc::clone(self);
                 let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
                 let urgency = batch.urgency();
-                let commands = batch.into_commands();
+                let received_at = batch.ids_received_at;
+                let mut commands = batch.into_commands();
+                commands.extend(received_at.and_then(|time| self.received_at_command(time)));
                 self.control
                     .write_log(shard_index, commands, urgency, Box::new(done));
             }
         }
         retry_at
+    }
+
+    /// Returns `None` while a core may be unable to decode the command.
+    fn received_at_command(&self, received_at: MonotonicTime) -> Option<ShardCommand> {
+        let mut is_supported = false;
+        self.control
+            .view(&mut |view| is_supported = view.cluster_version() >= version::V3);
+        // In this order, a pause between the two readings can only make the request seem older.
+        let cluster_time = self.control.cluster_time();
+        let age_ms = received_at.millis_until(self.clock.now());
+        let time = cluster_time.minus_millis(age_ms);
+        is_supported.then_some(ShardCommand::ReceivedAt { time })
     }
 
     /// Handles a finished write: tells the reactors the outcome, resumes paused publishers and

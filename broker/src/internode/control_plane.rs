@@ -14,8 +14,8 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
-/// How long to wait for nodes that lag behind, where no guarantee depends on them.
-pub const BRIEF_VISIBILITY_WAIT: Duration = Duration::from_millis(250);
+/// The longest wait of [`ControlPlane::when_visible`]. The broker then asks again.
+pub const MAX_VISIBILITY_WAIT: Duration = Duration::from_millis(250);
 
 /// Access to the replicated cluster state and the message log. The log methods fail by default,
 /// which suits an implementation without a message log.
@@ -31,9 +31,6 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// meanwhile, so `read` must be quick.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
 
-    /// Reports that messages wait for the view to reach a revision that another node has applied.
-    fn report_view_lag(&self) {}
-
     /// The clock of all stored deadlines. It is valid whenever this node has had a lease, and may
     /// be read while the view is locked.
     fn cluster_time(&self) -> Timestamp;
@@ -43,7 +40,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn watermark(&self) -> Revision;
 
     /// Calls `done`, from any thread, once the watermark has reached `revision` or
-    /// [`BRIEF_VISIBILITY_WAIT`] has passed.
+    /// [`MAX_VISIBILITY_WAIT`] has passed.
     fn when_visible(&self, revision: Revision, done: Box<dyn FnOnce() + Send>);
 
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most

@@ -1,14 +1,15 @@
-//! What the admin API can ask of a running broker: reports on its sessions, traces, publishing,
-//! new limits, and moving clients to other nodes.
+//! What the admin API can ask of a running broker: reports on its sessions and traffic, traces,
+//! publishing, new limits, and moving clients to other nodes.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use quorate_conf::Config;
-use quorate_listener::{Expiry, ReloadableTls};
+use quorate_listener::{Expiry, Listener, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, Timestamp};
 use quorate_model::retained::QoS;
@@ -37,7 +38,8 @@ use crate::telemetry::disconnects::Disconnect;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::refusals::{RefusalCause, RefusedConnection};
 use crate::telemetry::trace::Tracer;
-use crate::util::ids::{ReactorNumber, SessionAddr};
+use crate::telemetry::traffic::{Rate, TreeKey, TreeReport, Watched};
+use crate::util::ids::{ReactorNumber, SessionAddr, SessionKey};
 use crate::util::random_bytes;
 
 const MAX_REPORTED_SUBSCRIPTIONS: usize = 1_000;
@@ -46,6 +48,8 @@ const MAX_REPORTED_FILTER_BYTES: usize = 256 * 1024;
 const MAX_REPORTED_MESSAGES: usize = 20;
 /// Limits how long a search for subscribers occupies a reactor.
 const MAX_SCANNED_FILTERS: usize = 200_000;
+/// The sessions that a reactor visits at a time for a ranking, or for the members of groups.
+const MAX_SCANNED_SESSIONS: u32 = 32_768;
 
 /// Resolves to whether the message had subscribers.
 type PublishResult = oneshot::Receiver<Result<bool, ReasonCode>>;
@@ -69,11 +73,26 @@ pub struct ClientReport {
     pub since: Timestamp,
     pub disconnect_cause: Option<DisconnectCause>,
     pub subscription_count: usize,
-    pub queued: usize,
+    pub load: ClientLoad,
     pub inflight: usize,
     /// The first subscriptions and messages. Empty unless details were requested.
     pub subscriptions: Vec<SubscriptionReport>,
     pub messages: Vec<PendingMessage>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLoad {
+    pub published: Rate,
+    pub delivered: Rate,
+    pub queued: usize,
+}
+
+/// The messages of a shared subscription's members on one node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GroupLoad {
+    pub delivered: u64,
+    /// Includes the messages for the members' other subscriptions.
+    pub queued: u64,
 }
 
 #[derive(Debug)]
@@ -106,6 +125,27 @@ impl BrokerAdmin {
 
     pub fn member_count(&self, group: &TopicFilter) -> usize {
         self.0.router.read().member_count(group)
+    }
+
+    /// The number of open connections of each listener, in the order of the configuration.
+    pub fn connection_counts(&self) -> Vec<usize> {
+        let listeners = self.0.listeners.iter();
+        listeners.map(Listener::connection_count).collect()
+    }
+
+    /// Starts or renews the measurement of the busiest topics.
+    pub fn poll_topic_rates(&self) -> Watched<Vec<(String, Rate)>> {
+        self.0.topic_watches.poll_ranking(self.0.clock.now())
+    }
+
+    /// Starts or renews a topic tree. Returns `None` if there are too many.
+    pub fn poll_topic_tree(
+        &self,
+        key: TreeKey,
+        expanded: &[String],
+    ) -> Option<Watched<TreeReport>> {
+        let now = self.0.clock.now();
+        self.0.topic_watches.poll_tree(key, expanded, now)
     }
 
     pub fn degraded_links(&self) -> Vec<(NodeId, LinkFault)> {
@@ -217,6 +257,45 @@ impl BrokerAdmin {
         )
     }
 
+    /// Reports on the `limit` connected clients with the highest `measure` above 0, in any order.
+    pub async fn rank_clients(
+        &self,
+        measure: fn(&ClientLoad) -> f64,
+        limit: usize,
+    ) -> Vec<ClientReport> {
+        let slot_counts = self.inspect(|tables| tables.sessions.slot_count()).await;
+        let slot_count = slot_counts.into_iter().max().unwrap_or(0);
+        let mut highest = Vec::new();
+        for start in (0..slot_count).step_by(MAX_SCANNED_SESSIONS as usize) {
+            let end = slot_count.min(start + MAX_SCANNED_SESSIONS);
+            let found = self
+                .inspect(move |tables| tables.rank(start..end, measure, limit))
+                .await;
+            highest.extend(found.into_iter().flatten());
+            keep_highest(&mut highest, limit);
+        }
+        let clients = highest.into_iter().map(|(_, client)| client).collect();
+        let mut reports = self.describe(clients, false).await;
+        reports.retain(|report| measure(&report.load) > 0.0);
+        reports
+    }
+
+    /// Returns the load of each of `groups`.
+    pub async fn group_loads(&self, groups: Vec<TopicFilter>) -> Vec<GroupLoad> {
+        let mut loads = vec![GroupLoad::default(); groups.len()];
+        for (load, group) in loads.iter_mut().zip(&groups) {
+            if let Some(identity) = self.0.router.read().group_identity(group) {
+                load.delivered = identity.delivered.load(Ordering::Relaxed);
+            }
+        }
+        for counts in self.inspect(move |tables| tables.queued_for(&groups)).await {
+            for (load, queued) in loads.iter_mut().zip(counts) {
+                load.queued += queued;
+            }
+        }
+        loads
+    }
+
     /// Runs `query` on every reactor.
     async fn inspect<T: Send + 'static>(
         &self,
@@ -236,6 +315,8 @@ impl BrokerAdmin {
                         reactor,
                         sessions,
                         connections,
+                        now: shared.clock.now(),
+                        wall_now: shared.clock.wall_now(),
                     }));
                 }
             };
@@ -384,15 +465,71 @@ impl BrokerAdmin {
     }
 }
 
+fn keep_highest<T>(scored: &mut Vec<(f64, T)>, limit: usize) {
+    if scored.len() > limit {
+        scored.select_nth_unstable_by(limit, |(a, _), (b, _)| b.total_cmp(a));
+        scored.truncate(limit);
+    }
+}
+
 /// What a query can read on one reactor.
 struct Tables<'a> {
     shared: &'a Shared,
     reactor: ReactorNumber,
     sessions: &'a Sessions,
     connections: &'a Connections,
+    now: MonotonicTime,
+    wall_now: Timestamp,
 }
 
 impl Tables<'_> {
+    fn load(&self, entry: &SessionEntry) -> ClientLoad {
+        // The wall clock may have been set back since the client connected.
+        let age_ms = self.wall_now.get().abs_diff(entry.since.get());
+        ClientLoad {
+            published: entry.traffic.published.rate(age_ms, self.now),
+            delivered: entry.traffic.delivered.rate(age_ms, self.now),
+            queued: entry.session.queued_messages(),
+        }
+    }
+
+    fn rank(
+        &self,
+        slots: Range<u32>,
+        measure: fn(&ClientLoad) -> f64,
+        limit: usize,
+    ) -> Vec<(f64, ClientId)> {
+        let mut scored = Vec::new();
+        let entries = slots.filter_map(|slot| self.sessions.get(SessionKey(slot)));
+        for entry in entries.filter(|entry| entry.connection.is_some()) {
+            let score = measure(&self.load(entry));
+            if score > 0.0 {
+                scored.push((score, entry.session.client_id()));
+            }
+        }
+        keep_highest(&mut scored, limit);
+        let scored = scored.into_iter();
+        scored
+            .map(|(score, client)| (score, client.clone()))
+            .collect()
+    }
+
+    /// The messages in the queues of each group's members. Only the first members of a very large
+    /// group count.
+    fn queued_for(&self, groups: &[TopicFilter]) -> Vec<u64> {
+        let router = self.shared.router.read();
+        let max_members = MAX_SCANNED_SESSIONS as usize / groups.len().max(1);
+        let queued = |group| {
+            let members = router.member_addrs(group).take(max_members);
+            let local = members.filter(|addr| addr.reactor == self.reactor);
+            let entries = local.filter_map(|addr| self.sessions.get(addr.session));
+            entries
+                .map(|entry| entry.session.queued_messages() as u64)
+                .sum()
+        };
+        groups.iter().map(queued).collect()
+    }
+
     fn describe(&self, client: &ClientId, include_details: bool) -> Option<ClientReport> {
         let session = self.sessions.find(client)?;
         let addr = SessionAddr {
@@ -425,7 +562,7 @@ impl Tables<'_> {
             since: entry.since,
             disconnect_cause: entry.disconnect_cause,
             subscription_count: entry.filters.len(),
-            queued: entry.session.queued_messages(),
+            load: self.load(entry),
             inflight: entry.session.inflight_messages(),
             subscriptions: filters.filter_map(report).collect(),
             messages: entry.session.pending_messages(limit(MAX_REPORTED_MESSAGES)),

@@ -17,7 +17,7 @@ mod quic_host;
 mod reactor;
 mod stepped;
 
-pub use admin::{BrokerAdmin, ClientReport, SubscriptionReport};
+pub use admin::{BrokerAdmin, ClientLoad, ClientReport, GroupLoad, SubscriptionReport};
 pub use handle::{Broker, StartError};
 pub use monitor::Monitor;
 pub use stepped::{SteppedBroker, SteppedHandle, SteppedReactor};

@@ -80,6 +80,7 @@ impl Monitor {
     pub fn tick(&mut self, elapsed: Duration, memory: Option<MemoryUsage>) {
         self.shared.metrics.health.set_memory(memory);
         self.shared.tracer.expire(self.shared.clock.now());
+        self.shared.topic_watches.expire(self.shared.clock.now());
         let mut conditions = Vec::new();
         self.probe_reactors(elapsed, &mut conditions);
         self.check_log(elapsed, &mut conditions);

@@ -496,8 +496,7 @@ impl Reactor {
             && self.turn.may_yield()
             && self.connections.session(key).is_some()
         {
-            self.connections
-                .pause(key, PauseReason::Yielded, &self.turn);
+            self.connections.pause(key, PauseReason::Yielded);
         }
     }
 
@@ -574,8 +573,7 @@ impl Reactor {
             self.connections
                 .charge(key, Resource::Proposals, cost, self.turn.now());
             if self.shared.proposals.is_full() {
-                self.connections
-                    .pause(key, PauseReason::NodeFull, &self.turn);
+                self.connections.pause(key, PauseReason::NodeFull);
             }
         }
     }
@@ -704,8 +702,7 @@ impl Reactor {
     /// holds that input, the close follows the current packet.
     fn interrupt(&mut self, key: ConnectionKey) {
         if self.reading == Some(key) {
-            self.connections
-                .pause(key, PauseReason::Yielded, &self.turn);
+            self.connections.pause(key, PauseReason::Yielded);
             self.interrupted = Some(key);
         } else {
             self.look_for_disconnect(key);
@@ -754,7 +751,7 @@ impl Reactor {
     }
 
     fn queue_hangup(&mut self, key: ConnectionKey, hangup: Hangup) {
-        self.connections.pause(key, PauseReason::HungUp, &self.turn);
+        self.connections.pause(key, PauseReason::HungUp);
         self.hangups.push(key, hangup);
     }
 
@@ -989,7 +986,10 @@ impl Reactor {
                 }
             }
             Timer::FailedSocket(key) if self.connections.is_hung_up(key) => {}
-            Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
+            Timer::FailedSocket(key) => {
+                self.look_for_disconnect(key);
+                self.lifecycle_handler().abort(key);
+            }
             Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
             Timer::Session(session, _) => {
                 self.read_if_timed_out(session);
@@ -998,10 +998,7 @@ impl Reactor {
                 }
             }
             Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
-            Timer::Subscribe => {
-                self.subscribe_handler().on_timer();
-                self.order_after_subscribes();
-            }
+            Timer::Subscribe => self.subscribe_handler().on_timer(),
             Timer::DeferredBatches => {
                 let batches = self.deferred_batches.on_timer(&self.shared, &mut self.turn);
                 self.admitted_batches.extend(batches);
@@ -1036,16 +1033,6 @@ impl Reactor {
             && entry.session.next_timeout() <= self.turn.now()
         {
             self.read(key);
-        }
-    }
-
-    /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
-    fn order_after_subscribes(&mut self) {
-        let sessions = self.subscriptions.take_overtakable();
-        if self.subscriptions.awaits_visibility() {
-            self.forward_handler().order_after_subscriptions(sessions);
-        } else {
-            self.forward_handler().end_ordering();
         }
     }
 
@@ -1129,7 +1116,6 @@ impl Reactor {
             }
             ReactorEvent::VisibilityWaitEnded(revision) => {
                 self.subscribe_handler().on_visibility_wait_ended(revision);
-                self.order_after_subscribes();
             }
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
             ReactorEvent::PeerBatch(batch) => {
@@ -1773,6 +1759,8 @@ impl Reactor {
             {
                 self.flush_packet_queue(key);
                 self.look_for_disconnect(key);
+                // Otherwise the receive buffers of all these clients would be in memory at once.
+                self.connections.discard_input(key);
             }
         }
         self.disconnect_each(sessions, disconnect);

@@ -93,8 +93,7 @@ pub struct Metrics {
     pub rejected_frames: AtomicU64,
     /// QoS 0 messages dropped because the destination node was unreachable or its queue was full.
     pub not_forwarded: AtomicU64,
-    /// SUBSCRIBE packets that were answered before all nodes had applied their subscriptions,
-    /// because the wait timed out.
+    /// SUBSCRIBE packets that were refused because a node had not applied them in time.
     pub visibility_timeouts: AtomicU64,
 }
 

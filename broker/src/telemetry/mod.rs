@@ -3,6 +3,7 @@
 //! - `metrics`: counters and gauges.
 //! - `health`: memory pressure, and the conditions that the probes read.
 //! - `trace`: live traces of clients and topics.
+//! - `traffic`: the rates of clients and topics.
 //! - `descriptors`: the file descriptors that connections use, and their limit.
 //! - `disconnects`, `refusals`: the most recent disconnects, and refused connections.
 //! - `reader_lag`: how far the readers of streams are behind.
@@ -16,3 +17,4 @@ pub(crate) mod reader_lag;
 pub(crate) mod refusals;
 pub(crate) mod statistics;
 pub(crate) mod trace;
+pub(crate) mod traffic;

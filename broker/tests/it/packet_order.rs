@@ -6,6 +6,7 @@
 
 use std::net::Shutdown;
 use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use quorate_mqtt::version::Version;
 use crate::support::{
     Client, Connector, EVERY_QOS, QuicClient, TestBroker, TestCa, encode_all, last_will, message,
     numbered_message, open_client, quic_listener, retained_message, server_config, tcp_listener,
+    wait_until,
 };
 
 /// Distinct from the packet IDs of the publishes.
@@ -320,10 +322,13 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     // still unread resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
     drop(client);
+    // The messages still wait for the subscription.
+    broker.control_plane.wait_for_pending_proposals(1);
+    responder.expect_nothing_pending();
+    broker.control_plane.resume_commits();
     for _ in 0..MESSAGES {
         responder.expect_message("request", b"x");
     }
-    broker.control_plane.resume_commits();
     // Check that the DISCONNECT discarded the will: otherwise reconnecting would publish it.
     let _client = broker.connect(&requester_connect(false));
     responder.expect_nothing_pending();
@@ -353,6 +358,27 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
         let _client = broker.connect(&requester_connect(false));
         responder.expect_nothing_pending();
     }
+}
+
+#[test]
+fn disconnect_in_the_dropped_input_of_a_reset_connection_cancels_the_will() {
+    let mut limited = tcp_listener();
+    limited.common.max_messages_rate = NonZeroU32::new(10);
+    let broker = TestBroker::with_listeners(vec![tcp_listener(), limited]);
+    let mut responder = connect_responder(&broker);
+    let mut client = open_client(broker.broker().addresses()[1], Version::V5);
+    client.connect(&requester_connect(false));
+    let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
+    let mut input = encode_all(Version::V5, &[Packet::PingReq, publish]).repeat(1_000);
+    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
+    input.extend(encode_all(Version::V5, &[disconnect]));
+    client.send_bytes(&input);
+    client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
+    drop(client);
+    let clients = &broker.broker().metrics().clients;
+    wait_until(|| clients.load(Ordering::Relaxed) == 1);
+    let _client = broker.connect(&requester_connect(false));
+    responder.expect_nothing_pending();
 }
 
 #[test]

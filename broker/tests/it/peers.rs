@@ -255,9 +255,13 @@ fn send_subscribe(client: &mut Client, filter: &str) {
     client.send_subscribe(1, &[(filter, options)]);
 }
 
-/// Checks that the client's SUBSCRIBE outlasts the brief wait, which a later PUBLISH does not.
-fn expect_suback_to_wait(client: &mut Client) {
-    client.publish(&message("unsubscribed", QoS::AtLeastOnce, b"x"));
+/// Checks that the client's SUBSCRIBE is unanswered although it has been committed.
+fn expect_suback_to_wait(cluster: &TestCluster, client: &mut Client) {
+    client.expect_nothing_pending();
+    // Each claim commits after what was proposed before: the subscription, then its checkpoint.
+    for _ in 0..2 {
+        cluster.client("", false);
+    }
     client.expect_nothing_pending();
 }
 
@@ -275,7 +279,7 @@ async fn qos_1_suback_waits_until_visible_on_all_nodes() {
             let mut client = cluster.client("client", is_persistent);
             cluster.control_plane.hold_watermark();
             send_subscribe(&mut client, filter);
-            expect_suback_to_wait(&mut client);
+            expect_suback_to_wait(&cluster, &mut client);
             cluster.control_plane.release_watermark();
             expect_suback(&mut client, 1);
             // A repeated SUBSCRIBE depends only on the revision of the original one.
@@ -294,17 +298,15 @@ async fn subscribes_wait_while_too_many_of_their_connection_are_unanswered() {
     config.mqtt.max_subscription_bytes = "2MB".parse().unwrap();
     let cluster = TestCluster::with_config(config);
     let control_plane = &cluster.control_plane;
-    let [mut flooder, mut other] = ["flooder", "other"].map(|id| cluster.client(id, false));
+    let mut flooder = cluster.client("flooder", false);
     control_plane.hold_watermark();
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     for id in 1..=SUBSCRIBES {
         let filter = format!("{id}/{}", "x".repeat(50_000));
         flooder.send_subscribe(id, &[(filter.as_str(), options)]);
     }
-    flooder.expect_nothing_pending();
-    // This route commits after every route that the flooder has caused so far.
-    other.subscribe_to("t", QoS::AtMostOnce);
-    assert_eq!(control_plane.route_count(), 21 + 1);
+    expect_suback_to_wait(&cluster, &mut flooder);
+    assert_eq!(control_plane.route_count(), 21);
     control_plane.release_watermark();
     for _ in 0..SUBSCRIBES {
         // The packet ID and the empty properties precede the reason code.
@@ -352,13 +354,11 @@ async fn subscription_to_an_existing_route_waits_only_for_that_route() {
     let [mut first, mut second] = ["first", "second"].map(|id| cluster.client(id, false));
     first.subscribe_to("visible", QoS::AtLeastOnce);
     cluster.control_plane.hold_watermark();
-    // QoS 0 is granted although the route is not visible.
-    first.subscribe_to("new", QoS::AtMostOnce);
+    send_subscribe(&mut first, "new");
+    expect_suback_to_wait(&cluster, &mut first);
     second.subscribe_to("visible", QoS::AtLeastOnce);
-    for client in [&mut first, &mut second] {
-        send_subscribe(client, "new");
-        expect_suback_to_wait(client);
-    }
+    send_subscribe(&mut second, "new");
+    expect_suback_to_wait(&cluster, &mut second);
     cluster.control_plane.release_watermark();
     for client in [&mut first, &mut second] {
         expect_suback(client, 1);
@@ -608,7 +608,7 @@ async fn open_forward_stream(peer: &Node) -> OneWaySender {
 }
 
 /// The batch's publisher has subscribed at a revision that this node lacks, so a response from here
-/// would not find the route.
+/// would not find the route. Only a peer whose newest cluster version is 2 sends such a batch.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_batch_waits_for_the_revision_that_it_names() {
     let cluster = TestCluster::start();

@@ -258,6 +258,7 @@ impl ShardMachine {
                 ShardCommand::Object(..)
                 | ShardCommand::ReleaseIds { .. }
                 | ShardCommand::LookUpId { .. }
+                | ShardCommand::ReceivedAt { .. }
                 | ShardCommand::MarkCounted { .. } => {}
             }
         }

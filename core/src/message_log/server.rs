@@ -547,6 +547,7 @@ const fn may_replicant_propose(command: &ShardCommand) -> bool {
         ShardCommand::Append { .. }
             | ShardCommand::ReleaseIds { .. }
             | ShardCommand::LookUpId { .. }
+            | ShardCommand::ReceivedAt { .. }
     )
 }
 

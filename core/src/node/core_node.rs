@@ -23,6 +23,8 @@ use quorate_model::message_log::{
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::session::report::SessionBacklog;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_transport::{ClusterClock, JoinToken, Serve, Transport};
@@ -53,9 +55,11 @@ use crate::membership::operation::{
 };
 use crate::message_log::Shard;
 use crate::message_log::retention::drops::DropCause;
+use crate::message_log::retention::total_backlog::{self, ShardBacklog};
 use crate::message_log::server::no_shard;
 use crate::metrics::{RaftLatencies, ShardMetrics};
 use crate::raft::propose::proposer::ProposeError;
+use crate::sessions::list::measure_backlogs;
 use crate::state::core::Core;
 use crate::state::members;
 use crate::state::observer::ApplyObserver;
@@ -570,6 +574,23 @@ impl CoreNode {
     ) -> Result<MessageBatch, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
         active.log_server.read_unfiltered(shard, from).await
+    }
+
+    /// The backlog of each of `readers`. Empty unless this core is a member.
+    pub async fn backlogs_of(&self, readers: &[ReaderId]) -> Vec<SessionBacklog> {
+        let Some(active) = self.active() else {
+            return Vec::new();
+        };
+        measure_backlogs(&active.log_server, Revision::default(), readers).await
+    }
+
+    /// Measures the shards that this core leads, unless they are unchanged since `previous`. The
+    /// work grows with the index and the subscriptions.
+    pub async fn shard_backlogs(&self, previous: &[ShardBacklog]) -> Vec<ShardBacklog> {
+        let Some(active) = self.active() else {
+            return Vec::new();
+        };
+        total_backlog::measure(&active.log_server, previous).await
     }
 
     /// The number of messages that this node has dropped from backlogs.

@@ -50,19 +50,13 @@ pub(crate) async fn list(
     let snapshot = snapshot.map_err(unavailable)?;
     let (sessions, owners) = snapshot.value;
     let revision = snapshot.revision;
-    let shard_count = core.read_local(|state| {
-        state
-            .view()
-            .log_layout()
-            .map(LogLayout::session_shard_count)
-    });
-    let shards = 0..shard_count.unwrap_or(0);
+    let shards = session_shards(log);
     let sizes = join_all(shards.clone().map(|shard| within_timeout(log.size(shard)))).await;
     let sizes = sizes.into_iter().map(Option::unwrap_or_default);
     let stored: Vec<_> = sizes.map(|size| size.start..size.end).collect();
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     let largest = if is_by_backlog {
-        largest_backlogs(log, shards.clone(), revision).await
+        largest_backlogs(log, shards, revision).await
     } else {
         Vec::new()
     };
@@ -103,7 +97,16 @@ pub(crate) async fn list(
         }
     });
     let mut listing = task.await.map_err(unavailable)?;
-    add_backlogs(log, shards, revision, &mut listing.sessions).await;
+    let readers = Vec::from_iter(
+        listing
+            .sessions
+            .iter()
+            .map(|session| session.reader.clone()),
+    );
+    let backlogs = measure_backlogs(log, revision, &readers).await;
+    for (session, backlog) in listing.sessions.iter_mut().zip(backlogs) {
+        session.backlog = Some(backlog);
+    }
     if is_by_backlog {
         (listing.sessions).sort_by_key(|s| Reverse(s.backlog.as_ref().map(|b| b.messages)));
         listing.sessions.truncate(limit);
@@ -133,40 +136,44 @@ async fn largest_backlogs(log: &LogServer, shards: Range<u8>, revision: Revision
     largest.into_iter().map(|(consumer, _)| consumer).collect()
 }
 
-async fn add_backlogs(
+fn session_shards(log: &LogServer) -> Range<u8> {
+    let count = log.peers.core().read_local(|state| {
+        let layout = state.view().log_layout();
+        layout.map_or(0, LogLayout::session_shard_count)
+    });
+    0..count
+}
+
+/// Returns the backlog of each of `readers`, as of `revision` or later.
+pub(crate) async fn measure_backlogs(
     log: &LogServer,
-    shards: Range<u8>,
     revision: Revision,
-    sessions: &mut [SessionReport],
-) {
-    let queries = shards.map(|shard| {
-        within_timeout(
-            log.backlogs(BacklogQuery {
-                shard,
-                min_revision: revision,
-                until: Timestamp::NEVER,
-                readers: sessions
-                    .iter()
-                    .map(|session| session.reader.clone())
-                    .collect(),
-                max_spans: 1,
-            }),
-        )
+    readers: &[ReaderId],
+) -> Vec<SessionBacklog> {
+    let queries = session_shards(log).map(|shard| {
+        within_timeout(log.backlogs(BacklogQuery {
+            shard,
+            min_revision: revision,
+            until: Timestamp::NEVER,
+            readers: readers.to_vec(),
+            max_spans: 1,
+        }))
     });
     let measured = join_all(queries).await;
     let complete = measured.iter().all(Option::is_some);
-    for (index, session) in sessions.iter_mut().enumerate() {
+    let total = |index: usize| {
         let backlogs = measured.iter().flatten();
         let spans = backlogs
             .filter_map(|shard| shard.readers.get(index))
             .flatten();
         let size: BacklogSize = spans.map(|span| span.size).sum();
-        session.backlog = Some(SessionBacklog {
+        SessionBacklog {
             messages: size.messages,
             bytes: size.bytes,
             complete,
-        });
-    }
+        }
+    };
+    (0..readers.len()).map(total).collect()
 }
 
 async fn within_timeout<T>(query: impl Future<Output = Result<T, FeedRefusal>>) -> Option<T> {

@@ -18,7 +18,7 @@ pub struct ConfigOverrides {
 }
 
 impl ConfigOverrides {
-    /// Contributes nothing before the first change, so that digests match cluster version 1.
+    /// Contributes nothing before the first change. Stored digests depend on that.
     pub(crate) fn digest(&self) -> Digest {
         if *self == Self::default() {
             return Digest::EMPTY;

@@ -9,6 +9,7 @@
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `log_layout`: which cores store each shard of the message log.
 //! - `alarm`: the disks and shards that have no room for more messages.
+//! - `alarm_history`: when each alarm that operators see was active.
 //! - `rebalance`: the request to even out the nodes' connections, and its progress.
 //! - `clock`: the offset between cluster time and the time of day.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
@@ -16,6 +17,7 @@
 //! - `rules`: pure decision functions over these types.
 
 pub mod alarm;
+pub mod alarm_history;
 pub mod authority;
 pub mod ban;
 pub mod candidate;

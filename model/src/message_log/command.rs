@@ -3,7 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::Format;
-use crate::ids::{NodeId, ObjectId, Offset, Revision, SessionId};
+use crate::ids::{NodeId, ObjectId, Offset, Revision, SessionId, Timestamp};
 use crate::message_log::objects::ObjectCommand;
 use crate::message_log::{Compaction, PublishId};
 use crate::protocol::wire::RaftCommand;
@@ -35,13 +35,17 @@ pub enum ShardCommand {
     /// Compacts a range of offsets, keeping only the messages that sessions still need.
     Compact(Box<Compaction>),
     /// Records that the lost backlogs of the consumers that ended up to this revision have been
-    /// counted, so that a later leader does not count them again.
+    /// counted, so that a later leader does not count them again. It precedes the `Trim` that
+    /// forgets such a session.
     MarkCounted { through: Revision },
     /// Changes which messages a stream or queue holds.
     Object(ObjectId, Box<ObjectCommand>),
     /// Asks whether the shard has stored the QoS 2 message with this ID. It also records the ID's
     /// epoch, so that no former owner's append can change the answer.
     LookUpId { id: PublishId },
+    /// Says when the origin accepted the oldest packet behind the QoS 2 IDs in this request. See
+    /// `MAX_PUBLISH_ID_AGE_MS`. Needs cluster version 3.
+    ReceivedAt { time: Timestamp },
 }
 
 const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);

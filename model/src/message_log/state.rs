@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use crate::limits::MAX_PUBLISH_ID_AGE_MS;
 use crate::message_log::addressed::Addressed;
 use crate::message_log::compaction::Runs;
 use crate::message_log::objects::{Appended, ObjectTables};
@@ -130,7 +131,10 @@ impl ShardState {
         first: RunSource,
         discarded: &mut Vec<Offset>,
     ) -> ShardOutcome {
-        let early_outcome = self.check_request(request).transpose();
+        let mut early_outcome = self.check_request(request).transpose();
+        if early_outcome.is_none() && self.is_outdated(&request.commands) {
+            early_outcome = Some(Err(RequestRejection::Outdated));
+        }
         // A retry or a rejected request is not executed, but its messages still consume offsets.
         if let Some(outcome) = early_outcome {
             for command in &request.commands {
@@ -185,6 +189,33 @@ impl ShardState {
         }
     }
 
+    /// Whether `commands` may have the QoS 2 ID of a session that this shard has forgotten.
+    fn is_outdated(&self, commands: &[ShardCommand]) -> bool {
+        let is_old = |command: &ShardCommand| match command {
+            ShardCommand::ReceivedAt { time } => {
+                self.time.millis_since(*time) > MAX_PUBLISH_ID_AGE_MS
+            }
+            _ => false,
+        };
+        // A session ends after each of its epochs, and is forgotten only once it has been counted.
+        let may_be_forgotten = |id: PublishId| {
+            id.epoch.revision() <= self.counted_through
+                && !self.publishers.contains(&id.unreleased.session)
+        };
+        let has_doubtful_id = |command: &ShardCommand| match command {
+            ShardCommand::Append { messages, .. } => {
+                let messages = read_messages(messages).flatten();
+                messages
+                    .filter_map(|message| message.id)
+                    .any(may_be_forgotten)
+            }
+            ShardCommand::ReleaseIds { ids } => ids.iter().copied().any(may_be_forgotten),
+            ShardCommand::LookUpId { id } => may_be_forgotten(*id),
+            _ => false,
+        };
+        commands.iter().any(is_old) && commands.iter().any(has_doubtful_id)
+    }
+
     fn execute(
         &mut self,
         command: &ShardCommand,
@@ -237,6 +268,7 @@ impl ShardState {
                     None => ShardReply::Done,
                 }
             }
+            ShardCommand::ReceivedAt { .. } => ShardReply::Done,
             ShardCommand::MarkCounted { through } => {
                 self.counted_through = self.counted_through.max(*through);
                 ShardReply::Done

@@ -122,6 +122,37 @@ fn commands_from_former_owner_are_ignored() {
 }
 
 #[test]
+fn old_request_is_rejected_only_if_its_session_may_have_been_forgotten() {
+    let mut state = ShardState::default();
+    let old = |command| {
+        vec![
+            command,
+            ShardCommand::ReceivedAt {
+                time: Timestamp::new(0),
+            },
+        ]
+    };
+    state.time = Timestamp::new(60_000);
+    let mut first = old(append(&[5]));
+    first.push(ShardCommand::MarkCounted {
+        through: Revision::new(2),
+    });
+    assert!(send(&mut state, 2, 1, first).discarded.is_empty());
+    assert!(
+        send(&mut state, 2, 2, old(append(&[6])))
+            .discarded
+            .is_empty()
+    );
+
+    send(&mut state, 2, 3, vec![trim(0, 9, 7)]);
+    for (sequence, command) in [(1, release(publish_id(4))), (2, append(&[5]))] {
+        let late = send(&mut state, 1, sequence, old(command));
+        assert_eq!(late.outcomes, [Err(RequestRejection::Outdated)]);
+    }
+    assert_eq!(state.unreleased_count(), 0);
+}
+
+#[test]
 fn lookup_keeps_a_stored_id_and_excludes_a_late_append() {
     let mut state = ShardState::default();
     let append_as_former_owner = |packet_id| {

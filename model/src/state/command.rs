@@ -12,6 +12,7 @@ use crate::access::command::AccessCommand;
 use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
 use crate::cluster::alarm::LogAlarm;
+use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -378,6 +379,10 @@ pub enum Command {
         source: ObjectId,
         position: String,
     },
+    /// Adds periods to the alarm history, or closes them.
+    RecordAlarms {
+        periods: Vec<AlarmPeriod>,
+    },
 }
 
 impl Command {
@@ -385,9 +390,7 @@ impl Command {
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
         match self {
-            Self::Configure { .. } | Self::StartRebalance { .. } | Self::ReportRebalance { .. } => {
-                Some(version::V2)
-            }
+            Self::RecordAlarms { .. } => Some(version::V3),
             _ => None,
         }
     }
@@ -418,6 +421,7 @@ impl Command {
                     | Self::StoreEvent { .. }
                     | Self::TakeWill { .. }
                     | Self::RemoveWill { .. }
+                    | Self::RecordAlarms { .. }
                     | Self::Barrier
             )
     }

@@ -8,6 +8,7 @@
 
 use crate::access::command::Edit;
 use crate::cluster::alarm::LargeBacklog;
+use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
@@ -107,6 +108,7 @@ fn heap_bytes(command: &Command) -> usize {
         }
         Command::StoreEvent { id, event } => SLACK_BYTES + id.client.as_str().len() + event.bytes(),
         Command::SaveSourcePosition { position, .. } => position.len(),
+        Command::RecordAlarms { periods } => periods.iter().map(AlarmPeriod::bytes).sum(),
         Command::Catalog(command) => command.encoded_bytes(),
         Command::Admin(command) => SLACK_BYTES * 8 + command.text_bytes(),
         Command::Audit { record, .. } => SLACK_BYTES * 8 + record.text_bytes(),

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use imbl::OrdSet;
 
 use crate::admin::{AuditEntry, AuditLog, Operators, PublishAuditLog};
+use crate::cluster::alarm_history::AlarmHistory;
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
@@ -78,6 +79,7 @@ pub(super) struct CoreRows {
     pub(super) operators: Table<Operators>,
     pub(super) audit_log: Table<AuditLog>,
     pub(super) publish_audit_log: Table<PublishAuditLog>,
+    pub(super) alarm_history: Table<AlarmHistory>,
     pub(super) connectors: Table<ConnectorStates>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
@@ -111,6 +113,7 @@ impl CoreRows {
             self.audit_log.digest(),
             self.publish_audit_log.digest(),
             self.connectors.digest(),
+            self.alarm_history.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -131,6 +134,7 @@ impl CoreRows {
         self.audit_log.validate();
         self.publish_audit_log.validate();
         self.connectors.validate();
+        self.alarm_history.validate();
     }
 
     /// The newest audit entry, in either table, whose ID is at most `id`.

@@ -47,6 +47,7 @@ use std::collections::BTreeSet;
 
 use crate::access::UserName;
 use crate::admin::{AuditEntry, Operator};
+use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::Member;
@@ -590,6 +591,15 @@ impl ClusterState {
     pub fn audit_entry_count(&self) -> usize {
         let rows = &self.core.rows;
         rows.audit_log.len() + rows.publish_audit_log.len()
+    }
+
+    /// Oldest first.
+    pub fn alarm_history(&self) -> impl Iterator<Item = &AlarmPeriod> {
+        self.core
+            .rows
+            .alarm_history
+            .iter()
+            .map(|(_, period)| period)
     }
 
     /// Takes a point-in-time copy of the state in constant time.

@@ -70,6 +70,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::SetSetting { .. }
         | Command::RemoveSetting { .. }
         | Command::UpdatePlacement { .. }
+        | Command::RecordAlarms { .. }
         | Command::FinalizeUpgrade { .. }
         | Command::Configure { .. } => false,
     }

@@ -2,7 +2,8 @@
 //! This happens outside Raft, when a backup is restored or a lost quorum is recovered.
 //!
 //! The source may lack the latest entries, whose effects other nodes and clients have seen. So no
-//! revision, epoch or incarnation that it could have issued is used again.
+//! revision, epoch or incarnation that it could have issued is used again. The exception is a
+//! restore from before a recovery, which does not know how far that recovery has jumped.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,10 @@ use crate::table::Table;
 
 /// More than the number of entries, messages or restarts that the source can have missed.
 const JUMP: u64 = 1_000_000_000;
+/// More than the metadata group commits on average over any long period.
+const MAX_ENTRIES_PER_SECOND: u64 = 10_000;
+/// Covers rounding, and the entries that follow a backup's last one most closely.
+const RESTORE_MARGIN_SECONDS: u64 = 5;
 
 /// What to rebuild a state for.
 #[derive(Clone, Debug)]
@@ -42,6 +47,20 @@ impl Rebuild {
         last_known
             .saturating_add(JUMP)
             .max(self.time.get().saturating_mul(1_000))
+    }
+
+    /// The revision that follows `last_known`, which was committed `age_ms` ago.
+    ///
+    /// No node survives a restore, so only the epochs in client events remain from the lost
+    /// revisions. It suffices to skip as many as there was time for, which keeps the number short.
+    /// An age of 0 means that a clock is wrong.
+    fn first_revision(&self, last_known: Revision, age_ms: u64) -> Revision {
+        if matches!(self.kind, RebuildKind::Recover { .. }) || age_ms == 0 {
+            return Revision::new(self.beyond(last_known.get()));
+        }
+        let seconds = age_ms / 1_000 + RESTORE_MARGIN_SECONDS;
+        let skipped = seconds.saturating_mul(MAX_ENTRIES_PER_SECOND);
+        Revision::new(last_known.get().saturating_add(skipped))
     }
 }
 
@@ -92,10 +111,11 @@ impl ClusterState {
         let layout = self.view.log_layout();
         let layout = layout.ok_or_else(|| inconsistent("it has no message log"))?;
         let layout = layout.moved_to(plan.node);
-        let revision = Revision::new(plan.beyond(self.progress.revision.get()));
-        self.skip(revision);
         let resumed_at = self.view.clock_offset().resume_at(plan.time);
         let now = plan.cluster_time.unwrap_or(resumed_at);
+        let age_ms = now.millis_since(self.progress.time);
+        let revision = plan.first_revision(self.progress.revision, age_ms);
+        self.skip(revision);
         self.progress.time = self.progress.time.max(now);
         self.core.rows.voters = BTreeSet::from([plan.node]);
 

@@ -202,4 +202,6 @@ pub enum RequestRejection {
     StaleSequence { found: Sequence, last: Sequence },
     #[error("a request of {commands} commands exceeds the limit of {limit}")]
     TooManyCommands { commands: u64, limit: u64 },
+    #[error("the request is too old for its QoS 2 messages to be deduplicated")]
+    Outdated,
 }

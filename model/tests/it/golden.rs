@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::alarm::{LargeBacklog, LogAlarm};
+use quorate_model::cluster::alarm_history::{AlarmId, AlarmPeriod};
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
@@ -272,8 +273,8 @@ fn outcomes_v1() {
 }
 
 #[test]
-fn snapshot_v1() {
-    assert_golden_snapshot("snapshot.v1.bin", &apply_batch().0);
+fn snapshot_tables_v2() {
+    assert_golden_snapshot("snapshot-tables.v2.bin", &apply_batch().0);
 }
 
 #[test]
@@ -321,6 +322,44 @@ fn cluster_configuration_v2() {
     );
     assert_golden_snapshot("snapshot.v2.bin", &state);
     assert_golden("digests.v2.txt", format!("{}\n", state.digest()).as_bytes());
+}
+
+#[test]
+fn alarm_history_v3() {
+    let form = Command::Form {
+        id: ClusterId::new(7),
+        name: ClusterName::new("quorate").unwrap(),
+        founders: vec![Member {
+            max_version: 3,
+            ..member(1, Roles::Both)
+        }],
+    };
+    let periods = vec![AlarmPeriod {
+        id: AlarmId {
+            name: String::from("link_broken"),
+            is_critical: false,
+            node: Some(String::from("a@host")),
+            subject: Some(String::from("b@host")),
+        },
+        summary: String::from("Nothing gets through to b@host"),
+        raised: Timestamp::new(1_789_000_000_000),
+        cleared: Some(Timestamp::new(1_789_000_060_000)),
+    }];
+    let batch = Batch {
+        time: Timestamp::new(1_790_000_000_000),
+        requests: vec![request(
+            1,
+            1,
+            1,
+            vec![form, Command::RecordAlarms { periods }],
+        )],
+    };
+    let golden = assert_golden("batch.v3.bin", &wire::encode_batch(&batch));
+    assert_eq!(wire::decode_batch(&golden).as_ref(), Ok(&batch));
+    let mut state = ClusterState::new(1);
+    state.apply(Revision::new(1), &batch, &golden);
+    assert_eq!(state.alarm_history().count(), 1);
+    assert_golden_snapshot("snapshot.v3.bin", &state);
 }
 
 /// The golden file holds all chunks, each prefixed with its length.
@@ -464,6 +503,14 @@ fn shard_batch() -> Batch<ShardCommand> {
         time,
         requests: vec![request(1, 1, 1, commands)],
     }
+}
+
+#[test]
+fn shard_v3() {
+    let time = Timestamp::new(1_790_000_000_000);
+    let request = request(1, 1, 1, vec![ShardCommand::ReceivedAt { time }]);
+    let golden = assert_golden("shard-request.v3.bin", &wire::encode_request(&request));
+    assert_eq!(wire::decode_request(&golden), Ok(request));
 }
 
 #[test]

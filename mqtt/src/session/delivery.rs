@@ -3,6 +3,7 @@
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -26,6 +27,18 @@ pub struct GroupIdentity {
     /// The full `$share/GROUP/FILTER`. Unlike `number`, it is valid on every node, and stays
     /// valid after the last local member has left.
     pub filter: TopicFilter,
+    /// The number of messages that have been delivered to the members on this node.
+    pub delivered: AtomicU64,
+}
+
+impl GroupIdentity {
+    pub const fn new(number: GroupNumber, filter: TopicFilter) -> Self {
+        Self {
+            number,
+            filter,
+            delivered: AtomicU64::new(0),
+        }
+    }
 }
 
 /// A message to deliver to one subscriber, with the options of the matching subscriptions.

@@ -11,7 +11,6 @@ use quorate_admin::api::{ClusterConfig, Code, ConfigApplied, ConfigReloaded, Nod
 use quorate_admin::{JsonBody, PathParam, QueryParams};
 use quorate_conf::ConfigError;
 use quorate_model::state::command::Command;
-use quorate_model::version;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
@@ -139,7 +138,6 @@ async fn change(
     // Concurrent changes through this core take turns. Those through others fail the commit.
     let _turn = node.config_change.lock().await;
     let current = node.read(|state| state.view().config().clone()).await?;
-    node.require_version(version::V2)?;
     let before = BTreeMap::from_iter(current.values);
     let mut values = before.clone();
     edit(&mut values)?;

@@ -5,11 +5,10 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    Code, DEFAULT_DRAIN_DELAY_MS, DEFAULT_MOVE_RATE, DrainRequest, DrainState, DrainStatus,
+    DEFAULT_DRAIN_DELAY_MS, DEFAULT_MOVE_RATE, DrainRequest, DrainState, DrainStatus,
     MAX_MOVE_RATE, Problem,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_model::version;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
@@ -112,13 +111,6 @@ async fn change_member(
     action: DrainAction,
 ) -> Response {
     let member = node.members.find(&name)?;
-    if member.max_version < version::V2 {
-        let error = format!(
-            "{name} runs release {}, which cannot be drained",
-            member.version
-        );
-        return Err(Problem::new(Code::NotAllowed, error).with_hint("stop it without a drain"));
-    }
     let status = node.members.ask(member.id, &Query::Drain(action)).await?;
     let action = match action {
         DrainAction::Start(_) => NodeAction::Drain,

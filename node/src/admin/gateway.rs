@@ -18,7 +18,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use quorate_admin::api::{AdminRole, Code, Identity, Problem, RECOVERY_PATH, Secret};
+use quorate_admin::api::{
+    AdminRole, Code, Identity, Problem, RECOVERY_PATH, Secret, TOPIC_TREE_PATH,
+};
 use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
 use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
@@ -44,8 +46,9 @@ const HEALTH_PATHS: [&str; 7] = [
 ];
 
 /// The reads of state that only cores have.
-const CORE_READS: [&str; 5] = [
+const CORE_READS: [&str; 6] = [
     RECOVERY_PATH,
+    "/api/v1/cluster/alarms/history",
     "/api/v1/audit",
     "/api/v1/cluster/history",
     "/api/v1/operators",
@@ -187,8 +190,9 @@ fn needs_core(peer: &Peer, head: &Parts) -> bool {
     if head.method == Method::GET || head.method == Method::HEAD {
         return CORE_READS.contains(&path);
     }
-    // Other callers' traces go through a core, which writes the audit entry.
-    !(*peer == Peer::Socket && path.starts_with(TRACE_PATH))
+    // Other callers' traces and topic trees go through a core, which writes the audit entry.
+    let only_observes = path.starts_with(TRACE_PATH) || path == TOPIC_TREE_PATH;
+    !(*peer == Peer::Socket && only_observes)
 }
 
 fn health_only() -> Problem {

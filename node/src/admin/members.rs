@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_admin::api::{
-    Code, DrainRequest, ObjectSettings, ObjectType, Problem, PublishRequest, SubscriberQuery,
-    TraceRequest,
+    ClientRankingQuery, Code, DrainRequest, ObjectSettings, ObjectType, Problem, PublishRequest,
+    SubscriberQuery, TopicTreeRequest, TraceRequest,
 };
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
@@ -61,6 +61,19 @@ pub(super) enum Query {
     UnownedSubscribers(SubscriberQuery),
     /// `Vec<u64>`, the number of members of each group
     GroupMembers(Vec<String>),
+    /// `Vec<NodeGroupLoad>`, for each group
+    GroupLoads(Vec<String>),
+    /// To a core: `Vec<BacklogInfo>`, for each group
+    GroupBacklogs(Vec<String>),
+    /// `Vec<(f64, ClientInfo)>`
+    RankClients(ClientRankingQuery),
+    /// `TopicRanking`, unsorted
+    RankTopics,
+    /// `TopicTree`, unsorted
+    PollTopicTree {
+        actor: String,
+        request: TopicTreeRequest,
+    },
     /// `NodeEvents`
     PollTrace {
         id: u64,

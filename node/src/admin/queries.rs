@@ -8,7 +8,7 @@ use quorate_transport::KnownPeer;
 use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
-use super::messaging::{clients, publish, routes, subscribers, trace};
+use super::messaging::{clients, publish, routes, subscribers, trace, traffic};
 use super::monitoring::report;
 use super::objects::workers;
 use super::{config, drain};
@@ -36,6 +36,13 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             encode(&subscribers::unowned_subscribers(node, &query).await)
         }
         Query::GroupMembers(groups) => encode(&routes::local_member_counts(node, groups)),
+        Query::GroupLoads(groups) => encode(&routes::local_group_loads(node, groups).await),
+        Query::GroupBacklogs(groups) => encode(&routes::group_backlogs(node, groups).await),
+        Query::RankClients(query) => encode(&traffic::rank_local_clients(node, query).await),
+        Query::RankTopics => encode(&traffic::local_topic_rates(node)),
+        Query::PollTopicTree { actor, request } => {
+            encode(&traffic::poll_local_tree(node, actor, &request))
+        }
         Query::PollTrace {
             id,
             request,

@@ -16,7 +16,6 @@ use quorate_core::{CoreNode, Role};
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rebalance::{Rebalance, RebalancePhase};
 use quorate_model::state::command::Command;
-use quorate_model::version;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
@@ -56,7 +55,6 @@ async fn start_rebalance(
     caller: Caller,
     JsonBody(request): JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceStatus>, Problem> {
-    node.require_version(version::V2)?;
     let rate = check_rate(request.rate)?;
     let target = format!("{rate} clients/s");
     let command = Command::StartRebalance { rate };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_admin::api::{Sample, Stats};
+use quorate_core::ShardBacklog;
 use serde::{Deserialize, Serialize};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,12 +19,17 @@ pub(super) struct Findings {
     pub(super) unreachable: Vec<String>,
     /// The nodes that have recently dropped messages for lack of space.
     pub(super) overflowing: Vec<String>,
+    /// The nodes whose clients waited too long for responses in the latest sample.
+    #[serde(default)]
+    pub(super) slow: Vec<String>,
 }
 
 #[derive(Default)]
 pub(crate) struct StatsHistory {
     samples: Mutex<VecDeque<Sample>>,
     pub(super) findings: Mutex<Findings>,
+    /// The latest measurements of the shards that this core leads.
+    pub(super) backlogs: Mutex<Vec<ShardBacklog>>,
 }
 
 impl StatsHistory {

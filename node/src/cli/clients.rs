@@ -2,11 +2,11 @@
 
 use std::fmt::Display;
 
-use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{Subcommand, ValueEnum};
 use quorate_admin::api::{
-    ClientFilter, ClientInfo, Code, DisconnectInfo, PendingMessage, Problem, SessionInfo,
-    SubscriptionInfo,
+    ClientFilter, ClientInfo, ClientMeasure, Code, DisconnectInfo, PendingMessage, Problem, Rate,
+    SessionInfo, SubscriptionInfo,
 };
 use quorate_admin::{AdminClient, PageRequest};
 
@@ -31,6 +31,19 @@ pub(super) enum ClientCommand {
         offline: bool,
         #[command(flatten)]
         page: PageArgs,
+    },
+    /// List the busiest clients, or with `--by queued` the slow subscribers
+    Top {
+        /// What to rank the clients by
+        #[arg(long, value_enum, default_value_t = Measure::PublishedMessages)]
+        by: Measure,
+        /// Maximum number of clients to show
+        #[arg(long, value_name = "N", default_value_t = 20)]
+        #[arg(value_parser = limit_parser())]
+        limit: u32,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Show a client, its subscriptions, its pending messages and its last disconnect
     Show {
@@ -62,6 +75,27 @@ pub(super) enum ClientCommand {
     },
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Measure {
+    PublishedMessages,
+    PublishedBytes,
+    DeliveredMessages,
+    DeliveredBytes,
+    Queued,
+}
+
+impl From<Measure> for ClientMeasure {
+    fn from(measure: Measure) -> Self {
+        match measure {
+            Measure::PublishedMessages => Self::PublishedMessages,
+            Measure::PublishedBytes => Self::PublishedBytes,
+            Measure::DeliveredMessages => Self::DeliveredMessages,
+            Measure::DeliveredBytes => Self::DeliveredBytes,
+            Measure::Queued => Self::Queued,
+        }
+    }
+}
+
 pub(super) async fn run(
     client: AdminClient,
     command: ClientCommand,
@@ -85,6 +119,13 @@ pub(super) async fn run(
             args.hint_next(page.total, page.next.as_deref(), output);
             Ok(())
         }
+        ClientCommand::Top { by, limit, json } => {
+            let ranking = client.rank_clients(by.into(), limit).await?;
+            let table = traffic_table(&ranking.clients);
+            output.list(json, &ranking, &table, "no client has any such messages")?;
+            warn_unreachable(&ranking.unreachable, output);
+            Ok(())
+        }
         ClientCommand::Show { id, json } => show(&client, &id, json, output).await,
         ClientCommand::Disconnects { id, limit, json } => {
             let list = client.list_disconnects(id.as_deref(), limit).await?;
@@ -98,6 +139,29 @@ pub(super) async fn run(
             output.line(&format!("requested disconnection of {}", one_line(&id)))
         }
     }
+}
+
+fn traffic_table(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
+    let column = |value: fn(&SessionInfo) -> String| {
+        move |client: &ClientInfo| Cell::optional(client.session.as_ref().map(value))
+    };
+    Table::new(clients)
+        .left("CLIENT", |client| &client.id)
+        .left("NODE", |client| &client.node)
+        .right(
+            "PUBLISHED",
+            column(|session| format_rate(session.published)),
+        )
+        .right(
+            "DELIVERED",
+            column(|session| format_rate(session.delivered)),
+        )
+        .right("QUEUED", column(|session| session.queued.to_string()))
+        .right("INFLIGHT", column(|session| session.inflight.to_string()))
+}
+
+fn format_rate(rate: Rate) -> String {
+    format!("{:.1}/s, {:.0} B/s", rate.messages, rate.bytes)
 }
 
 async fn show(client: &AdminClient, id: &str, json: bool, output: &Output) -> Result<(), Failure> {

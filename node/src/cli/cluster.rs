@@ -33,6 +33,9 @@ pub(super) enum ClusterCommand {
     },
     /// Show the active alarms, and what to do about each
     Alarms {
+        /// List when past and active alarms were raised and cleared
+        #[arg(long)]
+        history: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -88,7 +91,14 @@ pub(super) async fn run(
         ClusterCommand::Status { json, watch: true } => watch::run(&client, json, output).await,
         ClusterCommand::Status { json, watch: false } => status::run(&client, json, output).await,
         ClusterCommand::Topology { json } => monitor::topology(&client, json, output).await,
-        ClusterCommand::Alarms { json } => monitor::alarms(&client, json, output).await,
+        ClusterCommand::Alarms {
+            json,
+            history: true,
+        } => monitor::alarm_history(&client, json, output).await,
+        ClusterCommand::Alarms {
+            json,
+            history: false,
+        } => monitor::alarms(&client, json, output).await,
         ClusterCommand::Stats { json } => monitor::stats(&client, json, output).await,
         ClusterCommand::ForceLeave { name, yes } => {
             let hint = "run `quorate cluster status` to see the node names";

@@ -144,6 +144,27 @@ pub(super) async fn alarms(
     output.text(&paragraphs.collect::<Vec<_>>().join("\n"))
 }
 
+pub(super) async fn alarm_history(
+    client: &AdminClient,
+    json: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let history = client.alarm_history().await?;
+    let table = Table::new(&history.alarms)
+        .left("RAISED", |alarm| &alarm.raised)
+        .left("CLEARED", |alarm| {
+            alarm.cleared.as_deref().unwrap_or("active")
+        })
+        .left("SEVERITY", |alarm| match alarm.severity {
+            Severity::Critical => Cell::new("critical", Tone::Bad),
+            Severity::Warning => Cell::new("warning", Tone::Warning),
+        })
+        .left("ALARM", |alarm| &alarm.name)
+        .left("NODE", |alarm| Cell::optional(alarm.node.as_ref()))
+        .left("SUMMARY", |alarm| &alarm.summary);
+    output.list(json, &history, &table, "no alarms have been recorded")
+}
+
 fn render(alarm: &Alarm, palette: Palette) -> String {
     let severity = match alarm.severity {
         Severity::Critical => palette.paint(Tone::Bad, "critical"),
@@ -188,6 +209,7 @@ fn sample_lines(sample: &Sample) -> Vec<(&'static str, String)> {
         ("sessions", format!("{sessions} persistent")),
         ("retained", sample.retained.to_string()),
         ("backlog", format!("{messages} messages, {bytes} bytes")),
+        ("message log", format!("{} bytes", sample.log_bytes)),
         ("connects", rate(sample.connect_rate)),
         ("disconnects", rate(sample.disconnect_rate)),
         ("published", rate(sample.publish_rate)),

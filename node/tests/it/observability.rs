@@ -5,8 +5,8 @@ use std::fmt::Debug;
 
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
-    ClientFilter, NewApiKey, NodeState, PayloadEncoding, PublishRequest, SubscriberQuery,
-    TraceEvent, TraceRequest,
+    ClientFilter, ClientMeasure, NewApiKey, NodeState, PayloadEncoding, PublishRequest,
+    SubscriberQuery, TopicTreeRequest, TraceEvent, TraceRequest,
 };
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
@@ -33,6 +33,7 @@ fn any_node_observes_the_whole_cluster() {
     retained_commands_work_on_any_node(&cluster);
     core_publishes_through_a_replicant(&cluster);
     lists_cover_all_nodes(&cluster);
+    traffic_is_summed_over_all_nodes(&cluster);
     nodes_report_their_state(&cluster);
     clients_of_dead_nodes_are_reported(&mut cluster);
 }
@@ -191,6 +192,59 @@ fn lists_cover_all_nodes(cluster: &Cluster) {
     }
 }
 
+/// Only 2 of the 22 logged messages wait, for the offline session of `lists_cover_all_nodes`.
+fn traffic_is_summed_over_all_nodes(cluster: &Cluster) {
+    let [core, replicant] = observers(cluster).map(Node::admin_client);
+    let request = TopicTreeRequest {
+        filter: None,
+        expanded: vec![String::from("jobs")],
+    };
+    let mut member = connect_with(cluster.address(2), &persistent("member"));
+    member.subscribe_to("$share/busy/busy", QoS::AtLeastOnce);
+    let mut publishers =
+        [0, 1].map(|index| connect_v5(cluster.address(index), &format!("publisher-{index}")));
+    assert_eq!(call(core.poll_topic_tree(&request)).branches, []);
+    call(core.rank_topics(1));
+    for publisher in &mut publishers {
+        publisher.publish(&message("jobs/a", QoS::AtLeastOnce, b"value"));
+    }
+    for _ in 0..20 {
+        publishers[1].publish(&message("busy", QoS::AtLeastOnce, b"x"));
+        member.expect_and_ack("busy", b"x");
+    }
+
+    let branches = call(replicant.poll_topic_tree(&request)).branches;
+    let counts: Vec<_> = branches
+        .iter()
+        .map(|branch| (branch.path.as_str(), branch.messages))
+        .collect();
+    assert_eq!(counts, [("busy", 20), ("jobs", 2), ("jobs/a", 2)]);
+    let last = branches[2].last.clone().unwrap();
+    assert_eq!(last.payload.unwrap().data, "value");
+    assert_eq!(call(replicant.rank_topics(1)).topics[0].topic, "busy");
+    for (measure, busiest) in [
+        (ClientMeasure::PublishedMessages, "publisher-1"),
+        (ClientMeasure::DeliveredBytes, "member"),
+    ] {
+        assert_eq!(call(core.rank_clients(measure, 1)).clients[0].id, busiest);
+    }
+    wait_for_value("the group's deliveries and lag", (20, Some(0)), || {
+        let group = call(replicant.list_groups(Some("busy"), &PAGE))
+            .groups
+            .remove(0);
+        (
+            group.delivered,
+            group.backlog.map(|backlog| backlog.messages),
+        )
+    });
+    wait_for_value("the cluster's backlog", Some(2), || {
+        call(core.stats(0))
+            .samples
+            .pop()
+            .map(|sample| sample.backlog)
+    });
+}
+
 fn nodes_report_their_state(cluster: &Cluster) {
     let mut monitor = connect_v5(cluster.address(0), "monitor");
     subscribe_to_system_topic(&mut monitor, "$SYS/broker/uptime");
@@ -260,6 +314,14 @@ fn clients_of_dead_nodes_are_reported(cluster: &mut Cluster) {
         let alarms = call(api.alarms()).into_iter();
         let down = alarms.filter(|alarm| alarm.name == "node_down");
         down.filter_map(|alarm| alarm.node).collect()
+    });
+    wait_until("the history names a node that is down", || {
+        let alarms = call(api.alarm_history()).alarms;
+        let mut active = alarms.iter().filter(|alarm| alarm.cleared.is_none());
+        ensure(
+            active.any(|alarm| alarm.name == "node_down" && alarm.summary.contains(&name(0))),
+            &alarms,
+        )
     });
     let _reconnected = [0, 1].map(|index| device(index, survivor));
     let mut watcher = connect_with(survivor, &persistent("watcher"));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{
-    AssignmentCallback, BRIEF_VISIBILITY_WAIT, CatchUpCallback, Committed, ControlPlane,
+    AssignmentCallback, CatchUpCallback, Committed, ControlPlane, MAX_VISIBILITY_WAIT,
     ObjectCallback, ProposalCallback, ReadCallback, WriteCallback,
 };
 use quorate_model::ids::{Revision, Timestamp};
@@ -108,12 +108,6 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
-    fn report_view_lag(&self) {
-        if let ClusterHandle::Replicant(node) = &self.cluster {
-            node.report_view_lag();
-        }
-    }
-
     fn cluster_time(&self) -> Timestamp {
         self.cluster.clock().now()
     }
@@ -133,7 +127,7 @@ impl ControlPlane for ClusterControlPlane {
                     std::future::pending::<()>().await;
                 }
             };
-            let _ = tokio::time::timeout(BRIEF_VISIBILITY_WAIT, visible).await;
+            let _ = tokio::time::timeout(MAX_VISIBILITY_WAIT, visible).await;
             callback();
         });
     }

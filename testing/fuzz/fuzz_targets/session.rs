@@ -218,10 +218,7 @@ impl<'a> Driver<'a> {
         let payload = vec![0; usize::from(size) * 8];
         let topic = TOPICS[usize::from(flags >> 2 & 3)];
         let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
-        let group = Arc::new(GroupIdentity {
-            number: GroupNumber(NonZeroU64::MIN),
-            filter: TopicFilter::new("$share/g/#").unwrap(),
-        });
+        let group = Arc::new(GroupIdentity::new(GroupNumber(NonZeroU64::MIN), TopicFilter::new("$share/g/#").unwrap()));
         self.handle(Input::Delivery(Delivery {
             message: &MessageRef::new(meta, topic, &[], &payload),
             qos,

@@ -457,17 +457,6 @@ impl Node {
         kb.unwrap().parse().unwrap()
     }
 
-    /// User and system CPU time of the process.
-    pub fn cpu_time(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
-        // utime and stime are fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms. Count from
-        // the end of field 2, the parenthesised process name, which may contain spaces.
-        let (_, after_name) = stat.rsplit_once(')').unwrap();
-        let fields = after_name.split_whitespace().skip(11).take(2);
-        let ticks: u64 = fields.map(|field| field.parse::<u64>().unwrap()).sum();
-        Duration::from_millis(ticks * 10)
-    }
-
     /// Number of open file descriptors, including sockets.
     pub fn open_files(&self) -> usize {
         let files = fs::read_dir(format!("/proc/{}/fd", self.pid()));

@@ -136,9 +136,6 @@ impl PeerLink {
         let timeout = timeout + connector.config.timing.extra_latency;
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
-        if !service.exists_in(connection.peer.protocol) {
-            return Err(self.unreachable("it runs an older release; upgrade it first"));
-        }
         let timing = &connector.config.timing;
         // An idle peer may send only keep-alives.
         let max_silence = timing.keep_alive_interval + timing.redial_after_silence;

@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
-use quorate_model::version;
 
 use crate::pki::session::SessionBinding;
 use crate::rpc::one_way::OneWayReceiver;
@@ -105,11 +104,6 @@ impl Service {
         Self::Export,
         Self::Lease,
     ];
-
-    /// Whether a peer with this negotiated protocol version offers the service.
-    pub(crate) fn exists_in(self, protocol: u16) -> bool {
-        self != Self::Export || protocol >= version::V2
-    }
 
     pub(crate) fn from_u8(number: u8) -> Option<Self> {
         Self::ALL

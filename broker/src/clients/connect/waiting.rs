@@ -99,8 +99,7 @@ impl AdmissionHandler<'_> {
     }
 
     fn start_waiting(&mut self, key: ConnectionKey) {
-        self.connections
-            .pause(key, PauseReason::AwaitingAdmission, self.turn);
+        self.connections.pause(key, PauseReason::AwaitingAdmission);
         self.set_timer();
     }
 

@@ -2,8 +2,8 @@
 //! the connection's packet queue, or stays unread because of backpressure.
 //!
 //! A packet is queued if it depends on an unfinished operation. For example, a PUBLISH waits until
-//! an earlier SUBSCRIBE has been answered. A QoS 2 PUBLISH also waits while the node is fenced:
-//! another node may then own the session, so the message could be delivered twice. Once there are
+//! an earlier SUBSCRIBE has been answered. A QoS 1 or 2 PUBLISH also waits while the node is
+//! fenced: another node may then own the session, and this one may lack routes. Once there are
 //! users or rules, every PUBLISH waits, because the node may have missed a revocation.
 
 use quorate_model::retained::QoS;
@@ -175,9 +175,7 @@ impl PacketHandler<'_> {
     /// Pauses the connection and returns true, unless it has just waited for its turn.
     fn hold(&mut self, key: ConnectionKey, hold: Hold) -> bool {
         match hold {
-            Hold::MemoryLow => self
-                .connections
-                .pause(key, PauseReason::MemoryLow, self.turn),
+            Hold::MemoryLow => self.connections.pause(key, PauseReason::MemoryLow),
             Hold::Congested(resource, cost) => {
                 if self.connections.replace_has_turn(key, false) {
                     return false;
@@ -345,7 +343,7 @@ impl PacketHandler<'_> {
     }
 
     fn pause(&mut self, key: ConnectionKey, reason: PauseReason) -> Next<'static> {
-        self.connections.pause(key, reason, self.turn);
+        self.connections.pause(key, reason);
         Next::Wait
     }
 

@@ -70,6 +70,7 @@ pub(crate) struct IdWaiter {
     pub(crate) session: SessionHandle,
     pub(crate) ack_token: AckToken,
     pub(crate) operation: IdOperation,
+    pub(crate) received_at: MonotonicTime,
     /// Set if the response waits for two shards. Both waiters have the same value.
     pub(crate) pair: Option<u32>,
 }
@@ -150,6 +151,8 @@ pub(crate) struct LogBatch {
     due_at: Option<MonotonicTime>,
     /// The sessions with a release in this batch, each with the epoch of its latest one.
     release_epochs: BTreeMap<SessionId, Epoch>,
+    /// When the oldest packet behind its QoS 2 IDs was received. `None` if it has had no ID.
+    pub(crate) ids_received_at: Option<MonotonicTime>,
     pub(crate) waiters: LogWaiters,
     /// What the batch adds to `LogWriter::load`.
     shares: Vec<(ReactorNumber, usize)>,
@@ -163,6 +166,7 @@ impl LogWriter {
         &self,
         message: &StoredMessage<'_>,
         view_revision: Revision,
+        received_at: MonotonicTime,
         waiter: Option<(ReactorNumber, LogWaiter)>,
         urgency: Urgency,
     ) -> bool {
@@ -182,6 +186,9 @@ impl LogWriter {
         let bytes = message.encoded_len();
         let batch = queue.batch_with_capacity(bytes);
         batch.add_message(message, view_revision);
+        if message.id.is_some() {
+            batch.record_id(received_at);
+        }
         batch.bytes += bytes;
         if let Some((reactor, _)) = &waiter {
             self.load.add(*reactor, bytes);
@@ -229,6 +236,9 @@ impl LogWriter {
         let mut queue = self.queue.lock();
         let batch = queue.batch_with_capacity(ID_BYTES);
         add_to(batch);
+        if let (_, LogWaiter::Id { waiter, .. }) = &waiter {
+            batch.record_id(waiter.received_at);
+        }
         batch.bytes += ID_BYTES;
         batch.waiters.push(waiter);
         batch.is_urgent |= !self.may_linger(batch, urgency);
@@ -391,6 +401,11 @@ impl LogBatch {
         }
     }
 
+    fn record_id(&mut self, received_at: MonotonicTime) {
+        let oldest = self.ids_received_at.get_or_insert(received_at);
+        *oldest = received_at.min(*oldest);
+    }
+
     fn add_message(&mut self, message: &StoredMessage<'_>, view_revision: Revision) {
         let last = self.messages.last_mut();
         if let Some((_, messages)) = last.filter(|(revision, _)| *revision == view_revision) {
@@ -431,6 +446,8 @@ mod tests {
 
     use super::*;
 
+    const RECEIVED_AT: MonotonicTime = MonotonicTime::from_millis(0);
+
     const CLUSTER_TIME_AT_START_MS: u64 = 5_003;
 
     fn publish_id(packet_id: u16, epoch: u64) -> PublishId {
@@ -451,7 +468,7 @@ mod tests {
             body: b"",
             addressees: Addressees::default(),
         };
-        writer.append(&message, Revision::default(), None, Immediate);
+        writer.append(&message, Revision::default(), RECEIVED_AT, None, Immediate);
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
@@ -490,7 +507,7 @@ mod tests {
         };
         // Appends a message, and returns how many are written.
         let write = |(now_ms, urgency)| {
-            writer.append(&message, Revision::default(), None, urgency);
+            writer.append(&message, Revision::default(), RECEIVED_AT, None, urgency);
             let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
             writer.finish_write(bytes);
             bytes / message.encoded_len()
@@ -526,7 +543,13 @@ mod tests {
             addressees: Addressees::default(),
         };
         for revision in [4, 4, 5] {
-            writer.append(&message, Revision::new(revision), None, Immediate);
+            writer.append(
+                &message,
+                Revision::new(revision),
+                RECEIVED_AT,
+                None,
+                Immediate,
+            );
         }
         let commands = start_write(&writer, 0).unwrap().into_commands();
         let revisions = commands.iter().map(|command| match command {
@@ -559,14 +582,32 @@ mod tests {
             body: b"",
             addressees: Addressees::default(),
         };
-        writer.append(&message, Revision::default(), waiter(), Immediate);
+        writer.append(
+            &message,
+            Revision::default(),
+            RECEIVED_AT,
+            waiter(),
+            Immediate,
+        );
         let mut failed = start_write(&writer, 0).unwrap();
         let bytes = writer.discard_messages(&mut failed.waiters);
         writer.finish_write(failed.bytes + bytes);
-        writer.append(&message, Revision::default(), waiter(), Immediate);
+        writer.append(
+            &message,
+            Revision::default(),
+            RECEIVED_AT,
+            waiter(),
+            Immediate,
+        );
         assert!(writer.is_empty());
         assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
-        writer.append(&message, Revision::default(), waiter(), Immediate);
+        writer.append(
+            &message,
+            Revision::default(),
+            RECEIVED_AT,
+            waiter(),
+            Immediate,
+        );
         assert_eq!(count_batches(&writer), 1);
     }
 
@@ -583,7 +624,13 @@ mod tests {
             addressees: Addressees::default(),
         };
         for _ in 0..3 {
-            writer.append(&message, Revision::default(), waiter(), Immediate);
+            writer.append(
+                &message,
+                Revision::default(),
+                RECEIVED_AT,
+                waiter(),
+                Immediate,
+            );
         }
         writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
         let failed = start_write(&writer, 0).unwrap();

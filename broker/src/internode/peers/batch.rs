@@ -82,7 +82,7 @@ pub(crate) enum Frame {
 /// What the receiver waits for before it delivers a batch, and the later ones of that peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Precondition {
-    /// Its view has reached this revision.
+    /// Its view has reached this revision. Only nodes whose newest cluster version is 2 send this.
     Revision(Revision),
     /// It has delivered the messages of `shard` that precede `end`.
     Tail { shard: u8, end: Offset },

@@ -4,7 +4,7 @@
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::shared::Shared;
-use crate::state::session::SessionEntry;
+use crate::state::session::{ClientTraffic, SessionEntry};
 use crate::util::ids::{ConnectionKey, SessionAddr};
 
 /// Minimum interval between reports to the router that a busy member is making progress.
@@ -19,6 +19,7 @@ pub(crate) fn set_connection(
 ) {
     entry.connection = connection;
     entry.busy_since = None;
+    entry.traffic = ClientTraffic::default();
     if let Some(replays) = &mut entry.retained_cursors {
         // Forget which retained messages the previous connection received live.
         replays.delivered_live.clear();

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub(crate) use copies::StoredAt;
 use copies::StoredCopies;
@@ -436,6 +437,9 @@ impl DeliveryHandler<'_> {
         };
         if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
             self.turn.counters().delivered += 1;
+            if let Some(group) = &target.group {
+                group.delivered.fetch_add(1, Ordering::Relaxed);
+            }
         }
         if outcome != DeliveryOutcome::Sent {
             self.trace(session, message, outcome);

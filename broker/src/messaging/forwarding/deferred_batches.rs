@@ -1,11 +1,9 @@
-//! Keeps a forwarded message behind its publisher's earlier SUBSCRIBE, or addressed will.
-//!
-//! A client may publish a request while the SUBACK for the response topic still waits for a node
-//! that lags behind. The request's batch then names the revision of the subscription, and a node
-//! defers it until its view has that revision. A response from that node thus finds the route.
+//! Keeps a forwarded message behind the addressed will of its publisher's previous connection.
 //!
 //! A will that goes through the log is followed by an empty batch that names its offset. A node
 //! defers that batch, and so its ack, until the tail has brought the will.
+//!
+//! A peer whose newest cluster version is 2 can also name a revision that the view must reach.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,10 +34,6 @@ impl DeferredBatches {
         let peer = batch.key.receiver.node;
         if !self.by_peer.contains_key(&peer) && is_ready(&batch, shared, turn) {
             return Some(batch);
-        }
-        let (precondition, _) = split_precondition(&batch.messages);
-        if self.by_peer.is_empty() && matches!(precondition, Some(Precondition::Revision(_))) {
-            shared.control.report_view_lag();
         }
         self.set_timer(turn);
         let timeout_ms = shared.config.timing.ordering_timeout().as_millis() as u64;

@@ -20,15 +20,14 @@ mod deferred_batches;
 mod link_shares;
 mod routes;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
 pub(crate) use deferred_batches::DeferredBatches;
-use foldhash::fast::RandomState;
 use link_shares::LinkShares;
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::NodeId;
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -62,11 +61,6 @@ pub(crate) struct Forwarder {
     routes: Routes,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
-    /// The revision that peers must have applied before they deliver a new batch.
-    required_revision: Option<Revision>,
-    /// The revision to require once a session publishes. Deferring a batch also delays the messages
-    /// of other clients, so a session that only subscribes must not cause it.
-    revision_on_publish: HashMap<SessionKey, Revision, RandomState>,
     /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
     shares: LinkShares,
@@ -94,8 +88,6 @@ impl Forwarder {
         Self {
             routes: Routes::new(),
             batches: Vec::new(),
-            required_revision: None,
-            revision_on_publish: HashMap::default(),
             congested: Vec::new(),
             shares: LinkShares::default(),
             batch_bytes: BTreeMap::new(),
@@ -168,16 +160,13 @@ impl Forwarder {
 
     fn batch_mut(&mut self, node: NodeId) -> &mut PeerBatch {
         let batches = &mut self.batches;
-        let required_revision = self.required_revision;
         let index = batches
             .iter()
             .position(|peer_batch| peer_batch.node == node);
         let index = index.unwrap_or_else(|| {
             batches.push(PeerBatch {
                 node,
-                writer: required_revision
-                    .map(|revision| BatchWriter::after(Precondition::Revision(revision)))
-                    .unwrap_or_default(),
+                writer: BatchWriter::default(),
                 full_bytes: self
                     .batch_bytes
                     .get(&node)
@@ -214,12 +203,6 @@ impl ForwardHandler<'_> {
         ack_id: Option<PendingAckId>,
         publisher: Option<SessionKey>,
     ) {
-        let revisions = &mut self.forwarder.revision_on_publish;
-        if !revisions.is_empty()
-            && let Some(revision) = publisher.and_then(|session| revisions.remove(&session))
-        {
-            self.require_revision(self.forwarder.required_revision.max(Some(revision)));
-        }
         let nodes = self.forwarder.routes.take_nodes();
         for (node, groups) in &nodes {
             let load = self.forwarder.peer_load(*node);
@@ -244,8 +227,7 @@ impl ForwardHandler<'_> {
             if !matches!(load, Load::Normal | Load::Bypassed)
                 && let Some(session) = publisher
             {
-                self.sessions
-                    .pause_publisher(session, self.connections, self.turn);
+                self.sessions.pause_publisher(session, self.connections);
             }
             if self.forwarder.shares.is_busy(*node) {
                 self.charge_share(*node, message, publisher);
@@ -266,8 +248,7 @@ impl ForwardHandler<'_> {
         };
         let bytes = message.topic.len() + message.properties.len() + message.payload.len();
         if self.forwarder.shares.charge(node, key, bytes) && self.turn.may_yield() {
-            self.connections
-                .pause(key, PauseReason::LinkBusy, self.turn);
+            self.connections.pause(key, PauseReason::LinkBusy);
         }
     }
 
@@ -300,24 +281,6 @@ impl ForwardHandler<'_> {
             // ordinary subscribers do not get the message twice.
             groups = remaining;
             hops = hops.max(1);
-        }
-    }
-
-    /// Makes peers apply each session's revision before they deliver its next message.
-    pub(crate) fn order_after_subscriptions(&mut self, sessions: Vec<(SessionKey, Revision)>) {
-        self.forwarder.revision_on_publish.extend(sessions);
-    }
-
-    /// Called once no subscription of this reactor waits for other nodes.
-    pub(crate) fn end_ordering(&mut self) {
-        self.forwarder.revision_on_publish.clear();
-        self.require_revision(None);
-    }
-
-    /// Makes peers defer the messages forwarded from now on until they have applied `revision`.
-    fn require_revision(&mut self, revision: Option<Revision>) {
-        if mem::replace(&mut self.forwarder.required_revision, revision) != revision {
-            self.send_batches();
         }
     }
 

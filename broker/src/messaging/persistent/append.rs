@@ -28,6 +28,7 @@ use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
+use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter};
 use crate::internode::proposals::AppendSlot;
@@ -60,6 +61,9 @@ pub(crate) struct AppendSource {
     pub(crate) id: Option<PublishId>,
     /// The publisher's session, which is paused if the log cannot keep up.
     session: Option<SessionHandle>,
+    /// When the session got the PUBLISH. For a QoS 2 message, this node then held its lease, so the
+    /// client had not moved yet.
+    received_at: MonotonicTime,
 }
 
 /// A message to append, apart from its topic and filters.
@@ -309,7 +313,12 @@ impl AppendHandler<'_> {
             .zip(qos2_token)
             .and_then(|(session, ack_token)| self.publish_id(session, ack_token.packet_id()));
         let session = session.map(|session| self.sessions.handle(session));
-        AppendSource { shard, id, session }
+        AppendSource {
+            shard,
+            id,
+            session,
+            received_at: self.turn.now(),
+        }
     }
 
     /// The shard that holds a client's messages, or `None` if there is no log yet.
@@ -362,8 +371,7 @@ impl AppendHandler<'_> {
             queue.is_full()
         };
         if let Some(session) = source.session.filter(|_| is_full && may_pause) {
-            self.sessions
-                .pause_publisher(session.key, self.connections, self.turn);
+            self.sessions.pause_publisher(session.key, self.connections);
         }
     }
 
@@ -432,9 +440,13 @@ impl AppendHandler<'_> {
             .ack_id
             .map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
         let shard = self.shared.log.shard(source.shard);
-        shard
-            .writer
-            .append(&stored, view_revision, waiter, self.urgency(source.session))
+        shard.writer.append(
+            &stored,
+            view_revision,
+            source.received_at,
+            waiter,
+            self.urgency(source.session),
+        )
     }
 
     /// Removes the refused filters once the reserve for wills and events is used up. Returns `None`
@@ -624,6 +636,7 @@ impl AppendHandler<'_> {
             pair = Some(self.appender.last_pair);
         }
         let waiter = IdWaiter {
+            received_at: self.turn.now(),
             session: self.sessions.handle(session),
             ack_token,
             operation,
@@ -631,8 +644,7 @@ impl AppendHandler<'_> {
         };
         for shard in shards {
             if self.append_id_operation(*shard, id, waiter) {
-                self.sessions
-                    .pause_publisher(session, self.connections, self.turn);
+                self.sessions.pause_publisher(session, self.connections);
             }
         }
         !shards.is_empty()

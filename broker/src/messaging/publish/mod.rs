@@ -193,7 +193,10 @@ impl PublishHandler<'_> {
         };
         let entry = &mut self.sessions[session];
         let publish = &inbound.publish;
-
+        entry
+            .traffic
+            .published
+            .record(publish.payload, self.turn.now());
         authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
             rules.publish(client, topic, publish.qos, publish.retain)
         });
@@ -280,8 +283,10 @@ impl PublishHandler<'_> {
         let will_publisher = will.and_then(ClientWill::publisher);
         let is_event = origin.session.is_none() && will_publisher.is_none() && !origin.is_request;
         let is_delayed = origin.due.is_some();
-        self.turn.counters().published +=
-            u64::from(!origin.is_delivered && !is_event && !is_delayed);
+        if !origin.is_delivered && !is_event && !is_delayed {
+            self.turn.counters().published += 1;
+            shared.topic_watches.record(message, now);
+        }
         let retain = (message.meta.retain && !is_delayed).then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);
             let publisher = entry.map(|entry| entry.session.client_id());

@@ -2,8 +2,8 @@
 //!
 //! A subscription enters the router at once. Its SUBACK waits until the cluster has committed the
 //! route and, for a persistent session, the subscription itself, and then until these are
-//! *visible*: every serving node has applied them or is marked down. At QoS 0 that last wait is
-//! brief. A subscription that is still waiting after `Timing::failover_timeout` is refused.
+//! *visible*: every serving node has applied them, or is suspended or down. A subscription that is
+//! still waiting after `Timing::failover_timeout` is refused.
 //!
 //! The matching retained messages are replayed from the view after the SUBACK. The view must
 //! include every retained message that was committed before the SUBSCRIBE, so a subscription that
@@ -50,7 +50,6 @@ pub(crate) use routes::{
 };
 use slices::{Change, FILTERS_PER_SLICE, Remainder};
 
-use crate::internode::control_plane::BRIEF_VISIBILITY_WAIT;
 use crate::internode::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::LocalDelivery;
@@ -81,8 +80,6 @@ pub(crate) struct Subscriptions {
     timer_deadline: Option<MonotonicTime>,
     /// The lowest revision for which a `VisibilityWaitEnded` event is due.
     awaited_revision: Option<Revision>,
-    /// Sessions that may now publish before their SUBACK, each with its subscription's revision.
-    overtakable: Vec<(SessionKey, Revision)>,
     /// Removals to propose again when the retry timer fires.
     retries: Vec<Unsubscription>,
 }
@@ -98,17 +95,6 @@ impl Subscriptions {
             let waiters = mem::take(&mut self.barrier_waiters);
             turn.propose(Command::Barrier, Continuation::Barrier(waiters));
         }
-    }
-
-    /// The sessions whose publishes have been allowed to overtake a SUBACK since the last call,
-    /// each with the revision of its subscription.
-    pub(crate) fn take_overtakable(&mut self) -> Vec<(SessionKey, Revision)> {
-        mem::take(&mut self.overtakable)
-    }
-
-    /// Whether any SUBSCRIBE waits for other nodes to apply it.
-    pub(crate) fn awaits_visibility(&self) -> bool {
-        self.subscribes.next_revision().is_some()
     }
 }
 
@@ -527,44 +513,28 @@ impl SubscribeHandler<'_> {
 
     /// Moves the SUBSCRIBE through its stages, and returns what it must wait for, if anything.
     fn next_wait(&mut self, slot: u32) -> Option<Wait> {
-        let now = self.turn.now();
-        loop {
-            let pending = self.subscriptions.subscribes.get_mut(slot);
-            let deadline = pending.deadline;
-            let brief_deadline = now.plus_millis(BRIEF_VISIBILITY_WAIT.as_millis() as u64);
-            let (deadline, revision) = match pending.stage {
-                Stage::Answered => return None,
-                _ if deadline <= now => return None,
-                _ if pending.is_committing() => {
-                    let revision = None;
-                    return Some(Wait { deadline, revision });
-                }
-                Stage::Committing if pending.is_persistent => {
-                    pending.stage = Stage::StoringReplays;
-                    self.store_replays(slot);
-                    continue;
-                }
-                Stage::Committing | Stage::StoringReplays => {
-                    pending.stage = Stage::Propagating(brief_deadline.min(deadline));
-                    continue;
-                }
-                Stage::Propagating(until) if now < until => (until, pending.effective_revision()),
-                Stage::Propagating(_) | Stage::Overtaken => (deadline, pending.required_revision()),
-            };
-            if revision <= self.shared.watermark() {
-                return None;
+        let pending = self.subscriptions.subscribes.get_mut(slot);
+        let deadline = pending.deadline;
+        if pending.stage == Stage::Answered || deadline <= self.turn.now() {
+            return None;
+        }
+        if pending.stage == Stage::Committing && !pending.is_committing() {
+            pending.stage = Stage::Propagating;
+            if pending.is_persistent {
+                self.store_replays(slot);
             }
-            if matches!(pending.stage, Stage::Propagating(until) if until <= now) {
-                // A node has probably failed, and the client's publishes must not wait for its
-                // lease. `DeferredBatches` keeps them in order on a node that merely lags.
-                pending.stage = Stage::Overtaken;
-                self.connections.end_subscription_change(pending.connection);
-                let overtakable = (pending.session.key, pending.effective_revision());
-                self.subscriptions.overtakable.push(overtakable);
-            }
-            let revision = Some(revision);
+        }
+        let pending = self.subscriptions.subscribes.get_mut(slot);
+        if pending.is_committing() {
+            let revision = None;
             return Some(Wait { deadline, revision });
         }
+        let required = pending.required_revision();
+        if required <= self.shared.watermark() {
+            return None;
+        }
+        let revision = Some(required);
+        Some(Wait { deadline, revision })
     }
 
     /// Checkpoints the replays of a persistent session before its SUBACK, so that they continue on
@@ -618,19 +588,18 @@ impl SubscribeHandler<'_> {
         let pending = self.subscriptions.subscribes.get_mut(slot);
         let session = pending.session;
         let connection = pending.connection;
-        if mem::replace(&mut pending.stage, Stage::Answered) != Stage::Overtaken {
-            self.connections.end_subscription_change(connection);
-        }
+        pending.stage = Stage::Answered;
+        self.connections.end_subscription_change(connection);
         self.connections
             .release_subscribe(connection, pending.memory_size());
-        if pending.effective_revision() > watermark {
+        if pending.required_revision() > watermark {
             let timeouts = &shared.metrics.visibility_timeouts;
             timeouts.fetch_add(1, Ordering::Relaxed);
         }
         pending.refuse_unconfirmed(watermark);
         debug_assert!(
             pending.required_revision() <= watermark,
-            "a QoS 1 or 2 subscription is granted before it is visible"
+            "a subscription is granted before it is visible"
         );
         let mut codes = Vec::new();
         let mut undone = Vec::new();
@@ -657,7 +626,10 @@ impl SubscribeHandler<'_> {
             ReasonCode::UnspecifiedError
         };
         codes.resize(pending.filter_count, unhandled.byte());
-        let reason_string = pending.reason_string.take();
+        let entry = self.sessions.resolve(session);
+        let wants_reason =
+            entry.is_some_and(|entry| entry.session.negotiated().problem_information);
+        let reason_string = pending.reason_string.take().filter(|_| wants_reason);
         let suback = SubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&codes),

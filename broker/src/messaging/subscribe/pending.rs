@@ -7,7 +7,6 @@ use foldhash::fast::RandomState;
 use quorate_model::ids::{ObjectId, Revision};
 use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::object::{StreamStart, SyntaxError};
-use quorate_model::retained::QoS;
 use quorate_model::session::replay::ReplayKey;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
@@ -187,12 +186,9 @@ pub(super) struct PendingSubscribe {
 pub(super) enum Stage {
     /// The commands for the filters are in flight.
     Committing,
-    /// A checkpoint with the persistent session's new replays and stream positions is in flight.
-    StoringReplays,
-    /// Until this time, all filters and the client's later publishes wait for the other nodes.
-    Propagating(MonotonicTime),
-    /// Only the QoS 1 and 2 filters still wait, and later publishes may overtake the SUBACK.
-    Overtaken,
+    /// The other nodes have yet to apply them. A persistent session also waits for the checkpoint
+    /// with its new replays and stream positions.
+    Propagating,
     /// The SUBACK has been sent. The entry remains for the commands that are still in flight.
     Answered,
 }
@@ -211,19 +207,10 @@ impl PendingSubscribe {
         self.filters.iter().filter(|filter| filter.is_granted())
     }
 
-    /// The revision from which the subscriptions get every message, even at QoS 0.
-    pub(super) fn effective_revision(&self) -> Revision {
-        let filters = self
-            .granted()
-            .filter(|filter| !filter.filter.is_for_object());
-        let revisions = filters.map(|filter| filter.route_revision.max(filter.stored_since));
-        revisions.max().unwrap_or_default()
-    }
-
     /// The revision that every node must have applied before the SUBACK.
     pub(super) fn required_revision(&self) -> Revision {
         let filters = self.granted();
-        let revisions = filters.map(|filter| filter.required_revision(self.is_persistent));
+        let revisions = filters.map(PendingFilter::required_revision);
         revisions.max().unwrap_or_default()
     }
 
@@ -232,7 +219,7 @@ impl PendingSubscribe {
         for filter in &mut self.filters {
             if filter.pending_commands > 0
                 || (self.awaits_barrier && filter.needs_barrier())
-                || filter.required_revision(self.is_persistent) > watermark
+                || filter.required_revision() > watermark
             {
                 filter.refuse();
             }
@@ -328,19 +315,13 @@ impl PendingFilter {
         self.reason_code = self.reason_code.max(ReasonCode::UnspecifiedError.byte());
     }
 
-    /// A node that lacks this revision would acknowledge messages that the subscription misses. A
-    /// persistent session gets those from the message log, so it does not depend on this node's
-    /// route.
-    fn required_revision(&self, is_persistent: bool) -> Revision {
+    /// The subscription misses the messages of a node that lacks this revision.
+    fn required_revision(&self) -> Revision {
         if self.filter.is_for_object() {
             // Publishers store the messages for the object, whoever subscribes.
             return Revision::default();
         }
-        match (self.options.qos, is_persistent) {
-            (QoS::AtMostOnce, _) => Revision::default(),
-            (_, true) => self.stored_since,
-            (_, false) => self.route_revision,
-        }
+        self.route_revision.max(self.stored_since)
     }
 
     /// Whether the filter relies on a barrier that its SUBSCRIBE has proposed.

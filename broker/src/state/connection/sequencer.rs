@@ -16,9 +16,8 @@
 //! are those that the broker has yet to send. No wait depends on further input from the client, so
 //! pausing reads cannot deadlock.
 //!
-//! A *change* is a SUBSCRIBE or UNSUBSCRIBE. A SUBACK that has to wait for an unresponsive node
-//! holds back publishes only briefly. On a fenced node, acknowledgements can take indefinitely, so
-//! queued changes time out, and a QoS 0 PUBLISH does not wait for an UNSUBACK.
+//! A *change* is a SUBSCRIBE or UNSUBSCRIBE. On a fenced node, acknowledgements can take
+//! indefinitely, so queued changes time out, and a QoS 0 PUBLISH does not wait for an UNSUBACK.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -88,7 +87,7 @@ pub(crate) struct Sequencer {
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets that are being processed and have not been
     /// answered yet. Those still in the queue are counted in `PacketQueue::changes`.
     pending_changes: u32,
-    /// The memory of the unanswered SUBSCRIBEs, including any that publishes may overtake.
+    /// The memory of the unanswered SUBSCRIBEs.
     subscribe_bytes: usize,
     /// How many of `pending_changes` are UNSUBSCRIBEs. These have already taken effect on this
     /// node, and wait only for their commit.

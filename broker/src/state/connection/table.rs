@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
-use quorate_listener::{LayerCloseReason, Listener, Peeked, WriteStatus};
+use quorate_listener::{LayerCloseReason, Listener, WriteStatus};
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::{ConnAck, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -46,9 +46,9 @@ use crate::util::{LogThrottle, Slab};
 const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
 /// Size of the read buffer, which limits a single read from one connection.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// The maximum number of reads in one call of `read_ahead`, which also stops once the connection
-/// has buffered this many times `READ_BUFFER_BYTES`.
-const MAX_READS_AHEAD: usize = 4;
+/// `read_ahead` stops once a connection has buffered this much, which is more than the largest
+/// receive buffer that Linux grants by default.
+const MAX_READ_AHEAD_BYTES: usize = 40 << 20;
 /// An output buffer of this size is written without waiting for the end of the turn.
 const EARLY_FLUSH_BYTES: usize = 64 * 1024;
 /// The *remainder* is the input left over from the previous read, usually a partial packet. Up to
@@ -566,7 +566,6 @@ impl Connections {
             };
             turn.set_timer_in(timeout_ms, Timer::FailedSocket(key));
         }
-        self.unblock_failed_socket(key, turn);
     }
 
     // Reading.
@@ -644,14 +643,17 @@ impl Connections {
     pub(crate) fn read_ahead(&mut self, key: ConnectionKey, turn: &mut Turn) -> &[u8] {
         // Reading the end of the stream would close the connection ahead of its buffered input.
         let may_read = |connection: &Connection| {
-            connection.input.len() < MAX_READS_AHEAD * READ_BUFFER_BYTES
-                && matches!(connection.socket.peek(), Peeked::Byte(_))
+            connection.input.len() < MAX_READ_AHEAD_BYTES && connection.socket.unread_bytes() > 0
         };
-        for _ in 0..MAX_READS_AHEAD {
+        // Only what has arrived by now counts, so that a sender cannot prolong the loop.
+        let arrived = self
+            .get(key)
+            .map_or(0, |connection| connection.socket.unread_bytes());
+        for _ in 0..arrived.div_ceil(READ_BUFFER_BYTES - SMALL_REMAINDER_BYTES) {
             if !self.get(key).is_some_and(may_read) {
                 break;
             }
-            self.pause(key, PauseReason::Yielded, turn);
+            self.pause(key, PauseReason::Yielded);
             let mut buffers = self.take_read_buffers();
             if let Some(received) = self.read_socket(key, &mut buffers, turn) {
                 self.keep_remainder(key, received, 0);
@@ -660,6 +662,17 @@ impl Connections {
         }
         let input = self.get(key).map(|connection| connection.input.as_slice());
         input.unwrap_or_default()
+    }
+
+    /// Frees the unhandled input of a connection, which must be closed before the turn ends.
+    pub(crate) fn discard_input(&mut self, key: ConnectionKey) {
+        let connection = lookup(&mut self.slots, key);
+        if let Some(connection) = connection.filter(|connection| !connection.input.is_empty()) {
+            connection.input = Vec::new();
+            // What follows in the socket may begin in the middle of a packet.
+            connection.sequencer.close();
+            self.charge_partial_packet(key, (0, 0));
+        }
     }
 
     fn read_socket<'a>(
@@ -865,7 +878,7 @@ impl Connections {
 
     // Backpressure.
 
-    pub(crate) fn pause(&mut self, key: ConnectionKey, reason: PauseReason, turn: &Turn) {
+    pub(crate) fn pause(&mut self, key: ConnectionKey, reason: PauseReason) {
         let Some(connection) = lookup(&mut self.slots, key) else {
             return;
         };
@@ -873,7 +886,6 @@ impl Connections {
         if !connection.is_paused() {
             connection.pause = Some(reason);
             match reason {
-                PauseReason::Stalled => self.unblock_failed_socket(key, turn),
                 PauseReason::Yielded => self.yielded.push(key),
                 // The read finds out whether the client has already gone.
                 PauseReason::AwaitingAdmission if connection.is_half_closed => {
@@ -883,6 +895,7 @@ impl Connections {
                 PauseReason::AwaitingAdmission
                 | PauseReason::AwaitingTurn
                 | PauseReason::HungUp
+                | PauseReason::Stalled
                 | PauseReason::LinkBusy => {}
                 _ => self.paused.push((key, reason)),
             }
@@ -932,7 +945,7 @@ impl Connections {
         let usage = self.get(key).map(|connection| &connection.usage);
         let due_at = usage.map_or(now, |usage| usage.due_at(resource, cost, now));
         self.waiters.add(resource, due_at, key);
-        self.pause(key, PauseReason::AwaitingTurn, turn);
+        self.pause(key, PauseReason::AwaitingTurn);
     }
 
     pub(crate) fn awaited_resources(&self) -> impl Iterator<Item = Resource> {
@@ -1071,18 +1084,6 @@ impl Connections {
             sequencer.set_flushing(should_flush);
             sequencer.close();
             turn.set_timer_in(CLOSE_TIMEOUT_MS, Timer::DeferredClose(key));
-            self.wake(key);
-        }
-    }
-
-    /// Flushes the packet queue if the connection is stalled and its socket has failed, so that the
-    /// input that has already arrived can be read: it may end in a DISCONNECT. A fenced node skips
-    /// this, because flushing would drop the queued QoS 1 and 2 messages.
-    fn unblock_failed_socket(&mut self, key: ConnectionKey, turn: &Turn) {
-        let connection = &mut self.slots[key.slot];
-        let is_stalled = connection.pause == Some(PauseReason::Stalled);
-        if connection.has_failed && is_stalled && !turn.is_fenced() {
-            connection.sequencer.set_flushing(true);
             self.wake(key);
         }
     }
@@ -1260,7 +1261,39 @@ pub(crate) fn key_for_token(token: Token) -> Option<ConnectionKey> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
+    use mio::net::UnixStream;
+    use quorate_listener::Socket;
+
     use super::*;
+    use crate::runtime::fixture::Fixture;
+
+    /// A DISCONNECT can be behind any amount of input, also on the bridge of a QUIC connection.
+    #[test]
+    fn read_ahead_takes_all_input_that_has_arrived() {
+        let Fixture {
+            mut connections,
+            mut turn,
+            ..
+        } = Fixture::new();
+        let (mut client, stream) = UnixStream::pair().unwrap();
+        let socket = Socket::Bridge {
+            stream,
+            client_names: None,
+            _drop_guard: tokio::sync::oneshot::channel().0,
+        };
+        let peer = ([127, 0, 0, 1], 1).into();
+        let connection = Connection::new(0, socket, peer, None, turn.now().plus_seconds(1));
+        connections.adopt(connection, &mut turn);
+        let key = connections.key_at(0).unwrap();
+        let input = vec![0; 1 << 20];
+        let mut sent = 0;
+        while sent < input.len() {
+            sent += client.write(&input[sent..]).unwrap();
+            assert_eq!(connections.read_ahead(key, &mut turn).len(), sent);
+        }
+    }
 
     #[test]
     fn connection_tokens_round_trip_and_differ_from_listener_tokens() {

@@ -184,6 +184,18 @@ impl Router {
             .map_or(0, |group| group.members().len())
     }
 
+    pub(crate) fn member_addrs(&self, group: &TopicFilter) -> impl Iterator<Item = SessionAddr> {
+        let members = self.group_by_filter(group).map(Group::members);
+        members
+            .unwrap_or_default()
+            .iter()
+            .map(|member| member.subscriber.addr)
+    }
+
+    pub(crate) fn group_identity(&self, group: &TopicFilter) -> Option<&GroupIdentity> {
+        self.group_by_filter(group).map(|group| &*group.identity)
+    }
+
     pub(crate) fn new_cache() -> RouterCache {
         RouterCache::new(MATCH_CACHE_CAPACITY)
     }
@@ -217,7 +229,7 @@ impl Router {
             let number = GroupNumber(*last_group_number);
             let filter = filter.clone();
             groups.insert(number, (key, filter.clone()));
-            Arc::new(GroupIdentity { number, filter })
+            Arc::new(GroupIdentity::new(number, filter))
         });
         self.subscription_count += usize::from(!existed);
         SubscribeOutcome {

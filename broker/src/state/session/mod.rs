@@ -14,6 +14,7 @@ mod read_state;
 mod replay_window;
 mod retained_cursor;
 mod target;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -51,9 +52,11 @@ pub(crate) use replay_window::ReplayWindow;
 use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
+pub(crate) use traffic::ClientTraffic;
+use traffic::MeteredOutbox;
 
 use crate::internode::proposals::Continuation;
-use crate::state::connection::{ConnectionOutbox, Connections, Identity, NullOutbox, PauseReason};
+use crate::state::connection::{Connections, Identity, NullOutbox, PauseReason};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::trace::{TraceKind, Tracer};
 use crate::util::Slab;
@@ -91,6 +94,7 @@ pub(crate) struct SessionEntry {
     pub(crate) published_at: MonotonicTime,
     /// Whether the client's messages may linger on their way to the message log.
     pub(crate) pace: Pace,
+    pub(crate) traffic: ClientTraffic,
     /// Why the latest connection ended. `None` while it lasts.
     pub(crate) disconnect_cause: Option<DisconnectCause>,
     pub(crate) access: SessionAccess,
@@ -326,6 +330,7 @@ impl Sessions {
             since: Timestamp::default(),
             published_at: MonotonicTime::NEVER,
             pace: Pace::default(),
+            traffic: ClientTraffic::default(),
             disconnect_cause: None,
             access: SessionAccess::new(identity),
             reauthentication: None,
@@ -467,6 +472,7 @@ impl Sessions {
             session,
             connection,
             persistent,
+            traffic,
             ..
         } = &mut self.entries[key.0];
         let context = Context {
@@ -481,8 +487,11 @@ impl Sessions {
             self.drops
                 .record(session, loss, session.unreliable_messages());
         }
+        let outbox = connection.and_then(|key| connections.outbox(key, format));
+        let meter = &mut traffic.delivered;
+        let outbox = outbox.map(|inner| MeteredOutbox { inner, meter, now });
         // `input` and `output` are large. Passing them through a closure would copy both.
-        let output = match connection.and_then(|key| connections.outbox(key, format)) {
+        let output = match outbox {
             Some(outbox) if self.tracer.is_active() => {
                 handle_traced(session, context, input, outbox, &self.tracer)
             }
@@ -578,14 +587,9 @@ impl Sessions {
     }
 
     /// Applies backpressure to a client that publishes faster than a peer or the log can absorb.
-    pub(crate) fn pause_publisher(
-        &self,
-        key: SessionKey,
-        connections: &mut Connections,
-        turn: &Turn,
-    ) {
+    pub(crate) fn pause_publisher(&self, key: SessionKey, connections: &mut Connections) {
         if let Some(connection) = self.get(key).and_then(|entry| entry.connection) {
-            connections.pause(connection, PauseReason::DestinationCongested, turn);
+            connections.pause(connection, PauseReason::DestinationCongested);
         }
     }
 
@@ -667,7 +671,7 @@ fn handle_traced<'a>(
     session: &mut Session,
     context: Context<'_>,
     input: Input<'a>,
-    inner: ConnectionOutbox<'_>,
+    inner: MeteredOutbox<'_>,
     tracer: &Tracer,
 ) -> Output<'a> {
     let client = &session.client_id().clone();

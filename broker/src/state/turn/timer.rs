@@ -38,7 +38,7 @@ pub(crate) enum Timer {
     ResyncRetry,
     /// Continues the pending SUBSCRIBEs whose wait has timed out.
     Subscribe,
-    /// Checks whether the view has caught up with the batches that peers have forwarded.
+    /// Checks whether the preconditions of the peers' deferred batches hold.
     DeferredBatches,
     /// Retries removing subscriptions from the cluster state.
     UnsubscribeRetry,

@@ -308,6 +308,8 @@ fn problem_information_is_omitted_on_request() {
     client.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9, 0x92]);
     client.expect_reply_body(&unsubscribe(Version::V5, 9, &[b"never"]), &[0, 9, 0, 0x11]);
     client.expect_reply_body(&simple_publish(Version::V5, 0b0011, 9), &[0, 9, 0x97]);
+    client.send_bytes(&subscribe(Version::V5, 9, &[], &[(b"$stream/none", 1)]));
+    assert_eq!(client.receive().body[..3], [0, 9, 0]);
     broker.control_plane.set_unavailable(true);
     client.send_bytes(&subscribe(Version::V5, 9, &[], &[(b"t", 0)]));
     assert_eq!(client.receive().body, [0, 9, 0, 0x80]);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use quorate_model::limits::MAX_PUBLISH_ID_AGE_MS;
 use quorate_model::message_log::{
     Compaction, FetchedMessage, MessageBatchWriter, ShardCommand, ShardState, Urgency,
 };
@@ -48,8 +49,8 @@ const COMPACTION_TIME_LIMIT: Duration = Duration::from_secs(3);
 /// Bounds the size of a trim command. Any further ended sessions go into a later one.
 const MAX_ENDED_SESSIONS: usize = 100_000;
 /// How long the epoch of an ended session is kept. It rejects a former owner's late append of a
-/// message that the client has since retransmitted.
-const ENDED_PUBLISHER_GRACE: Duration = Duration::from_secs(60);
+/// message that the client has since retransmitted. A still later one is rejected for its age.
+const ENDED_PUBLISHER_GRACE: Duration = Duration::from_millis(2 * MAX_PUBLISH_ID_AGE_MS);
 
 /// Collects the shard's garbage while this node leads it.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
@@ -279,6 +280,9 @@ impl Collector {
             return Ok(Outcome::RunAgain);
         }
         if !self.ended_publishers.is_empty() {
+            // Tells the shard which sessions it may have forgotten.
+            let through = self.counted_through;
+            commit(log, step, ShardCommand::MarkCounted { through }).await?;
             let remaining = self
                 .ended_publishers
                 .len()

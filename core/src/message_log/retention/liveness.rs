@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 
 use quorate_model::ids::{ObjectId, Offset, Revision, ShardIndex};
+use quorate_model::message_log::BacklogSize;
 use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::message_log::index::{
-    Extent, FilterSet, IndexError, IndexSnapshot, Posting, PostingList,
+    Coverage, Extent, FilterSet, IndexError, IndexSnapshot, Period, Posting, PostingList,
 };
 
 type SubscriberIter<'a> = Box<dyn Iterator<Item = (ReaderId, ReadPosition)> + Send + 'a>;
@@ -108,6 +109,55 @@ impl<'a> Liveness<'a> {
         }
         needed.sort_by_key(|(posting, _)| posting.offset);
         Ok(needed)
+    }
+
+    /// The size of the messages in `period` that sessions and groups need. May wait for the disk,
+    /// but only for an extent that is partly consumed or partly in `period`.
+    pub(super) fn needed_size(
+        &mut self,
+        index: &IndexSnapshot,
+        period: Period,
+    ) -> Result<BacklogSize, IndexError> {
+        let mut size = BacklogSize::default();
+        for extent in index.extents() {
+            for list in &extent.block.lists {
+                match self.coverage(extent, list, period) {
+                    Coverage::Nothing => {}
+                    Coverage::Everything => size += list.totals.size(),
+                    Coverage::NeedsPostings => {
+                        let postings = index.postings(extent)?;
+                        let postings = extent.slice(list, &postings, Offset::default()).iter();
+                        let needed = postings.filter(|posting| {
+                            period.contains(posting)
+                                && self.is_needed(
+                                    &list.filters,
+                                    posting.offset,
+                                    posting.view_revision,
+                                )
+                        });
+                        size += needed.map(|posting| posting.size()).sum();
+                    }
+                }
+            }
+        }
+        Ok(size)
+    }
+
+    /// How much of `list` is both needed and in `period`.
+    fn coverage(&mut self, extent: &Extent, list: &PostingList, period: Period) -> Coverage {
+        let bounds = extent.block.bounds_of(list);
+        let stored = extent.coverage_from(list, Offset::default());
+        let in_period = stored.min(period.coverage(&bounds));
+        let filters = &list.filters;
+        if in_period == Coverage::Nothing
+            || !self.is_needed(filters, list.totals.last, bounds.max_revision)
+        {
+            Coverage::Nothing
+        } else if self.is_needed(filters, list.totals.first, bounds.min_revision) {
+            in_period
+        } else {
+            Coverage::NeedsPostings
+        }
     }
 }
 

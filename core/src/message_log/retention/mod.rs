@@ -8,6 +8,7 @@
 //! - `accountant`: the metadata leader's task, which enforces the limits on backlogs.
 //! - `fair_share`: who pays when space runs short.
 //! - `drops`: counts and logs what consumers lose.
+//! - `total_backlog`: counts the messages that wait for any consumer.
 //! - `backpressure`: delays appends while retention is behind.
 //! - `purge`: deletes unneeded entries from the shard's Raft log.
 //! - `disk_space`: stops a core from storing messages while its disk is nearly full.
@@ -26,3 +27,4 @@ mod liveness;
 pub(crate) mod purge;
 #[cfg(test)]
 mod tests;
+pub(crate) mod total_backlog;

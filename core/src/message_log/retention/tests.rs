@@ -277,6 +277,12 @@ impl World {
             let unexpired = postings.filter(|posting| !self.expiry().has_expired(posting));
             offsets.extend(unexpired.map(|posting| posting.offset));
         }
+        let period = Period {
+            expiry: self.expiry(),
+            until: Timestamp::NEVER,
+        };
+        let size = liveness.needed_size(&index, period).unwrap();
+        assert_eq!(size.messages, offsets.len() as u64, "the total backlog");
         offsets
     }
 

@@ -42,6 +42,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             *max_version,
             *memory_limit,
         ),
+        Command::RecordAlarms { periods } => alarms::record(tx, periods),
         Command::FinalizeUpgrade { version } => upgrade::finalize(tx, *version),
         Command::MemberDown { node, incarnation } => {
             membership::member_down(tx, *node, *incarnation)

@@ -13,6 +13,7 @@ use crate::access::{StoredRule, User, UserName};
 use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
+use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::clock::ClockOffset;
@@ -39,17 +40,13 @@ use crate::state::schema::AppliedRequest;
 use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
-use crate::version;
 
 pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 2);
-/// Has a [`HeaderV1`]. Written until the upgrade to cluster version 2 is finalized.
-pub(in crate::state) const CHUNK_FORMAT_V1: Format = Format::new(*b"QSNP", 1);
 
-/// One frame of a snapshot, with the header type of its format. The variant order is part of the
-/// disk and wire format.
+/// One frame of a snapshot. The variant order is part of the disk and wire format.
 #[derive(Debug, Archive, Serialize, Deserialize)]
-pub(in crate::state) enum Chunk<H> {
-    Header(H),
+pub(in crate::state) enum Chunk {
+    Header(Header),
     Members(Vec<(NodeId, Member)>),
     Hints(Vec<(NodeId, Hints)>),
     /// Precedes the routes.
@@ -100,6 +97,8 @@ pub(in crate::state) enum Chunk<H> {
     ObjectStatuses(Vec<(ObjectId, ObjectStatus)>),
     LastObjectId(ObjectId),
     Connectors(Vec<(ObjectId, ConnectorState)>),
+    /// From cluster version 3 on.
+    AlarmHistory(Vec<AlarmPeriod>),
 }
 
 /// The parts of the state that are not tables.
@@ -113,52 +112,6 @@ pub(in crate::state) struct Header {
     pub voters: Vec<NodeId>,
     pub voters_changed_at: Revision,
     pub config: ConfigOverrides,
-}
-
-#[derive(Debug, Archive, Serialize, Deserialize)]
-pub(in crate::state) struct HeaderV1 {
-    revision: Revision,
-    chain_hash: Digest,
-    time: Timestamp,
-    cluster: Option<Cluster>,
-    voters: Vec<NodeId>,
-    voters_changed_at: Revision,
-}
-
-impl From<HeaderV1> for Header {
-    fn from(header: HeaderV1) -> Self {
-        Self {
-            revision: header.revision,
-            chain_hash: header.chain_hash,
-            time: header.time,
-            cluster: header.cluster,
-            voters: header.voters,
-            voters_changed_at: header.voters_changed_at,
-            config: ConfigOverrides::default(),
-        }
-    }
-}
-
-impl Header {
-    /// Converts the header to the previous format, unless the cluster has moved on from it.
-    pub(in crate::state) fn into_v1(self) -> Result<HeaderV1, Box<Self>> {
-        let version = self.cluster.as_ref().map(|cluster| cluster.version);
-        if version >= Some(version::V2) || self.config != ConfigOverrides::default() {
-            return Err(Box::new(self));
-        }
-        Ok(HeaderV1 {
-            revision: self.revision,
-            chain_hash: self.chain_hash,
-            time: self.time,
-            cluster: self.cluster,
-            voters: self.voters,
-            voters_changed_at: self.voters_changed_at,
-        })
-    }
-}
-
-pub(in crate::state) fn is_v1(chunk: &[u8]) -> bool {
-    frame::version_of(chunk) == Some(CHUNK_FORMAT_V1.version)
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the
@@ -187,29 +140,19 @@ impl ChunkValidator {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         // Only the header's contents are needed. Later chunks are validated in place, without being
         // deserialised.
-        let kind = match (self.order.chunks_seen, is_v1(bytes)) {
-            (0, true) => frame::decode(CHUNK_FORMAT_V1, bytes)
-                .map(|chunk| self.read_header::<HeaderV1>(chunk)),
-            (0, false) => {
-                frame::decode(CHUNK_FORMAT, bytes).map(|chunk| self.read_header::<Header>(chunk))
-            }
-            (_, true) => frame::with_archived::<Chunk<HeaderV1>, _>(
-                CHUNK_FORMAT_V1,
-                bytes,
-                ArchivedChunk::kind,
-            ),
-            (_, false) => {
-                frame::with_archived::<Chunk<Header>, _>(CHUNK_FORMAT, bytes, ArchivedChunk::kind)
-            }
+        let kind = if self.order.chunks_seen == 0 {
+            frame::decode(CHUNK_FORMAT, bytes).map(|chunk| self.read_header(&chunk))
+        } else {
+            frame::with_archived::<Chunk, _>(CHUNK_FORMAT, bytes, ArchivedChunk::kind)
         };
         self.order
             .push(kind.map_err(|source| self.order.decode_error(source))?)
     }
 
-    fn read_header<H: Into<Header>>(&mut self, chunk: Chunk<H>) -> ChunkKind {
+    fn read_header(&mut self, chunk: &Chunk) -> ChunkKind {
         let kind = chunk.kind();
         if let Chunk::Header(header) = chunk {
-            self.revision = header.into().revision;
+            self.revision = header.revision;
         }
         kind
     }
@@ -253,7 +196,7 @@ impl ChunkOrder {
     }
 }
 
-impl<H: Archive> ArchivedChunk<H> {
+impl ArchivedChunk {
     fn kind(&self) -> ChunkKind {
         match self {
             Self::Header(_) => ChunkKind::Header,
@@ -263,7 +206,7 @@ impl<H: Archive> ArchivedChunk<H> {
     }
 }
 
-impl<H> Chunk<H> {
+impl Chunk {
     pub(in crate::state) fn kind(&self) -> ChunkKind {
         match self {
             Self::Header(_) => ChunkKind::Header,

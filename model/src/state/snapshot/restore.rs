@@ -10,9 +10,7 @@ use crate::state::client_check::check_clients;
 use crate::state::clients::{Clients, StoredClients};
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::snapshot::chunk::{
-    CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkOrder, Header, HeaderV1, is_v1,
-};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder, Header};
 use crate::state::view::{ClusterView, ViewTables};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,14 +100,6 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        if is_v1(bytes) {
-            self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes))
-        } else {
-            self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes))
-        }
-    }
-
     fn set_header(&mut self, header: Header) {
         self.view.cluster = header.cluster;
         self.view.config = header.config;
@@ -122,15 +112,13 @@ impl Restorer {
         };
     }
 
-    fn insert<H: Into<Header>>(
-        &mut self,
-        chunk: Result<Chunk<H>, FrameError>,
-    ) -> Result<(), RestoreError> {
+    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
         let earlier_chunks = self.order.chunks_seen() as u64;
         self.order.push(chunk.kind())?;
         match chunk {
-            Chunk::Header(header) => self.set_header(header.into()),
+            Chunk::Header(header) => self.set_header(header),
             Chunk::Members(rows) => self.view.members.extend(rows),
             Chunk::RouteSlots(slots) => {
                 self.view.routes = RouteTable::with_slots(slots).ok_or_else(malformed_page)?;
@@ -187,6 +175,10 @@ impl Restorer {
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),
+            Chunk::AlarmHistory(periods) => {
+                let rows = periods.into_iter().map(|period| (period.key(), period));
+                self.core.alarm_history.extend(rows);
+            }
             Chunk::End { digest, index } => {
                 if index != earlier_chunks {
                     return Err(RestoreError::ChunkCountMismatch {

@@ -12,7 +12,7 @@ use crate::routing::route_table::Section;
 use crate::state::Progress;
 use crate::state::clients::StoredClients;
 use crate::state::core_tables::CoreRows;
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkKind, Header};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkKind, Header};
 use crate::state::view::ViewTables;
 use crate::table::{Schema, Table};
 
@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 96 * 1024;
 pub struct StateSnapshot {
     revision: Revision,
     digest: Digest,
-    chunks: PendingChunks<(ChunkKind, Vec<u8>)>,
+    chunks: PendingChunks<Chunk>,
     is_finished: bool,
 }
 
@@ -54,20 +54,11 @@ impl StateSnapshot {
             voters_changed_at: core.voters_changed_at,
             config: view.config.clone(),
         };
-        let chunks: Box<dyn Iterator<Item = _> + Send + Sync> = match header.into_v1() {
-            Ok(header) => {
-                let chunks = chunks(header, view, core, clients, digest);
-                Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT_V1, &chunk))))
-            }
-            Err(header) => {
-                let chunks = chunks(*header, view, core, clients, digest);
-                Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT, &chunk))))
-            }
-        };
+        let chunks = chunks(header, view, core, clients, digest);
         Self {
             revision: progress.revision,
             digest,
-            chunks: PendingChunks(chunks),
+            chunks: PendingChunks(Box::new(chunks)),
             is_finished: false,
         }
     }
@@ -88,20 +79,20 @@ impl StateSnapshot {
 
     /// Encodes the next chunk. Returns `None` after the last one.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        let (kind, chunk) = self.chunks.0.next()?;
-        self.is_finished = kind == ChunkKind::End;
-        Some(chunk)
+        let chunk = self.chunks.0.next()?;
+        self.is_finished = chunk.kind() == ChunkKind::End;
+        Some(frame::encode(CHUNK_FORMAT, &chunk))
     }
 }
 
 /// The order of the tables is part of the format. An empty table yields no chunk.
-fn chunks<H>(
-    header: H,
+fn chunks(
+    header: Header,
     view: &ViewTables,
     core: &CoreRows,
     clients: &StoredClients,
     digest: Digest,
-) -> impl Iterator<Item = Chunk<H>> + use<H> {
+) -> impl Iterator<Item = Chunk> + use<> {
     let slots = Some(view.routes.slots()).filter(|slots| !slots.is_empty());
     let routes = Section::ALL.map(|section| {
         page_batches(view.routes.pages(section)).map(move |pages| Chunk::Routes(section, pages))
@@ -112,6 +103,8 @@ fn chunks<H>(
         .map(|(name, map)| page_batches(map.pages()).map(move |pages| Chunk::Clients(name, pages)));
     let clients: Vec<_> = clients.collect();
     let draft = view.access.draft.as_ref();
+    let alarm_history = row_batches(&core.alarm_history)
+        .map(|rows| Chunk::AlarmHistory(rows.into_iter().map(|(_, period)| period).collect()));
     let contents = iter::once(Chunk::Header(header))
         .chain(row_batches(&view.members).map(Chunk::Members))
         .chain(slots.map(Chunk::RouteSlots))
@@ -152,20 +145,21 @@ fn chunks<H>(
         .chain(row_batches(&core.operators).map(Chunk::Operators))
         .chain(row_batches(&core.audit_log).map(Chunk::AuditLog))
         .chain(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog))
-        .chain(row_batches(&core.connectors).map(Chunk::Connectors));
+        .chain(row_batches(&core.connectors).map(Chunk::Connectors))
+        .chain(alarm_history);
     append_end(contents, digest)
 }
 
-fn append_end<H>(
-    contents: impl Iterator<Item = Chunk<H>>,
+fn append_end(
+    contents: impl Iterator<Item = Chunk>,
     digest: Digest,
-) -> impl Iterator<Item = Chunk<H>> {
+) -> impl Iterator<Item = Chunk> {
     let with_place_for_end = contents.map(Some).chain([None]);
     let numbered = (0..).zip(with_place_for_end);
     numbered.map(move |(index, chunk)| chunk.unwrap_or(Chunk::End { digest, index }))
 }
 
-fn policy_chunks<H>(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk<H>> + use<H> {
+fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk> + use<> {
     let users = row_batches(&policy.users).map(move |rows| Chunk::Users { is_draft, rows });
     let rules = row_batches(&policy.rules).map(move |rows| {
         let rows = rows.into_iter().map(|(_, rule)| Arc::unwrap_or_clone(rule));

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::alarm::LogAlarm;
+use crate::cluster::alarm_history::{AlarmId, AlarmPeriod, MAX_ALARM_PERIODS};
 
 fn create_log(shards: u8) -> Command {
     Command::CreateLog {
@@ -73,4 +74,26 @@ fn refusal_concerns_one_filter_and_ends_with_its_route() {
 
     cluster.run(unsubscribe("a", epoch, "refused"));
     assert_eq!(cluster.state.view().alarms().count(), 0);
+}
+
+#[test]
+fn full_history_drops_its_oldest_cleared_alarm() {
+    let period = |raised: u64| AlarmPeriod {
+        id: AlarmId {
+            name: String::from("disk_slow"),
+            is_critical: false,
+            node: None,
+            subject: None,
+        },
+        summary: String::new(),
+        raised: Timestamp::new(raised),
+        cleared: (raised > 0).then_some(Timestamp::new(raised)),
+    };
+    let periods = (0..=MAX_ALARM_PERIODS as u64).map(period).collect();
+    let mut cluster = TestCluster::formed();
+    cluster.execute(1, 1, Command::RecordAlarms { periods });
+    let restored = cluster.snapshot_round_trip();
+    let kept: Vec<_> = restored.alarm_history().cloned().collect();
+    assert_eq!(kept.len(), MAX_ALARM_PERIODS);
+    assert_eq!(kept[..2], [period(0), period(2)]);
 }

@@ -30,6 +30,10 @@ fn failed_cluster() -> TestCluster {
 }
 
 fn rebuild(kind: RebuildKind, time: u64) -> ClusterState {
+    rebuild_from(failed_cluster().state, kind, time)
+}
+
+fn rebuild_from(source: ClusterState, kind: RebuildKind, time: u64) -> ClusterState {
     let plan = Rebuild {
         node: NodeId::new(1),
         kind,
@@ -43,7 +47,7 @@ fn rebuild(kind: RebuildKind, time: u64) -> ClusterState {
             target: String::new(),
         },
     };
-    let mut snapshot = failed_cluster().state.rebuild(&plan).unwrap();
+    let mut snapshot = source.rebuild(&plan).unwrap();
     let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
     let state = ClusterState::restore(3, &chunks).unwrap();
     state.validate();
@@ -91,4 +95,22 @@ fn later_recovery_from_the_same_copy_reuses_no_revision() {
     let second = recover(NOW_MS + 60_000);
     assert!(first.revision().get() > failed_cluster().state.revision().get() + 1_000_000);
     assert!(second.revision().get() > first.revision().get() + 1_000_000);
+}
+
+#[test]
+fn restore_skips_only_the_revisions_that_there_was_time_for() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let restore_after = |age_ms| {
+        let mut source = failed_cluster().state;
+        source.progress.time = Timestamp::new(NOW_MS);
+        let last_known = source.revision().get();
+        let restored = rebuild_from(source, RebuildKind::Restore, NOW_MS + age_ms);
+        restored.revision().get() - last_known
+    };
+    assert_eq!(restore_after(1_000), 60_000);
+    assert_eq!(restore_after(61_000), 660_000);
+    assert!(
+        restore_after(0) > 1_000_000_000,
+        "a wrong clock proves nothing"
+    );
 }

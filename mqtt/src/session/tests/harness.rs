@@ -168,10 +168,10 @@ impl TestMessage {
     /// Marks the message as matched by the shared subscription `group`, unless that is 0.
     pub(super) fn shared(mut self, group: u64) -> Self {
         self.group = NonZeroU64::new(group).map(|number| {
-            Arc::new(GroupIdentity {
-                number: GroupNumber(number),
-                filter: TopicFilter::new(format!("$share/{number}/#").as_str()).unwrap(),
-            })
+            Arc::new(GroupIdentity::new(
+                GroupNumber(number),
+                TopicFilter::new(format!("$share/{number}/#").as_str()).unwrap(),
+            ))
         });
         self
     }

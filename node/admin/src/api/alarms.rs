@@ -1,4 +1,6 @@
-//! Active alarms: `/api/v1/cluster/alarms`.
+//! Active alarms and their history: `/api/v1/cluster/alarms`.
+
+use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,10 +14,24 @@ pub struct Alarm {
     pub severity: Severity,
     /// Name of the node that it concerns; null if it concerns the whole cluster.
     pub node: Option<String>,
+    /// What else it concerns, such as a queue, if a node can have several alarms of this name.
+    #[serde(default)]
+    pub subject: Option<String>,
     /// What is wrong.
     pub summary: String,
     /// What to do about it. Commands and configuration keys are in backquotes.
     pub action: String,
+}
+
+impl Alarm {
+    /// Sets the subject.
+    #[must_use]
+    pub fn about(self, subject: impl Display) -> Self {
+        Self {
+            subject: Some(subject.to_string()),
+            ..self
+        }
+    }
 }
 
 /// Whether clients are affected now (`critical`), or may be if nothing is done (`warning`).
@@ -24,4 +40,29 @@ pub struct Alarm {
 pub enum Severity {
     Critical,
     Warning,
+}
+
+/// The latest 1,000 alarms that lasted for a few seconds or more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AlarmHistory {
+    /// Newest first.
+    pub alarms: Vec<RecordedAlarm>,
+}
+
+/// One period during which an alarm was active.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecordedAlarm {
+    /// The kind of condition, such as `no_quorum` or `node_down`.
+    pub name: String,
+    /// How urgent it was.
+    pub severity: Severity,
+    /// Name of the node that it concerned; null if it concerned the whole cluster. For `no_quorum`,
+    /// the core that could not reach a majority.
+    pub node: Option<String>,
+    /// What was wrong when it was raised.
+    pub summary: String,
+    /// When it was raised, in RFC 3339 format.
+    pub raised: String,
+    /// When it was cleared, in RFC 3339 format; null while it is active.
+    pub cleared: Option<String>,
 }

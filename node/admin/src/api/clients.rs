@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::SubscriptionInfo;
+use super::{Rate, SubscriptionInfo};
 
 /// One page of the cluster's MQTT clients, sorted by client ID.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClientPage {
     /// The clients on this page.
     pub clients: Vec<ClientInfo>,
@@ -17,7 +17,7 @@ pub struct ClientPage {
 }
 
 /// An MQTT client and the node that serves it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClientInfo {
     /// MQTT client ID.
     pub id: String,
@@ -28,7 +28,7 @@ pub struct ClientInfo {
 }
 
 /// A client's session, as reported by the node that owns it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SessionInfo {
     /// Whether the client is currently connected.
     pub connected: bool,
@@ -48,6 +48,12 @@ pub struct SessionInfo {
     pub queued: u64,
     /// Number of messages sent to the client but not yet acknowledged.
     pub inflight: u64,
+    /// What the client publishes, including messages that are refused.
+    #[serde(default)]
+    pub published: Rate,
+    /// What is sent to the client.
+    #[serde(default)]
+    pub delivered: Rate,
     /// Subscribed topic filters, possibly truncated. Only populated for a single client.
     pub filters: Vec<String>,
     /// The subscriptions of `filters`, with their options.

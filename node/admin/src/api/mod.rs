@@ -30,6 +30,7 @@ mod subscriptions;
 mod tokens;
 mod topology;
 mod trace;
+mod traffic;
 mod upgrade;
 mod users;
 
@@ -61,6 +62,7 @@ pub use subscriptions::*;
 pub use tokens::*;
 pub use topology::*;
 pub use trace::*;
+pub use traffic::*;
 pub use upgrade::*;
 pub use users::*;
 

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::BacklogInfo;
+
 /// One page of the cluster's routes, sorted by topic filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RoutePage {
@@ -45,4 +47,14 @@ pub struct GroupInfo {
     pub members: u64,
     /// Whether the group's messages are stored in the message log until they are acknowledged.
     pub stored: bool,
+    /// The stored messages that no member has acknowledged; null unless they could be counted.
+    #[serde(default)]
+    pub backlog: Option<BacklogInfo>,
+    /// Number of messages in the members' queues, for any of their subscriptions.
+    #[serde(default)]
+    pub queued: u64,
+    /// Number of messages delivered to members. A node counts from 0 again when its last member
+    /// has left.
+    #[serde(default)]
+    pub delivered: u64,
 }

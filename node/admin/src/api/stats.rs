@@ -27,10 +27,14 @@ pub struct Sample {
     pub persistent_sessions: u64,
     /// Number of retained messages.
     pub retained: u64,
-    /// Number of messages that the message log holds for persistent sessions and shared groups.
+    /// Number of messages that have waited 2 s or more for a persistent session or a shared group.
+    /// Each counts once, however many of them it waits for.
     pub backlog: u64,
     /// Size of those messages, in bytes.
     pub backlog_bytes: u64,
+    /// Size of the sessions' message log, in bytes. Includes consumed messages until they are freed.
+    #[serde(default)]
+    pub log_bytes: u64,
     /// Connections accepted per second.
     pub connect_rate: f64,
     /// Connections ended per second.

@@ -112,6 +112,22 @@ pub struct BrokerDetails {
     pub dropped: BTreeMap<String, u64>,
     /// Connections ended, by reason.
     pub disconnects: BTreeMap<String, u64>,
+    /// The outcomes of authentication.
+    #[serde(default)]
+    pub logins: LoginCounts,
+}
+
+/// The logins of MQTT clients on one node, since the process started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoginCounts {
+    /// Logins that are being checked now.
+    pub pending: u64,
+    /// Clients that failed authentication.
+    pub failed: u64,
+    /// Failed requests to the HTTP backend.
+    pub http_errors: u64,
+    /// Failed fetches of the JWT key set.
+    pub jwks_errors: u64,
 }
 
 /// An MQTT listener.
@@ -121,6 +137,9 @@ pub struct ListenerInfo {
     pub name: String,
     /// The address that it is bound to.
     pub address: String,
+    /// Number of open connections.
+    #[serde(default)]
+    pub connections: u64,
 }
 
 /// A link to another node that does not work as it should.

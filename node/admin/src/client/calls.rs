@@ -52,10 +52,6 @@ fn dead_letters_path(kind: ObjectType, name: &str, id: Option<u64>) -> String {
 }
 
 impl AdminClient {
-    pub async fn list_rules(&self, page: &PageRequest) -> Result<RulePage, ClientError> {
-        self.find_rules(&RuleFilter::default(), page).await
-    }
-
     pub async fn find_rules(
         &self,
         filter: &RuleFilter,
@@ -405,10 +401,6 @@ impl AdminClient {
         self.delete(&format!("/api/v1/tokens/{id}")).await
     }
 
-    pub async fn list_users(&self, page: &PageRequest) -> Result<UserPage, ClientError> {
-        self.get(&paged("/api/v1/users", page)).await
-    }
-
     pub async fn add_user(&self, user: &NewUser) -> Result<UserCreated, ClientError> {
         self.post("/api/v1/users", user).await
     }
@@ -703,6 +695,38 @@ impl AdminClient {
 
     pub async fn alarms(&self) -> Result<Vec<Alarm>, ClientError> {
         self.get("/api/v1/cluster/alarms").await
+    }
+
+    pub async fn alarm_history(&self) -> Result<AlarmHistory, ClientError> {
+        self.get("/api/v1/cluster/alarms/history").await
+    }
+
+    pub async fn rank_clients(
+        &self,
+        by: ClientMeasure,
+        limit: u32,
+    ) -> Result<ClientRanking, ClientError> {
+        let by = match by {
+            ClientMeasure::PublishedMessages => "published_messages",
+            ClientMeasure::PublishedBytes => "published_bytes",
+            ClientMeasure::DeliveredMessages => "delivered_messages",
+            ClientMeasure::DeliveredBytes => "delivered_bytes",
+            ClientMeasure::Queued => "queued",
+        };
+        let path = format!("/api/v1/traffic/clients?by={by}&limit={limit}");
+        self.get(&path).await
+    }
+
+    pub async fn rank_topics(&self, limit: u32) -> Result<TopicRanking, ClientError> {
+        let path = format!("/api/v1/traffic/topics?limit={limit}");
+        self.get(&path).await
+    }
+
+    pub async fn poll_topic_tree(
+        &self,
+        request: &TopicTreeRequest,
+    ) -> Result<TopicTree, ClientError> {
+        self.post(TOPIC_TREE_PATH, request).await
     }
 
     /// Returns the samples that were taken after the Unix time `after_ms`.

@@ -27,7 +27,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::body::{discard_body, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
 use super::router::{LOGIN_PATH, PROBE_PATHS, router};
-use crate::api::{AdminRole, Code, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret};
+use crate::api::{
+    AdminRole, Code, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret, TOPIC_TREE_PATH,
+};
 
 /// Each import is held in memory while its handler runs.
 const MAX_CONCURRENT_IMPORTS: usize = 2;
@@ -184,7 +186,8 @@ impl AdminService {
             self.admit(&peer, &mut head).await?;
         }
         let is_known = peer == Peer::Socket || head.extensions.get::<Identity>().is_some();
-        let must_finish = is_known && needs_admin(&head) && !is_import(&head);
+        let is_audited = needs_admin(&head) || head.uri.path() == TOPIC_TREE_PATH;
+        let must_finish = is_known && is_audited && !is_import(&head);
         let limit = DefaultBodyLimit::max(body_limit(&head));
         head.extensions.insert(peer);
         let mut request = Request::from_parts(head, body);
@@ -255,11 +258,16 @@ fn is_read(head: &Parts) -> bool {
 /// Whether a core serves this request to any member without a key. The responses contain neither
 /// secrets nor anything about operators.
 pub fn is_open_to_members(head: &Parts) -> bool {
-    is_read(head) && ["/api/v1/cluster/history", "/api/v1/tokens"].contains(&head.uri.path())
+    let open_paths = [
+        "/api/v1/cluster/alarms/history",
+        "/api/v1/cluster/history",
+        "/api/v1/tokens",
+    ];
+    is_read(head) && open_paths.contains(&head.uri.path())
 }
 
 fn needs_admin(head: &Parts) -> bool {
-    !is_read(head) && head.uri.path() != "/api/v1/logout"
+    !is_read(head) && !["/api/v1/logout", TOPIC_TREE_PATH].contains(&head.uri.path())
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<Secret> {

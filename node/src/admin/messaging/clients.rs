@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     ClientFilter, ClientInfo, ClientPage, Code, DisconnectInfo, DisconnectList, PendingMessage,
-    Problem, SessionInfo,
+    Problem, Rate, SessionInfo,
 };
 use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_broker::{ClientReport, Disconnect};
@@ -312,7 +312,14 @@ pub(in crate::admin) fn local_disconnects(
     Ok(entries)
 }
 
-fn session_info(report: &ClientReport) -> SessionInfo {
+pub(super) const fn rate_info(rate: quorate_broker::Rate) -> Rate {
+    Rate {
+        messages: rate.messages,
+        bytes: rate.bytes,
+    }
+}
+
+pub(super) fn session_info(report: &ClientReport) -> SessionInfo {
     let subscriptions = report.subscriptions.iter();
     SessionInfo {
         // Only a connected client has a remote address.
@@ -323,7 +330,9 @@ fn session_info(report: &ClientReport) -> SessionInfo {
         keepalive_timeout_s: report.negotiated.keep_alive_timeout_ms / 1_000,
         expiry_s: report.expiry_s,
         subscriptions: report.subscription_count as u64,
-        queued: report.queued as u64,
+        queued: report.load.queued as u64,
+        published: rate_info(report.load.published),
+        delivered: rate_info(report.load.delivered),
         inflight: report.inflight as u64,
         filters: subscriptions
             .clone()

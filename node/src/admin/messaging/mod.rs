@@ -8,6 +8,7 @@ pub(super) mod routes;
 mod sessions;
 pub(super) mod subscribers;
 pub(super) mod trace;
+pub(super) mod traffic;
 
 use super::local_node::Router;
 
@@ -21,4 +22,5 @@ pub(super) fn router() -> Router {
         .merge(sessions::router())
         .merge(subscribers::router())
         .merge(trace::router())
+        .merge(traffic::router())
 }

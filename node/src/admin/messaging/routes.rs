@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{GroupInfo, GroupPage, Problem, RouteInfo, RoutePage};
+use quorate_admin::api::{BacklogInfo, GroupInfo, GroupPage, Problem, RouteInfo, RoutePage};
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_model::RouteList;
 use quorate_model::ids::NodeId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
+use super::sessions::backlog_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
@@ -66,30 +68,88 @@ async fn list_groups(
         total,
         next,
     } = found.await?;
-    let query = Query::GroupMembers(routes.iter().map(|route| route.filter.clone()).collect());
-    let counts = node
-        .members
-        .ask_all::<Vec<u64>>(node.members.serving(), |_| query.clone())
-        .await;
-    let groups = node.view(|view| {
-        let to_info = |(index, RouteInfo { filter, nodes })| GroupInfo {
-            members: counts
-                .received
-                .iter()
-                .filter_map(|(_, counts)| counts.get::<usize>(index))
-                .sum(),
+    let mut groups: Vec<_> = node.view(|view| {
+        let to_info = |RouteInfo { filter, nodes }| GroupInfo {
             stored: TopicFilter::new(filter.as_str())
                 .is_ok_and(|filter| view.has_route(NodeId::LOG, &filter)),
             filter,
             nodes,
+            members: 0,
+            backlog: None,
+            queued: 0,
+            delivered: 0,
         };
-        routes.into_iter().enumerate().map(to_info).collect()
+        routes.into_iter().map(to_info).collect()
     })?;
+    add_group_counts(&node, &mut groups).await;
     Ok(Json(GroupPage {
         groups,
         total,
         next,
     }))
+}
+
+/// Adds what the nodes that respond know about each group.
+async fn add_group_counts(node: &LocalNode, groups: &mut [GroupInfo]) {
+    let filters: Vec<_> = groups.iter().map(|group| group.filter.clone()).collect();
+    let members = &node.members;
+    let backlog_query = Query::GroupBacklogs(filters.clone());
+    let (counts, loads, backlogs) = tokio::join!(
+        members.ask_all::<Vec<u64>>(members.serving(), |_| Query::GroupMembers(filters.clone())),
+        members.ask_all::<Vec<NodeGroupLoad>>(members.serving(), |_| Query::GroupLoads(
+            filters.clone()
+        )),
+        members.ask_any_core::<Vec<BacklogInfo>>(&backlog_query),
+    );
+    for (_, counts) in counts.received {
+        for (group, count) in groups.iter_mut().zip(counts) {
+            group.members = group.members.saturating_add(count);
+        }
+    }
+    for (_, loads) in loads.received {
+        for (group, load) in groups.iter_mut().zip(loads) {
+            group.queued = group.queued.saturating_add(load.queued);
+            group.delivered = group.delivered.saturating_add(load.delivered);
+        }
+    }
+    for (group, backlog) in groups.iter_mut().zip(backlogs.unwrap_or_default()) {
+        group.backlog = group.stored.then_some(backlog);
+    }
+}
+
+/// One node's part of the counts in `GroupInfo`.
+#[derive(Serialize, Deserialize)]
+pub(in crate::admin) struct NodeGroupLoad {
+    queued: u64,
+    delivered: u64,
+}
+
+fn parse_groups(groups: Vec<String>) -> Result<Vec<TopicFilter>, Problem> {
+    let groups = groups.into_iter().take(PageRequest::MAX_LIMIT as usize);
+    let parsed: Result<_, _> = groups.map(TopicFilter::new).collect();
+    parsed.map_err(Problem::usage)
+}
+
+pub(in crate::admin) async fn local_group_loads(
+    node: &LocalNode,
+    groups: Vec<String>,
+) -> Result<Vec<NodeGroupLoad>, Problem> {
+    let loads = node.broker()?.group_loads(parse_groups(groups)?).await;
+    let loads = loads.into_iter().map(|load| NodeGroupLoad {
+        queued: load.queued,
+        delivered: load.delivered,
+    });
+    Ok(loads.collect())
+}
+
+pub(in crate::admin) async fn group_backlogs(
+    node: &LocalNode,
+    groups: Vec<String>,
+) -> Result<Vec<BacklogInfo>, Problem> {
+    let groups = parse_groups(groups)?;
+    let readers: Vec<_> = groups.into_iter().map(ReaderId::Group).collect();
+    let backlogs = node.core()?.backlogs_of(&readers).await;
+    Ok(backlogs.iter().map(backlog_info).collect())
 }
 
 pub(in crate::admin) fn local_member_counts(

@@ -13,7 +13,9 @@ use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_model::access::UserName;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse, SessionReport};
+use quorate_model::protocol::control::{
+    ControlRequest, ControlResponse, SessionBacklog, SessionReport,
+};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use serde::Deserialize;
@@ -221,6 +223,14 @@ async fn fetch(
     })
 }
 
+pub(super) const fn backlog_info(backlog: &SessionBacklog) -> BacklogInfo {
+    BacklogInfo {
+        messages: backlog.messages,
+        bytes: backlog.bytes,
+        complete: backlog.complete,
+    }
+}
+
 fn session_info(
     report: SessionReport,
     offset: ClockOffset,
@@ -233,11 +243,7 @@ fn session_info(
         node: report.node.map(node_name),
         expires: expires.map(|time| offset.format(time)),
         lag: report.lag,
-        backlog: report.backlog.map(|backlog| BacklogInfo {
-            messages: backlog.messages,
-            bytes: backlog.bytes,
-            complete: backlog.complete,
-        }),
+        backlog: report.backlog.as_ref().map(backlog_info),
         subscriptions: report.subscriptions,
         filters: report
             .filters

@@ -14,6 +14,7 @@ pub(super) fn alarm(
         name: name.to_owned(),
         severity,
         node: None,
+        subject: None,
         summary: summary.into(),
         action: action.into(),
     }
@@ -36,20 +37,26 @@ pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
     let remedy = "Bring it online or speed it up, remove it with `quorate session drop`, or raise \
                   `sessions.max_log_bytes`. `quorate session list --by-backlog` shows all backlogs.";
     if backlog.is_refusing {
-        return Some(alarm(
-            "large_backlog",
-            Severity::Critical,
-            format!("The message log is nearly full; publishes for {holder} are refused"),
-            remedy,
-        ));
+        return Some(
+            alarm(
+                "large_backlog",
+                Severity::Critical,
+                format!("The message log is nearly full; publishes for {holder} are refused"),
+                remedy,
+            )
+            .about(name),
+        );
     }
-    Some(alarm(
-        "large_backlog",
-        Severity::Warning,
-        format!("The message log is filling up; {holder} has one of the largest backlogs"),
-        format!(
-            "When space runs short, it loses its oldest messages, unless \
+    Some(
+        alarm(
+            "large_backlog",
+            Severity::Warning,
+            format!("The message log is filling up; {holder} has one of the largest backlogs"),
+            format!(
+                "When space runs short, it loses its oldest messages, unless \
              `sessions.refuse_when_full` names it. {remedy}"
-        ),
-    ))
+            ),
+        )
+        .about(name),
+    )
 }

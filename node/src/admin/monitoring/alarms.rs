@@ -9,6 +9,8 @@ use quorate_admin::api::{Alarm, DiskAlarm, LinkState, NodeState, Quorum, Topolog
 use super::alarm::alarm;
 use super::report::Report;
 
+pub(super) const NO_QUORUM: &str = "no_quorum";
+
 /// In revisions. Reports are not taken at the same instant, so some lag is normal under load.
 const MAX_LAG: u64 = 2_000;
 const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -19,8 +21,11 @@ const MEMORY_WARNING_PERCENT: u64 = 60;
 pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
     let mut alarms = cluster_alarms(topology, reports);
     let cores = reports.values().filter_map(|report| report.core.as_ref());
-    let overflowing: BTreeSet<&String> =
-        cores.flat_map(|core| &core.findings.overflowing).collect();
+    let overflowing: BTreeSet<&String> = cores
+        .clone()
+        .flat_map(|core| &core.findings.overflowing)
+        .collect();
+    let slow: BTreeSet<&String> = cores.flat_map(|core| &core.findings.slow).collect();
     for node in &topology.nodes {
         let mut found = node_alarms(node, topology.stale);
         let memory = reports
@@ -47,6 +52,15 @@ pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>)
                  shared subscription, or raise the limits on queues and backlogs.",
             ));
         }
+        if slow.contains(&node.name) {
+            found.push(alarm(
+                "slow_responses",
+                Warning,
+                "Over 1% of PUBACKs or CONNACKs take more than a second",
+                "This is normal during a failover or a mass reconnect. If it lasts, check the \
+                 node's CPU, and the commit time in `quorate cluster stats` for slow disks.",
+            ));
+        }
         let name = || Some(node.name.clone());
         alarms.extend(found.into_iter().map(|alarm| Alarm {
             node: name(),
@@ -65,7 +79,7 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     } = topology.quorum;
     if alive < needed {
         alarms.push(alarm(
-            "no_quorum",
+            NO_QUORUM,
             Critical,
             format!("No quorum: {alive} of {voters} cores respond, and {needed} are needed"),
             "Restart the cores that are down, or restore the network between them. Until then, \
@@ -91,16 +105,19 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
             } else {
                 "persistent sessions"
             };
-            alarms.push(alarm(
-                "shard_without_leader",
-                Critical,
-                format!("Shard {} of the message log has no leader", shard.shard),
-                format!(
-                    "Messages for {users} wait until one is elected. If this lasts, check the \
+            alarms.push(
+                alarm(
+                    "shard_without_leader",
+                    Critical,
+                    format!("Shard {} of the message log has no leader", shard.shard),
+                    format!(
+                        "Messages for {users} wait until one is elected. If this lasts, check the \
                      disks and logs of the cores. If most of its replicas are lost for good, run \
                      `quorate cluster recover`."
-                ),
-            ));
+                    ),
+                )
+                .about(format!("shard {}", shard.shard)),
+            );
         }
     }
     let cores = reports.values().filter_map(|report| report.core.as_ref());
@@ -121,16 +138,19 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     let quotas: BTreeMap<_, _> = cores.flat_map(|core| &core.quotas).collect();
     for (quota, percent) in quotas {
         if *percent >= QUOTA_WARNING_PERCENT {
-            alarms.push(alarm(
-                "quota_nearly_full",
-                Warning,
-                format!("{percent}% of the quota {quota} is in use"),
-                format!(
-                    "Requests beyond it are refused. Delete what is no longer needed, or \
+            alarms.push(
+                alarm(
+                    "quota_nearly_full",
+                    Warning,
+                    format!("{percent}% of the quota {quota} is in use"),
+                    format!(
+                        "Requests beyond it are refused. Delete what is no longer needed, or \
                      raise `quotas.max_{quota}` on the cores. By default, it follows the memory of \
                      the smallest node that holds the data."
-                ),
-            ));
+                    ),
+                )
+                .about(quota),
+            );
         }
     }
     let versions: BTreeSet<&str> = topology
@@ -164,12 +184,12 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
         let (severity, summary) = if node.roles.iter().any(|role| role == "core") {
             (
                 Critical,
-                "A core is down, so the cluster tolerates fewer failures",
+                format!("Core {name} is down, so the cluster tolerates fewer failures"),
             )
         } else {
             (
                 Warning,
-                "A replicant is down, and its clients must use other nodes",
+                format!("Replicant {name} is down, and its clients must use other nodes"),
             )
         };
         let action = if is_stale {
@@ -257,12 +277,15 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
                 format!("Nothing gets through to {}", link.to),
             ),
         };
-        alarms.push(alarm(
-            kind,
-            Warning,
-            summary,
-            "Allow UDP between the transport addresses of the two nodes, and check their load.",
-        ));
+        alarms.push(
+            alarm(
+                kind,
+                Warning,
+                summary,
+                "Allow UDP between the transport addresses of the two nodes, and check their load.",
+            )
+            .about(&link.to),
+        );
     }
     alarms
 }

@@ -51,12 +51,15 @@ pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
             matches!(status.state, State::Failing(since) if since.elapsed() >= ALARM_DELAY);
         if is_failing && alarms.len() < MAX_ALARMS {
             let kind = spec.kind();
-            alarms.push(alarm(
-                "connector_failing",
-                Severity::Warning,
-                format!("The {kind} \"{name}\" keeps failing, so its messages wait"),
-                format!("`quorate {kind} show {name}` shows the last error."),
-            ));
+            alarms.push(
+                alarm(
+                    "connector_failing",
+                    Severity::Warning,
+                    format!("The {kind} \"{name}\" keeps failing, so its messages wait"),
+                    format!("`quorate {kind} show {name}` shows the last error."),
+                )
+                .about(format!("{kind} {name}")),
+            );
         }
     }
     alarms

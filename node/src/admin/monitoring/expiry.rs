@@ -57,6 +57,7 @@ fn reload_alarm(error: String) -> Alarm {
         name: "certificate_reload_failed".to_owned(),
         severity: Severity::Warning,
         node: None,
+        subject: None,
         summary: format!("Certificates could not be reloaded: {error}"),
         action: "Correct the file. Until then, the listener keeps its previous certificates and \
                  revocation lists."
@@ -98,6 +99,7 @@ fn alarm(key: &str, expiry: &Expiry, now: Timestamp) -> Option<Alarm> {
         name: name.to_owned(),
         severity,
         node: None,
+        subject: Some(key.to_owned()),
         summary: format!("The {noun} of {owner} in {key} {verb} at {time}"),
         action: action.to_owned(),
     })

@@ -566,8 +566,7 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
     );
     scrape.counter(
         "quorate_visibility_timeouts_total",
-        "Total SUBSCRIBE packets answered before every node had applied their subscriptions. \
-         Those at QoS 0 were granted, and the others refused.",
+        "Total SUBSCRIBE packets refused because a node had not applied them in time.",
         broker.visibility_timeouts.load(Relaxed),
     );
     scrape.counter(

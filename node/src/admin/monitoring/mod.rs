@@ -4,8 +4,10 @@
 //! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
 //! every node's `report`. `expiry` adds the metrics and alarms for certificates, `objects` those
 //! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
+//! `alarm_history` records when each alarm was active.
 
 mod alarm;
+mod alarm_history;
 mod alarms;
 mod connectors;
 mod expiry;
@@ -25,6 +27,7 @@ use super::local_node::{LocalNode, Router};
 pub(super) fn router(node: &Arc<LocalNode>) -> Router {
     Router::new()
         .merge(metrics::router(Arc::clone(node)))
+        .merge(alarm_history::router())
         .merge(probes::router())
         .merge(stats::router())
         .merge(topology::router(Arc::clone(node)))

@@ -116,12 +116,10 @@ impl Condition {
         for object in objects.by_ref().take(MAX_NAMED_OBJECTS) {
             let kind = object.spec.kind();
             let summary = format!("The {kind} \"{}\" {}", object.name, self.summary);
-            alarms.push(alarm(
-                self.alarm,
-                self.severity,
-                summary,
-                (self.action)(object),
-            ));
+            alarms.push(
+                alarm(self.alarm, self.severity, summary, (self.action)(object))
+                    .about(format!("{kind} {}", object.name)),
+            );
         }
         let others = objects.count();
         if others > 0 {

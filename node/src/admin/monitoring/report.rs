@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_admin::api::{
-    Alarm, BrokerDetails, DegradedLink, LinkState, ListenerInfo, NodeDetails, NodeState, Problem,
-    ShardReplica,
+    Alarm, BrokerDetails, DegradedLink, LinkState, ListenerInfo, LoginCounts, NodeDetails,
+    NodeState, Problem, ShardReplica,
 };
 use quorate_broker::{BrokerAdmin, LinkFault};
 use quorate_core::{CoreMetrics, CoreNode, DropCause, Role};
 use quorate_model::histogram::Distribution;
 use quorate_model::ids::ObjectId;
 use quorate_model::limits::Resource;
-use quorate_model::message_log::LogLayout;
 use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::message_log::{BacklogSize, LogLayout};
 use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
@@ -82,6 +82,15 @@ pub(super) struct CoreReport {
     /// The alarms that name the largest backlogs.
     pub(super) backlog_alarms: Vec<Alarm>,
     pub(super) findings: Findings,
+    /// By the number of each shard that this core leads.
+    #[serde(default)]
+    pub(super) backlogs: BTreeMap<u8, Backlog>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Backlog {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
 }
 
 impl CoreReport {
@@ -166,9 +175,11 @@ fn broker_details(node: &LocalNode, broker: &BrokerAdmin) -> BrokerDetails {
         .listeners
         .enabled
         .iter()
-        .map(|listener| ListenerInfo {
+        .zip(broker.connection_counts())
+        .map(|(listener, connections)| ListenerInfo {
             name: listener.id.to_string(),
             address: listener.common.bind.to_string(),
+            connections: connections as u64,
         });
     BrokerDetails {
         listeners: listeners.collect(),
@@ -180,6 +191,12 @@ fn broker_details(node: &LocalNode, broker: &BrokerAdmin) -> BrokerDetails {
         delivered: metrics.delivered.load(Relaxed),
         dropped: metrics.dropped().map(named).into(),
         disconnects: metrics.disconnects_by_reason().map(named).into(),
+        logins: LoginCounts {
+            pending: metrics.logins.pending.load(Relaxed) as u64,
+            failed: metrics.unauthenticated.load(Relaxed),
+            http_errors: metrics.logins.http_errors.load(Relaxed),
+            jwks_errors: metrics.logins.jwks_errors.load(Relaxed),
+        },
     }
 }
 
@@ -217,6 +234,13 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
     let shards = shards.collect();
     let awaited_cores = node.cluster.awaited_cores();
     let findings = node.stats.findings.lock().clone();
+    let mut backlogs = BTreeMap::new();
+    for measured in node.stats.backlogs.lock().iter() {
+        let BacklogSize {
+            messages, bytes, ..
+        } = measured.size;
+        backlogs.insert(measured.shard, Backlog { messages, bytes });
+    }
     let objects = core.object_tables();
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
@@ -238,6 +262,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
                 .collect(),
             backlog_alarms: state.view().alarms().filter_map(backlog_alarm).collect(),
             findings,
+            backlogs,
         }
     });
     Some(report.value)

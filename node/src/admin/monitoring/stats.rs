@@ -9,20 +9,29 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::QueryParams;
 use quorate_admin::api::{Latency, Problem, Sample, Stats};
-use quorate_core::{SystemClock, TimeSource};
-use quorate_model::cluster::member::Member;
+use quorate_core::{CoreNode, SystemClock, TimeSource};
 use quorate_model::histogram::Distribution;
 use serde::Deserialize;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use utoipa_axum::routes;
 
-use super::report::{Activity, CoreReport, Report};
+use super::alarm_history::{self, Observation};
+use super::report::{Activity, Backlog, CoreReport, Report};
+use super::topology::Survey;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
 use crate::admin::stats_history::{Findings, SAMPLE_INTERVAL};
 
 /// For how long after its last drop a node counts as overflowing.
 const OVERFLOW_MEMORY: Duration = Duration::from_secs(60);
+/// A node counts as slow if the 99th percentile of its PUBACK or CONNACK times exceeds this.
+const SLOW_RESPONSE: Duration = Duration::from_secs(1);
+/// The pause after measuring the backlogs is this many times as long as the measurement.
+const BACKLOG_PAUSE_FACTOR: u32 = 100;
+const MAX_BACKLOG_PAUSE: Duration = Duration::from_secs(60);
+/// Outlasts a commit that times out. Further observations are dropped.
+const MAX_QUEUED_OBSERVATIONS: usize = 16;
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(stats))
@@ -54,27 +63,56 @@ async fn stats(
 
 /// Samples the cluster until the task is aborted. Returns at once on a replicant.
 pub(crate) async fn collect(node: Arc<LocalNode>) {
-    if node.core().is_err() {
+    let Ok(core) = node.core() else {
         return;
+    };
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_OBSERVATIONS);
+    tokio::join!(
+        take_samples(&node, sender),
+        track_shard_backlogs(&node, core),
+        alarm_history::record(&node, receiver),
+    );
+}
+
+async fn track_shard_backlogs(node: &LocalNode, core: &CoreNode) {
+    let mut backlogs = Vec::new();
+    loop {
+        let started = Instant::now();
+        backlogs = core.shard_backlogs(&backlogs).await;
+        node.stats.backlogs.lock().clone_from(&backlogs);
+        let pause = started.elapsed() * BACKLOG_PAUSE_FACTOR;
+        sleep(pause.clamp(SAMPLE_INTERVAL, MAX_BACKLOG_PAUSE)).await;
     }
+}
+
+async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>) {
     let mut sampler = Sampler::default();
     let mut has_history = false;
     let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let members = node.members.select(Member::is_up);
+        let all_members = node.members.select(|_| true);
+        let members = Vec::from_iter(all_members.iter().filter(|member| member.is_up()).cloned());
         let time_ms = SystemClock.now().get();
         if members.is_empty() {
             continue;
         }
         if !std::mem::replace(&mut has_history, true) {
-            adopt_history(&node).await;
+            adopt_history(node).await;
         }
         let responses = node
             .members
             .ask_all::<Report>(members, |_| Query::Report)
             .await;
+        if let Ok(survey) = Survey::new(node, &all_members, &responses.received) {
+            let topology = survey.topology;
+            let _ = observations.try_send(Observation {
+                time: node.cluster.clock().now(),
+                alarms: survey.alarms,
+                is_leader: topology.leader == Some(topology.this_node),
+            });
+        }
         let reports = responses
             .received
             .into_iter()
@@ -111,6 +149,8 @@ struct Sampler {
     /// The previous totals of each node that responded, and its uptime at its last overflow.
     previous: BTreeMap<String, (Activity, Option<u64>)>,
     previously_unreachable: Vec<String>,
+    /// By shard. A shard keeps its value until a new leader has measured it.
+    backlogs: BTreeMap<u8, Backlog>,
 }
 
 impl Sampler {
@@ -130,12 +170,15 @@ impl Sampler {
         let mut latencies = Activity::default();
         let mut findings = Findings::default();
         // The largest replica of each shard stands for the shard.
-        let mut shards = BTreeMap::<u8, (u64, u64)>::new();
+        let mut shards = BTreeMap::<u8, u64>::new();
         for (name, report) in reports {
             add_gauges(&mut sample, &report);
             for (shard, replica) in report.core.iter().flat_map(CoreReport::session_shards) {
                 let largest = shards.entry(*shard).or_default();
-                *largest = (replica.messages, replica.bytes).max(*largest);
+                *largest = replica.bytes.max(*largest);
+            }
+            if let Some(core) = &report.core {
+                self.backlogs.extend(&core.backlogs);
             }
             let now = report.activity;
             let mut overflowed_at = None;
@@ -145,6 +188,9 @@ impl Sampler {
                 .filter(|(before, _)| before.uptime_ms < now.uptime_ms)
             {
                 add_rates(&mut sample, &mut latencies, &now, before);
+                if is_slow(&now, before) {
+                    findings.slow.push(name.clone());
+                }
                 overflowed_at = (now.overflowed > before.overflowed)
                     .then_some(now.uptime_ms)
                     .or(*at);
@@ -159,9 +205,11 @@ impl Sampler {
         sample.puback_latency = percentiles(latencies.puback_latency);
         sample.connect_latency = percentiles(latencies.connect_latency);
         sample.commit_latency = percentiles(latencies.commit_latency);
-        for (messages, bytes) in shards.into_values() {
-            sample.backlog = sample.backlog.saturating_add(messages);
-            sample.backlog_bytes = sample.backlog_bytes.saturating_add(bytes);
+        self.backlogs.retain(|shard, _| shards.contains_key(shard));
+        sample.log_bytes = shards.into_values().fold(0, u64::saturating_add);
+        for backlog in self.backlogs.values() {
+            sample.backlog = sample.backlog.saturating_add(backlog.messages);
+            sample.backlog_bytes = sample.backlog_bytes.saturating_add(backlog.bytes);
         }
         findings.unreachable = std::mem::replace(&mut self.previously_unreachable, unreachable);
         findings
@@ -211,6 +259,13 @@ fn add_rates(sample: &mut Sample, latencies: &mut Activity, now: &Activity, befo
     ] {
         *total = total.plus(now.since(before));
     }
+}
+
+fn is_slow(now: &Activity, before: &Activity) -> bool {
+    let pubacks = now.puback_latency.since(before.puback_latency);
+    let connacks = now.connect_latency.since(before.connect_latency);
+    let p99 = pubacks.quantile(0.99).max(connacks.quantile(0.99));
+    p99.is_some_and(|p99| p99 > SLOW_RESPONSE)
 }
 
 fn percentiles(distribution: Distribution) -> Option<Latency> {

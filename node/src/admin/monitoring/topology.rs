@@ -31,9 +31,10 @@ struct Surveys {
     latest: Mutex<Option<Arc<Survey>>>,
 }
 
-struct Survey {
-    topology: Topology,
-    alarms: Vec<Alarm>,
+pub(super) struct Survey {
+    pub(super) topology: Topology,
+    /// Most severe first.
+    pub(super) alarms: Vec<Alarm>,
     finished_at: Instant,
 }
 
@@ -75,42 +76,49 @@ impl Surveys {
             return Ok(Arc::clone(survey));
         }
         let node = &self.node;
-        let cluster_name =
-            node.view(|view| view.cluster().map(|cluster| cluster.name.to_string()))?;
         let members = node.members.select(|_| true);
         let responses = node
             .members
             .ask_all::<Report>(members.clone(), |_| Query::Report)
             .await;
-        let reports = responses
-            .received
-            .into_iter()
-            .map(|(member, report)| (member.id, report));
-        let reports: BTreeMap<NodeId, Report> = reports.collect();
+        let survey = Survey::new(node, &members, &responses.received)?;
+        Ok(Arc::clone(latest.insert(Arc::new(survey))))
+    }
+}
+
+impl Survey {
+    /// `reports` are from those of `members` that have responded.
+    pub(super) fn new(
+        node: &LocalNode,
+        members: &[Member],
+        reports: &[(Member, Report)],
+    ) -> Result<Self, Problem> {
+        let cluster_name =
+            node.view(|view| view.cluster().map(|cluster| cluster.name.to_string()))?;
         let names = (
             cluster_name.unwrap_or_default(),
             node.config.node.name.to_string(),
         );
-        let topology = assemble(names, &members, &reports);
-        let named = members
+        let by_id = reports.iter().map(|(member, report)| (member.id, report));
+        let topology = assemble(names, members, &by_id.collect());
+        let by_name = reports
             .iter()
-            .filter_map(|member| Some((member.name.to_string(), reports.get(&member.id)?)));
-        let mut alarms = alarms::evaluate(&topology, &named.collect());
+            .map(|(member, report)| (member.name.to_string(), report));
+        let mut alarms = alarms::evaluate(&topology, &by_name.collect());
         alarms.extend(objects::alarms(node));
         alarms.sort_by_key(|alarm| alarm.severity);
-        let survey = Survey {
+        Ok(Self {
             topology,
             alarms,
             finished_at: Instant::now(),
-        };
-        Ok(Arc::clone(latest.insert(Arc::new(survey))))
+        })
     }
 }
 
 fn assemble(
     (cluster_name, this_node): (String, String),
     members: &[Member],
-    reports: &BTreeMap<NodeId, Report>,
+    reports: &BTreeMap<NodeId, &Report>,
 ) -> Topology {
     let newest = reports
         .values()
@@ -183,7 +191,11 @@ fn assemble(
             needed,
         },
         stale: leader.is_none(),
-        shards: shards(members.iter().filter_map(|member| reports.get(&member.id))),
+        shards: shards(
+            members
+                .iter()
+                .filter_map(|member| reports.get(&member.id).copied()),
+        ),
         nodes,
     }
 }

@@ -414,7 +414,7 @@ fn console_is_public_but_every_endpoint_needs_a_key() {
             let endpoint = format!("{} {path}", method.to_uppercase()).replace(['{', '}'], "");
             let anonymous = call(&core, None, &endpoint, &Value::Null);
             assert_eq!(anonymous.status, 401, "{endpoint}");
-            if method != "get" && path != "/logout" {
+            if method != "get" && !["/logout", "/traffic/tree"].contains(&path) {
                 let status = status_of(&core, viewer.expose(), &endpoint);
                 assert_eq!(status, 403, "{endpoint}");
             }

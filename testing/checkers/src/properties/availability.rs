@@ -273,7 +273,7 @@ mod tests {
             (&[("core1", Stop)], "stored", 250),
             (&[("rep2", Crash)], "plain", 1_000),
             (&[("rep2", Crash)], "connect", 1_000),
-            (&[("rep2", Crash)], "subscribe 0", 1_000),
+            (&[("rep2", Crash)], "subscribe 0", 2_000),
             (&[("rep2", Crash)], "subscribe 1", 2_000),
             (&[("rep2", Unreachable)], "takeover", 2_000),
             (&[("rep3", Unreachable)], "takeover", 1_000),

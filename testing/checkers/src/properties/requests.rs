@@ -17,7 +17,7 @@ pub(super) struct Request<'a> {
     /// When the request succeeded, or else when its connection or the run ended.
     pub(super) until: Micros,
     pub(super) is_answered: bool,
-    /// Whether this subscribes at QoS 1 or 2, so that every node must learn the route.
+    /// Whether this subscribes, so that every node must learn the route.
     needs_all_nodes: bool,
     /// For a CONNECT, the nodes that may own the client ID.
     owners: Vec<&'a str>,
@@ -143,7 +143,7 @@ fn subscribes<'a>(history: &'a IndexedHistory, tolerance: &Tolerance) -> Vec<(u3
             subscribe.sent_at,
             subscribe.granted_at.or(refused_at),
         );
-        request.needs_all_nodes = subscribe.qos > 0;
+        request.needs_all_nodes = true;
         let may_be_denied = request.may_be_denied(history, Access::Subscribe, &subscribe.filter);
         (!may_be_denied).then_some((subscribe.connection, request))
     });

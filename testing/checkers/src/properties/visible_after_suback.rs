@@ -30,9 +30,8 @@ fn qos_0_required_since(
     let sent_at = sent.sent_at;
     let publisher = history.connections.get(&sent.first_connection)?;
     let subscriber = history.connection_at(session, sent_at)?;
-    // Neither the SUBACK of a QoS 0 subscription nor the CONNACK of a resumed session waits until
-    // every node has the route.
-    let routed_at = if subscription.qos == 0 || session.is_persistent {
+    // The CONNACK of a resumed session does not wait until every node has its routes.
+    let routed_at = if session.is_persistent {
         tolerance.done_by(subscription.since.max(subscriber.connected_at?))
     } else {
         subscription.since

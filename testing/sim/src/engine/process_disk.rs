@@ -25,13 +25,6 @@ pub struct ProcessDisk<I> {
 }
 
 impl<I: DiskInterceptor> ProcessDisk<I> {
-    pub fn wrap_all(disks: Vec<Arc<SimDisk>>, interceptor: &Arc<I>) -> Vec<Arc<dyn Engine>> {
-        let wrapped = disks
-            .into_iter()
-            .map(|disk| Arc::new(Self::new(disk, Arc::clone(interceptor))) as Arc<dyn Engine>);
-        wrapped.collect()
-    }
-
     pub fn new(disk: Arc<SimDisk>, interceptor: Arc<I>) -> Self {
         Self { disk, interceptor }
     }

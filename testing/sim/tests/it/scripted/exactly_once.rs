@@ -66,6 +66,30 @@ fn qos_2_retransmission_reaches_clean_sessions_once() {
     });
 }
 
+/// The former owner is cut off with the append until the shard has forgotten the ended session.
+#[test]
+fn late_append_for_a_forgotten_session_is_not_stored_again() {
+    run(cluster(1, 2), |sim| {
+        let mut subscribers = subscribe(sim);
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        let partition = sim.inject(FaultKind::Partition(vec![(3, 1), (3, 2)]));
+        publisher.send_publish(&Publish {
+            packet_id: Some(to_packet_id(PACKET_ID.into())),
+            ..message(TOPIC, QoS::ExactlyOnce, b"same")
+        });
+        let mut moved = sim.connect_persistent(2, "publisher");
+        publish(&mut moved, true);
+        release(&mut moved);
+        let _clean_start = sim.connect(2, "publisher");
+        sim.sleep(70_000);
+        sim.heal(partition);
+        sim.wait_healthy();
+        // Its messages follow the late append in its node's writes to the same shard.
+        let mut successor = sim.connect_persistent(3, "publisher");
+        expect_count(&mut subscribers, &mut successor, 1);
+    });
+}
+
 /// Two nodes crash in a row, and the client completes another exchange in between.
 #[test]
 fn qos_2_message_reaches_a_clean_session_once_after_two_failures() {

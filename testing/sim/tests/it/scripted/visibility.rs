@@ -23,31 +23,33 @@ fn retained(publish: Publish<'_>) -> Publish<'_> {
     }
 }
 
-/// The client's publishes, including a retained one, overtake its SUBACK.
 #[test]
-fn suback_waits_for_a_paused_node_but_publishes_do_not() {
+fn suback_and_later_publishes_wait_for_a_lagging_node() {
     run(cluster(1, 2), |sim| {
-        let mut responder = sim.connect(3, "responder");
-        responder.subscribe_to("request", QoS::AtMostOnce);
+        let mut responder = sim.subscribed(3, "responder", "request");
         let mut client = sim.connect(2, "client");
-        let pause = sim.pause(3);
-        send_subscribe(&mut client, "response");
-        client.send_publish(&message("request", QoS::AtMostOnce, b"question"));
-        client.publish(&retained(qos1("state", b"new")));
-        client.expect_nothing_pending();
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
+            let response = format!("response/{}", qos as u8);
+            let pause = sim.pause(3);
+            client.send_subscribe(1, &[(&response, SubscriptionOptions::from_qos(qos))]);
+            client.send_publish(&qos1("unsubscribed", b"x"));
+            client.send_publish(&message("request", QoS::AtMostOnce, b"question"));
+            sim.sleep(600);
+            client.expect_nothing_pending();
 
-        sim.heal(pause);
-        responder.expect_message("request", b"question");
-        client.expect_response(SUBACK, 1);
-        responder.publish(&qos1("response", b"answer"));
-        client.expect_and_ack("response", b"answer");
-        responder.subscribe_to("state", QoS::AtMostOnce);
-        responder.expect_message("state", b"new");
+            sim.heal(pause);
+            responder.expect_message("request", b"question");
+            responder.send_publish(&message(&response, QoS::AtMostOnce, b"answer"));
+            client.expect_response(SUBACK, 1);
+            client.expect_puback(1);
+            client.expect_message(&response, b"answer");
+            sim.sleep(1_000);
+        }
     });
 }
 
-/// Machine 3 has lost its core, but still receives messages from machine 2. It must defer those of
-/// a client whose subscription it has not applied, and only those.
+/// Machine 3 has lost its core, but still receives messages from machine 2. A SUBSCRIBE that waits
+/// for it holds back only its own client.
 #[test]
 fn waiting_subscribe_delays_no_other_publisher() {
     run(cluster(1, 2), |sim| {
@@ -56,7 +58,7 @@ fn waiting_subscribe_delays_no_other_publisher() {
         let mut waiting = sim.connect(2, "waiting");
         let partition = sim.inject(FaultKind::Partition(vec![(1, 3)]));
         send_subscribe(&mut waiting, "other");
-        // By now, the publishes of the waiting client could overtake its SUBACK.
+        // Long enough for the commit, but not for machine 3 to be suspended.
         sim.sleep(500);
         sim.within(UNAFFECTED_MS, || {
             publisher.publish(&qos1("news", b"prompt"));
@@ -65,32 +67,6 @@ fn waiting_subscribe_delays_no_other_publisher() {
         waiting.expect_nothing_pending();
         sim.heal(partition);
         waiting.expect_response(SUBACK, 1);
-    });
-}
-
-/// In turn, each core stops feeding its replicants, which then get a batch that they must defer.
-#[test]
-fn deferred_batch_makes_a_replicant_leave_its_failed_core_at_once() {
-    run(cluster(3, 3), |sim| {
-        let mut subscribers = [5, 6].map(|node| sim.subscribed(node, &format!("s{node}"), "news"));
-        let mut publisher = sim.connect(4, "publisher");
-        let mut pipelining = sim.connect(4, "pipelining");
-        for core in 1..=3 {
-            let partition = sim.inject(FaultKind::Partition(vec![(core, 5), (core, 6)]));
-            send_subscribe(&mut pipelining, &format!("response/{core}"));
-            pipelining.send_publish(&message("news", QoS::AtMostOnce, b"request"));
-            sim.sleep(300);
-            sim.within(UNAFFECTED_MS, || {
-                publisher.publish(&qos1("news", b"prompt"));
-            });
-            pipelining.expect_response(SUBACK, 1);
-            for subscriber in &mut subscribers {
-                subscriber.receive();
-                subscriber.receive();
-            }
-            sim.heal(partition);
-            sim.sleep(1_100);
-        }
     });
 }
 

@@ -1,0 +1,257 @@
+//! Live traffic by client and by topic: `/api/v1/traffic`. Each node measures its own clients and
+//! the messages that they publish, so the cluster's rates are the sums of the nodes'.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{
+    AdminRole, ClientInfo, ClientMeasure, ClientRanking, ClientRankingQuery, Code, LastMessage,
+    Payload, Problem, Rate, TopicBranch, TopicRanking, TopicRate, TopicTree, TopicTreeRequest,
+};
+use quorate_admin::{JsonBody, PageRequest, QueryParams};
+use quorate_broker::{BranchReport, ClientLoad, MAX_REPORTED_BRANCHES, TreeKey};
+use quorate_model::topic::filter::TopicFilter;
+use serde::Deserialize;
+use utoipa_axum::routes;
+
+use super::clients::{rate_info, session_info};
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+
+const DEFAULT_LIMIT: u32 = 20;
+const MAX_EXPANDED_PATHS: usize = 200;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(rank_clients))
+        .routes(routes!(rank_topics))
+        .routes(routes!(poll_topic_tree))
+}
+
+fn parse_limit(limit: Option<u32>) -> Result<usize, Problem> {
+    let limit = PageRequest::check_limit(limit.unwrap_or(DEFAULT_LIMIT))?;
+    Ok(limit as usize)
+}
+
+/// List the busiest clients, or the slow subscribers.
+#[utoipa::path(
+    get, path = "/api/v1/traffic/clients", tag = "clients",
+    params(ClientRankingQuery),
+    responses((status = OK, body = ClientRanking), Problem)
+)]
+async fn rank_clients(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<ClientRankingQuery>,
+) -> Result<Json<ClientRanking>, Problem> {
+    let limit = parse_limit(query.limit)?;
+    let members = &node.members;
+    let responses = members
+        .ask_all::<Vec<(f64, ClientInfo)>>(members.serving(), |_| Query::RankClients(query))
+        .await;
+    let lists = responses.received.into_iter();
+    let mut scored: Vec<_> = lists.flat_map(|(_, list)| list).collect();
+    scored.sort_by(|(a, _), (b, _)| b.total_cmp(a));
+    scored.truncate(limit);
+    Ok(Json(ClientRanking {
+        clients: scored.into_iter().map(|(_, client)| client).collect(),
+        unreachable: responses.unreachable,
+    }))
+}
+
+/// Returns each client with its value of the measure.
+pub(in crate::admin) async fn rank_local_clients(
+    node: &LocalNode,
+    query: ClientRankingQuery,
+) -> Result<Vec<(f64, ClientInfo)>, Problem> {
+    let measure: fn(&ClientLoad) -> f64 = match query.by {
+        ClientMeasure::PublishedMessages => |load| load.published.messages,
+        ClientMeasure::PublishedBytes => |load| load.published.bytes,
+        ClientMeasure::DeliveredMessages => |load| load.delivered.messages,
+        ClientMeasure::DeliveredBytes => |load| load.delivered.bytes,
+        ClientMeasure::Queued => |load| load.queued as f64,
+    };
+    let limit = parse_limit(query.limit)?;
+    let mut scored = Vec::new();
+    for report in node.broker()?.rank_clients(measure, limit).await {
+        let client = ClientInfo {
+            id: report.client.to_string(),
+            node: node.config.node.name.to_string(),
+            session: Some(session_info(&report)),
+        };
+        scored.push((measure(&report.load), client));
+    }
+    Ok(scored)
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TopicRankingQuery {
+    /// Maximum number of topics, 1-1000 (default 20)
+    limit: Option<u32>,
+}
+
+/// List the busiest topics. They are measured only while this request is repeated.
+#[utoipa::path(
+    get, path = "/api/v1/traffic/topics", tag = "topics",
+    params(TopicRankingQuery),
+    responses((status = OK, body = TopicRanking), Problem)
+)]
+async fn rank_topics(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<TopicRankingQuery>,
+) -> Result<Json<TopicRanking>, Problem> {
+    let limit = parse_limit(query.limit)?;
+    let members = &node.members;
+    let responses = members
+        .ask_all::<TopicRanking>(members.serving(), |_| Query::RankTopics)
+        .await;
+    let rankings = responses.received.iter();
+    let watched_ms = rankings.map(|(_, ranking)| ranking.watched_ms).min();
+    let mut rates = BTreeMap::<String, Rate>::new();
+    for (_, ranking) in responses.received {
+        for TopicRate { topic, rate } in ranking.topics {
+            *rates.entry(topic).or_default() += rate;
+        }
+    }
+    let to_info = |(topic, rate)| TopicRate { topic, rate };
+    let mut topics: Vec<_> = rates.into_iter().map(to_info).collect();
+    topics.sort_by(|a, b| b.rate.messages.total_cmp(&a.rate.messages));
+    topics.truncate(limit);
+    Ok(Json(TopicRanking {
+        topics,
+        watched_ms: watched_ms.unwrap_or(0),
+        unreachable: responses.unreachable,
+    }))
+}
+
+/// Returns all topics that the node measures: the cluster's busiest need not lead on any node.
+pub(in crate::admin) fn local_topic_rates(node: &LocalNode) -> Result<TopicRanking, Problem> {
+    let watched = node.broker()?.poll_topic_rates();
+    let to_info = |(topic, rate)| TopicRate {
+        topic,
+        rate: rate_info(rate),
+    };
+    Ok(TopicRanking {
+        topics: watched.report.into_iter().map(to_info).collect(),
+        watched_ms: watched.age_ms,
+        unreachable: Vec::new(),
+    })
+}
+
+/// Start to watch the topics of a filter, or get their rates and latest values.
+#[utoipa::path(
+    post, path = "/api/v1/traffic/tree", tag = "topics",
+    request_body = TopicTreeRequest,
+    responses((status = OK, body = TopicTree), Problem)
+)]
+async fn poll_topic_tree(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<TopicTreeRequest>,
+) -> Result<Json<TopicTree>, Problem> {
+    let filter = parse_tree_request(&request)?;
+    let query = Query::PollTopicTree {
+        actor: caller.identity.actor.clone(),
+        request,
+    };
+    let members = &node.members;
+    let responses = members
+        .ask_all::<TopicTree>(members.serving(), |_| query.clone())
+        .await;
+    if responses.received.is_empty() {
+        let error = "no node can watch the topics: none responded, or too many filters are watched";
+        return Err(Problem::new(Code::TryAgain, error)
+            .with_hint("close another topic tree, or run `quorate cluster status`"));
+    }
+    let trees = responses.received.into_iter().map(|(_, tree)| tree);
+    let mut tree = merge_trees(trees.collect());
+    tree.unreachable = responses.unreachable;
+    // As in a trace, only an admin sees live payloads, and that is audited.
+    if caller.identity.role != AdminRole::Admin {
+        let branches = tree.branches.iter_mut();
+        for last in branches.filter_map(|branch| branch.last.as_mut()) {
+            last.payload = None;
+        }
+    } else if tree.watched_ms == 0 {
+        node.audit(&caller, "topics.watch", filter.to_string())
+            .await;
+    }
+    Ok(Json(tree))
+}
+
+fn parse_tree_request(request: &TopicTreeRequest) -> Result<TopicFilter, Problem> {
+    if request.expanded.len() > MAX_EXPANDED_PATHS {
+        let error = format!("at most {MAX_EXPANDED_PATHS} paths can be expanded");
+        return Err(Problem::usage(error));
+    }
+    TopicFilter::new(request.filter.as_deref().unwrap_or("#")).map_err(Problem::usage)
+}
+
+fn merge_trees(trees: Vec<TopicTree>) -> TopicTree {
+    let mut merged = TopicTree {
+        watched_ms: trees.iter().map(|tree| tree.watched_ms).min().unwrap_or(0),
+        ..TopicTree::default()
+    };
+    // The depth comes first, so that the limit below leaves out the deepest branches.
+    let mut branches = BTreeMap::<(usize, String), TopicBranch>::new();
+    for tree in trees {
+        merged.rate += tree.rate;
+        merged.truncated |= tree.truncated;
+        for branch in tree.branches {
+            let depth = branch.path.matches('/').count();
+            let total = branches.entry((depth, branch.path.clone())).or_default();
+            add_branch(total, branch);
+        }
+    }
+    merged.truncated |= branches.len() > MAX_REPORTED_BRANCHES;
+    merged.branches = branches.into_values().take(MAX_REPORTED_BRANCHES).collect();
+    merged.branches.sort_by(|a, b| a.path.cmp(&b.path));
+    merged
+}
+
+fn add_branch(total: &mut TopicBranch, branch: TopicBranch) {
+    total.path = branch.path;
+    total.rate += branch.rate;
+    total.messages = total.messages.saturating_add(branch.messages);
+    total.has_children |= branch.has_children;
+    total.truncated |= branch.truncated;
+    let candidates = total.last.take().into_iter().chain(branch.last);
+    total.last = candidates.min_by_key(|last| last.age_ms);
+}
+
+pub(in crate::admin) fn poll_local_tree(
+    node: &LocalNode,
+    actor: String,
+    request: &TopicTreeRequest,
+) -> Result<TopicTree, Problem> {
+    let filter = parse_tree_request(request)?;
+    let key = TreeKey { actor, filter };
+    let watched = node.broker()?.poll_topic_tree(key, &request.expanded);
+    let watched = watched.ok_or_else(|| Problem::new(Code::TryAgain, "too many topic trees"))?;
+    let report = watched.report;
+    Ok(TopicTree {
+        rate: rate_info(report.rate),
+        branches: report.branches.into_iter().map(branch_info).collect(),
+        truncated: report.is_truncated,
+        watched_ms: watched.age_ms,
+        unreachable: Vec::new(),
+    })
+}
+
+fn branch_info(report: BranchReport) -> TopicBranch {
+    TopicBranch {
+        path: report.path,
+        rate: rate_info(report.rate),
+        messages: report.messages,
+        has_children: report.has_children,
+        truncated: report.is_truncated,
+        last: report.last.map(|(age_ms, preview)| LastMessage {
+            age_ms,
+            qos: preview.qos as u8,
+            retain: preview.retain,
+            payload: Some(Payload::new(&preview.payload_prefix, preview.payload_size)),
+        }),
+    }
+}
