@@ -5,6 +5,7 @@
 //!
 //! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
 //!   and the node's certificates.
+//! - `config_import`: converts a `mosquitto.conf`.
 //! - `certificates`: when the certificates that the node uses expire.
 //! - `memory`: the node's memory limit and its use.
 //! - `live_config`: the configuration in force, which can change while the node runs.
@@ -24,6 +25,7 @@ mod admin;
 mod certificates;
 pub mod cli;
 mod config;
+mod config_import;
 mod data_dir;
 mod declarations_file;
 mod dev;

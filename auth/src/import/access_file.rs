@@ -19,8 +19,12 @@ const RULE_KEYS: &[&str] = &[
     "permission",
     "action",
     "topic",
+    "any_topic",
     "user",
+    "user_regex",
+    "anonymous",
     "client",
+    "client_regex",
     "address",
     "qos",
     "retain",
@@ -67,6 +71,13 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
     let mut budget = Budget::for_input(text);
     for table in root.get("rule").into_iter().flat_map(Field::items) {
         let (priority, template) = rule_template(table)?;
+        if table.has_flag("any_topic")? {
+            budget
+                .charge(&template)
+                .map_err(|error| table.error(error))?;
+            rules.push((priority, template));
+            continue;
+        }
         for topic in table.require("topic")?.non_empty_items()? {
             let rule = Rule {
                 topic: topic.parse(rule_topic)?,
@@ -104,6 +115,9 @@ fn add_user(table: Field<'_>, list: &mut UserList) -> Result<(), ImportError> {
 /// Reads everything but the topics.
 fn rule_template(table: Field<'_>) -> Result<(i32, Rule), ImportError> {
     table.check_keys(RULE_KEYS)?;
+    table.check_exclusive(&["topic", "any_topic"])?;
+    table.check_exclusive(&["user", "user_regex", "anonymous"])?;
+    table.check_exclusive(&["client", "client_regex"])?;
     let permission = table.require("permission")?.parse(|text| match text {
         "allow" => Ok(Permission::Allow),
         "deny" => Ok(Permission::Deny),
@@ -119,8 +133,17 @@ fn rule_template(table: Field<'_>) -> Result<(i32, Rule), ImportError> {
     if let Some(user) = table.get("user") {
         rule.user = user.parse(NameMatcher::exact)?;
     }
+    if let Some(pattern) = table.get("user_regex") {
+        rule.user = pattern.parse(NameMatcher::regex)?;
+    }
+    if table.has_flag("anonymous")? {
+        rule.user = NameMatcher::Absent;
+    }
     if let Some(client) = table.get("client") {
         rule.client = client.parse(NameMatcher::exact)?;
+    }
+    if let Some(pattern) = table.get("client_regex") {
+        rule.client = pattern.parse(NameMatcher::regex)?;
     }
     if let Some(address) = table.get("address") {
         rule.address = Some(address.parse(str::parse::<Cidr>)?);
@@ -163,6 +186,22 @@ impl<'a> Field<'a> {
             }
         }
         Ok(())
+    }
+
+    fn check_exclusive(self, keys: &[&'a str]) -> Result<(), ImportError> {
+        match keys.iter().filter_map(|&key| self.get(key)).nth(1) {
+            Some(second) => Err(second.error(format!("set only one of {}", keys.join(", ")))),
+            None => Ok(()),
+        }
+    }
+
+    /// Rejects `false`, which a reader could take for the opposite condition.
+    fn has_flag(self, key: &'a str) -> Result<bool, ImportError> {
+        match self.get(key) {
+            Some(field) if field.boolean()? => Ok(true),
+            Some(field) => Err(field.error("can only be true; remove it")),
+            None => Ok(false),
+        }
     }
 
     fn get(self, key: &'a str) -> Option<Self> {

@@ -452,6 +452,9 @@ fn bad_access_file_is_reported_with_its_line() {
     for (start, rest, line, part) in [
         ("\n", "[[users]]", 2, "unknown key `users`"),
         ("\n", "user = ['a:hunter2']", 2, "expected `[[user]]`"),
+        (rule, "anonymous = false", 4, "can only be true"),
+        (rule, "user = 'a'\nanonymous = true", 5, "only one of"),
+        (rule, "topic = 'a'\nany_topic = true", 5, "only one of"),
         (user, "password = hunter2", 3, ""),
         (
             user,

@@ -16,6 +16,61 @@ pub(super) const CLI_VARIABLES: [&str; 4] = [
     "QUORATE_TOKEN",
 ];
 
+/// Names of keys and sections in EMQX or mosquitto, and their counterparts.
+const FOREIGN_NAMES: &[(&str, &str)] = &[
+    ("ssl", "tls"),
+    ("mqtts", "tls"),
+    ("websocket", "ws"),
+    ("websockets", "ws"),
+    ("address", "bind"),
+    ("bind_address", "bind"),
+    ("port", "bind"),
+    ("certfile", "cert"),
+    ("keyfile", "key"),
+    ("cafile", "client_ca"),
+    ("cacertfile", "client_ca"),
+    ("crlfile", "crl"),
+    ("require_certificate", "verify"),
+    ("fail_if_no_peer_cert", "verify"),
+    ("tls_version", "min_tls_version"),
+    ("mqtt_path", "path"),
+    ("max_conn_rate", "max_connect_rate"),
+    ("bytes_rate", "max_bytes_rate"),
+    ("messages_rate", "max_messages_rate"),
+    ("max_clientid_len", "max_client_id_bytes"),
+    ("max_inflight_messages", "max_inflight"),
+    ("max_mqueue_len", "max_queue_messages"),
+    ("max_qos_allowed", "max_qos"),
+    ("message_size_limit", "max_packet_size"),
+    ("mqueue_store_qos0", "keep_qos_0"),
+    ("queue_qos0_messages", "keep_qos_0"),
+    ("session_expiry_interval", "session_expiry_v3"),
+    ("db_role", "roles"),
+    ("authentication", "auth"),
+    ("authorization", "auth"),
+    ("dashboard", "admin"),
+    ("durable_sessions", "sessions"),
+    ("rpc", "transport"),
+];
+
+/// Replaces the foreign names in `path`, and removes the tables that EMQX has within a listener.
+/// Returns `None` unless that gives another, known path.
+fn translate<'a>(path: &[&'a str]) -> Option<Vec<&'a str>> {
+    let mut translated: Vec<&'a str> = Vec::new();
+    for &part in path {
+        let is_in_listener = schema::listener_at(&translated).is_some();
+        if is_in_listener && matches!(part, "ssl_options" | "websocket") {
+            continue;
+        }
+        let known = children(&translated);
+        let mut names = FOREIGN_NAMES.iter();
+        let found = names.find(|(theirs, ours)| *theirs == part && known.contains(ours));
+        translated.push(found.map_or(part, |(_, ours)| *ours));
+    }
+    let is_known = !matches!(schema::lookup(&translated), PathKind::Unknown);
+    (is_known && translated != path).then_some(translated)
+}
+
 /// The hint for a key that no longer exists.
 fn replacement(path: &[&str]) -> Option<String> {
     let hint = "this key was removed, because the cluster now stores the users: add them with \
@@ -59,6 +114,9 @@ fn with_listener_name(path: &[&str]) -> Option<String> {
 
 /// Suggests a correction for the first unknown segment of `path`.
 fn hint_for_path(path: &[&str]) -> String {
+    if let Some(translated) = translate(path) {
+        return did_you_mean(&translated, &[]);
+    }
     // Split `path` after its longest prefix that is a known section.
     let is_section = |len: &usize| matches!(schema::lookup(&path[..*len]), PathKind::Section);
     let known_len = (0..path.len()).rev().find(is_section).unwrap_or(0);
@@ -144,6 +202,9 @@ pub(super) fn unknown_variable(variable: &str) -> Problem {
     } else if let Some(intended) = with_listener_name(&path) {
         let intended = schema::variable_name(&intended);
         format!("the listener name is missing: did you mean {intended}?")
+    } else if let Some(translated) = translate(&path) {
+        let intended = schema::variable_name(&translated.join("."));
+        format!("did you mean {intended}?")
     } else if let Some(suggestion) = suggestion {
         format!("did you mean {VARIABLE_PREFIX}{suggestion}?")
     } else if !siblings.is_empty() {

@@ -157,9 +157,9 @@ section! {
         #[key(duration(), default = "10s")]
         pub drain_timeout: HumanDuration,
 
-        /// How often this node publishes its statistics under `$SYS/broker/`; "0s" turns them off.
-        #[key(duration(), default = "10s")]
-        pub sys_interval: HumanDuration,
+        /// How often this node publishes its statistics under `$SYS/broker/`, or "off".
+        #[key(duration().or_off(), default = "10s")]
+        pub sys_interval: Option<HumanDuration>,
 
         /// Highest QoS level that clients may use: 0, 1 or 2.
         #[key(qos(), default = 2, live = true)]

@@ -240,6 +240,12 @@ fn unknown_keys_get_suggestions() {
             "node.max_connections",
             "listeners.tcp.default.max_connections",
         ),
+        ("listeners.ssl.ssl.bind", "listeners.tls.ssl.bind"),
+        (
+            "listeners.ssl.a.ssl_options.certfile",
+            "listeners.tls.a.cert",
+        ),
+        ("mqtt.max_mqueue_len", "mqtt.max_queue_messages"),
         ("mqtt.max_inflght", "mqtt.max_inflight"),
     ] {
         let expected = format!("unknown key `{key}` (--set {key}); did you mean `{intended}`?");
@@ -291,4 +297,13 @@ fn unknown_keys_get_suggestions() {
              did you mean `listeners.tcp.default.max_connections`?",
         ]
     );
+}
+
+#[test]
+fn ssl_suggests_tls_in_a_file_and_in_the_environment() {
+    let problems = fixture().file("[listeners.ssl.default]\n").problems();
+    assert!(problems[0].ends_with("did you mean the section `listeners.tls`?"));
+    let variable = "QUORATE_LISTENERS__SSL__A__BIND";
+    let problems = fixture().env(variable, "x").problems();
+    assert!(problems[0].ends_with("did you mean QUORATE_LISTENERS__TLS__A__BIND?"));
 }

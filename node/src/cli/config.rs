@@ -9,6 +9,7 @@ use quorate_conf::{LoadedConfig, example};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
+use super::config_import;
 use super::global::GlobalArgs;
 use crate::access_file::AccessFile;
 use crate::config::load;
@@ -69,6 +70,7 @@ pub(super) fn run(
             let hash = quorate_auth::password::hash(read_password(output)?.as_bytes());
             output.line(hash.map_err(Problem::usage)?.reveal())
         }
+        ConfigCommand::Import(args) => config_import::run(args, output),
         ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
 }

@@ -14,6 +14,7 @@ mod bans;
 mod clients;
 mod cluster;
 mod config;
+mod config_import;
 mod discovery;
 mod drain;
 mod duration;

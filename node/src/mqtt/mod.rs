@@ -87,7 +87,8 @@ pub(crate) async fn serve(
     };
     let descriptors = &admin.metrics().descriptors;
     let follow_limit = descriptors::follow_limit(&live_config, &cluster, descriptors);
-    let statistics = statistics::publish(broker.admin(), &cluster, config.mqtt.sys_interval.get());
+    let sys_interval = config.mqtt.sys_interval.map(Duration::from);
+    let statistics = statistics::publish(broker.admin(), &cluster, sys_interval);
     tokio::select! {
         () = stop => {}
             never = certificate_watcher.run(&broker) => match never {},

@@ -32,15 +32,15 @@ impl Load {
     }
 }
 
-/// Updates the statistics at every `interval`, unless that is zero. Never returns.
+/// Updates the statistics at every `interval`, if there is one. Never returns.
 pub(super) async fn publish(
     broker: BrokerAdmin,
     cluster: &ClusterHandle,
-    interval: Duration,
+    interval: Option<Duration>,
 ) -> Infallible {
-    if interval.is_zero() {
+    let Some(interval) = interval else {
         return std::future::pending().await;
-    }
+    };
     let metrics = broker.metrics();
     let started_at = Instant::now();
     let interval = interval.max(MIN_INTERVAL);

@@ -1,4 +1,4 @@
-//! Tests the `quorate config` subcommands: `check`, `show`, `example` and `hash-password`.
+//! Tests the `quorate config` subcommands: `check`, `show`, `example`, `import` and `hash-password`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -121,4 +121,42 @@ fn example_defaults_to_a_valid_single_node_config() {
     let file = write_file(&temp_dir, "q.toml", single);
     let output = run(&["config", "check", "-c", &file]);
     assert_eq!(output.stdout, "configuration ok\n", "{output:?}");
+}
+
+#[test]
+fn import_writes_private_files_and_replaces_them_only_with_force() {
+    let dir = tempfile::tempdir().unwrap();
+    write_file(&dir, "mosquitto.conf", "acl_file acl\npid_file pid\n");
+    write_file(&dir, "acl", "topic old\n");
+    let import = |flags: &[&str]| {
+        let mut command = quorate(&["config", "import", "--format", "mosquitto"]);
+        command.arg("mosquitto.conf").args(flags);
+        command.current_dir(dir.path());
+        run_to_exit(command, "")
+    };
+    let output = import(&[]);
+    assert_contains(&output.stderr, "mosquitto.conf:2: pid_file: not converted");
+    let config = write_file(&dir, "quorate.toml", output.expect_success());
+    run(&["config", "check", "--config", &config]).expect_quiet_success();
+    let access_file = dir.path().join("quorate-access.toml");
+    let mode = fs::metadata(&access_file).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    import(&[]).expect_success();
+
+    write_file(&dir, "acl", "topic new\n");
+    assert_contains(import(&[]).expect_failure(EXIT_USAGE), "--force");
+    assert_contains(&fs::read_to_string(&access_file).unwrap(), "old");
+    import(&["--force"]).expect_success();
+    assert_contains(&fs::read_to_string(&access_file).unwrap(), "new");
+}
+
+#[test]
+fn failed_import_does_not_leave_a_valid_configuration() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = write_file(&dir, "mosquitto.conf", "listener none\n");
+    let config = write_file(&dir, "quorate.toml", "");
+    let mut command = quorate(&["config", "import", "--format", "mosquitto", &source]);
+    command.stdout(fs::File::create(&config).unwrap());
+    assert_eq!(command.output().unwrap().status.code(), Some(EXIT_CONFIG));
+    run(&["config", "check", "--config", &config]).expect_failure(EXIT_CONFIG);
 }

@@ -4,6 +4,7 @@ mod access_file;
 mod admin_api;
 mod credentials;
 mod mosquitto;
+mod mosquitto_conf;
 mod oidc;
 mod replicant_secret;
 mod users_and_rules;

@@ -8,14 +8,15 @@ use std::process::{Child, Command};
 use crate::support::ports::free_port;
 use crate::support::wait::wait_for_listener;
 
-/// Accepts anonymous clients. Killed on drop.
+/// Killed on drop.
 pub(crate) struct Mosquitto {
     process: Child,
     pub(crate) address: SocketAddr,
 }
 
 impl Mosquitto {
-    /// `options` are further lines of configuration, with paths relative to `dir`.
+    /// Accepts anonymous clients by default. `options` are further lines of configuration, with
+    /// paths relative to `dir`.
     pub(crate) fn start(dir: &Path, options: &[&str]) -> Self {
         let port = free_port();
         let config = [
@@ -25,6 +26,11 @@ impl Mosquitto {
             &options.join("\n"),
         ];
         fs::write(dir.join("mosquitto.conf"), config.join("\n") + "\n").unwrap();
+        Self::start_configured(dir, port)
+    }
+
+    /// Runs the `mosquitto.conf` in `dir`, which must have a listener on `port`.
+    pub(crate) fn start_configured(dir: &Path, port: u16) -> Self {
         let process = Command::new("/usr/sbin/mosquitto")
             .args(["-c", "mosquitto.conf"])
             .current_dir(dir)
