@@ -27,9 +27,9 @@ use std::time::Duration;
 use clap::Args;
 use quorate_admin::api::{Code, Problem};
 use tempfile::TempDir;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::demo::Demo;
 use self::plan::{Plan, PlanError};
 use self::process::{COOKIE_FILE, NodeProcess, REPLICANT_SECRET_FILE, check_overrides};
 use self::report::{show_exit, show_warnings};
@@ -77,9 +77,17 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     let plan = Plan::load_or_create(cluster_dir.path(), args.cores, args.replicants, args.port);
     let mut plan = plan.map_err(Problem::from)?;
     plan.overrides.clone_from(&args.set);
+    if plan.demo && !args.demo {
+        output.note("this directory runs the demo; use another --dir for an empty cluster");
+    }
+    plan.demo |= args.demo;
+    if plan.demo {
+        // First, so that `--set` can override it.
+        plan.overrides.insert(0, demo::ALLOW_ANONYMOUS.to_owned());
+    }
     let config = check_overrides(&plan, cluster_dir.path())?;
     plan.admin_tls = config.admin.cert.is_some();
-    if args.demo && plan.replicants.is_empty() {
+    if plan.demo && plan.replicants.is_empty() {
         let error = "--demo needs a replicant for its devices to connect to";
         return Err(Failure::usage(error, "use --replicants 1 or more"));
     }
@@ -96,7 +104,7 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     for file in [COOKIE_FILE, REPLICANT_SECRET_FILE] {
         create_secret_file(&cluster_dir.path().join(file))?;
     }
-    block_on(run_cluster(&plan, cluster_dir.path(), args.demo, output))
+    block_on(run_cluster(&plan, cluster_dir.path(), output))
 }
 
 /// The directory that contains the data directories of all nodes.
@@ -155,16 +163,11 @@ fn create_secret_file(path: &Path) -> Result<(), Failure> {
     writeln!(file, "{:032x}", random()).map_err(|error| io_error(error).into())
 }
 
-async fn run_cluster(
-    plan: &Plan,
-    cluster_dir: &Path,
-    with_demo: bool,
-    output: &Output,
-) -> Result<(), Failure> {
+async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
-        result = form_and_watch(&mut nodes, plan, cluster_dir, with_demo, output) => result,
+        result = form_and_watch(&mut nodes, plan, cluster_dir, output) => result,
         _ = signals.next() => Ok(()),
     };
     // Stop the replicants first, because they need the cores to commit their last changes.
@@ -179,7 +182,6 @@ async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
     cluster_dir: &Path,
-    with_demo: bool,
     output: &Output,
 ) -> Result<(), Failure> {
     // Restarted cores need each other for a quorum, so start them all before querying any.
@@ -189,6 +191,12 @@ async fn form_and_watch(
     formation::form_cluster(nodes, output).await?;
     // The key is created first, so that a replicant knows it by the time it serves.
     let console_link = console::link(plan, &nodes[0].client, output).await;
+    // Before the replicants start, or they would run the sink with the previous run's address.
+    let mut demo = if plan.demo {
+        Some(Demo::prepare(plan, &nodes[0].client).await?)
+    } else {
+        None
+    };
     // Replicants discover the cores themselves, and serve once they have replicated the state.
     for replicant in &plan.replicants {
         nodes.push(NodeProcess::start(replicant, plan, cluster_dir)?);
@@ -196,12 +204,8 @@ async fn form_and_watch(
     for index in plan.cores.len()..nodes.len() {
         formation::wait_until_serving(nodes, index, output).await?;
     }
-    let devices = if with_demo {
-        demo::start(plan)
-    } else {
-        JoinSet::new()
-    };
-    summary::show(nodes, plan, console_link.as_deref(), devices.len(), output)?;
+    let devices = demo.as_mut().map_or(0, Demo::start_devices);
+    summary::show(nodes, plan, console_link.as_deref(), devices, output)?;
     loop {
         for node in &mut *nodes {
             show_warnings(node, output)?;

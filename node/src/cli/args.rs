@@ -13,6 +13,7 @@ use super::backup::BackupCommand;
 use super::bans::BanCommand;
 use super::clients::ClientCommand;
 use super::cluster::ClusterCommand;
+use super::config_import::ConfigImportArgs;
 use super::global::GlobalArgs;
 use super::node::NodeCommand;
 use super::objects::apply::ApplyArgs;
@@ -178,6 +179,8 @@ pub(super) enum ConfigCommand {
     },
     /// Print a password_hash for the access file (auth.file); reads the password from stdin
     HashPassword,
+    /// Print the equivalent of a mosquitto.conf, and list what cannot be converted
+    Import(ConfigImportArgs),
     /// Print a commented example configuration
     Example {
         /// Kind of node to configure

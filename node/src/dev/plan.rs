@@ -32,6 +32,10 @@ pub(super) struct Plan {
     pub(super) cores: Vec<PlannedNode>,
     #[serde(default)]
     pub(super) replicants: Vec<PlannedNode>,
+    /// Whether the cluster runs the demo. It is saved because the demo's users and sink stay in the
+    /// cluster: without the demo, they would lock anonymous clients out and raise an alarm.
+    #[serde(default)]
+    pub(super) demo: bool,
     /// The `--set KEY=VALUE` configuration overrides, which every node receives in this run.
     #[serde(skip)]
     pub(super) overrides: Vec<String>,

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 
+use super::demo::{BACKEND_USER, PASSWORD};
 use super::plan::Plan;
 use super::process::NodeProcess;
 use crate::terminal::{Cell, Failure, Output, Table};
@@ -24,7 +25,10 @@ pub(super) fn show(
     }
     if demo_devices > 0 {
         output.line(&format!(
-            "\n{demo_devices} simulated clients use the topics sites/#, fleet/# and alerts/#."
+            "\n{demo_devices} simulated clients use topics such as sites/#, fleet/# and alerts/#."
+        ))?;
+        output.line(&format!(
+            "They log in as users such as `{BACKEND_USER}`, with the password `{PASSWORD}`."
         ))?;
     }
     if let Some(link) = console_link {

@@ -7,8 +7,12 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use quorate_admin::api::{ClientPage, ClusterStatus, PersistentSessionPage};
+use quorate_admin::api::{
+    Alarm, ClientPage, ClusterStatus, ObjectInfo, PersistentSessionPage, RulePage, Stats,
+    StoredMessagePage,
+};
 use rustix::process::{Pid, Signal, test_kill_process};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -16,7 +20,7 @@ use crate::support::assertions::{
     EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains,
     assert_refused,
 };
-use crate::support::command::{CommandOutput, quorate, run, run_to_exit, signal};
+use crate::support::command::{CommandOutput, quorate, run, run_to_exit, signal, words};
 use crate::support::load::reserve_nodes;
 use crate::support::ports::free_port;
 use crate::support::wait::{ensure, wait_for_value, wait_until};
@@ -71,6 +75,7 @@ struct DevProcess {
 struct NodeRow {
     name: String,
     pid: u32,
+    mqtt: Option<SocketAddr>,
     /// The UDP address for traffic between nodes.
     transport: SocketAddr,
     dir: PathBuf,
@@ -121,6 +126,7 @@ impl DevProcess {
             NodeRow {
                 name: cells[0].to_owned(),
                 pid: cells[2].parse().unwrap(),
+                mqtt: cells[3].parse().ok(),
                 transport: cells[4].parse().unwrap(),
                 dir: cells[6].into(),
             }
@@ -175,10 +181,15 @@ impl Drop for DevProcess {
     }
 }
 
-fn status(dir: &Path) -> ClusterStatus {
-    let dir = dir.to_str().unwrap();
-    let output = run(&["cluster", "status", "--json", "--dir", dir]);
+fn query<T: DeserializeOwned>(dir: &Path, command: &str) -> T {
+    let mut arguments = words(command);
+    arguments.extend(["--json", "--dir", dir.to_str().unwrap()]);
+    let output = run(&arguments);
     serde_json::from_str(output.expect_success()).unwrap()
+}
+
+fn status(dir: &Path) -> ClusterStatus {
+    query(dir, "cluster status")
 }
 
 /// Waits until the nodes have released their UDP ports. Checking PIDs would not work, because an
@@ -268,24 +279,71 @@ fn console_link_authenticates_until_the_next_run() {
 }
 
 #[test]
-fn demo_connects_devices_and_builds_a_backlog() {
+fn demo_uses_every_feature_after_a_restart() {
     let base_dir = dir_with_port_plan(1);
+    let core = base_dir.path().join("core1");
     let dev = DevProcess::start(&["--dir", path_str(&base_dir), "--demo"]);
-    let dir = dev.rows()[1].dir.display().to_string();
+    let rules: RulePage = query(&core, "acl list");
+    dev.interrupt();
+
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
+    assert_eq!(query::<RulePage>(&core, "acl list"), rules);
+    let replicant = dev.rows().remove(1);
     wait_until("the devices are connected", || {
-        let output = run(&["client", "list", "--connected", "--json", "--dir", &dir]);
-        let page: ClientPage = serde_json::from_str(output.expect_success()).unwrap();
+        let page: ClientPage = query(&replicant.dir, "client list --connected");
         ensure(page.total >= 140, page.total)
     });
     wait_until("an offline session has a backlog", || {
-        let output = run(&["session", "list", "--by-backlog", "--json", "--dir", &dir]);
-        let page: PersistentSessionPage = serde_json::from_str(output.expect_success()).unwrap();
+        let page: PersistentSessionPage = query(&replicant.dir, "session list --by-backlog");
         let sessions = page.sessions.iter();
         let offline = sessions.filter(|session| session.expires.is_some());
         let mut backlogs = offline.filter_map(|session| session.backlog.as_ref());
         ensure(backlogs.any(|backlog| backlog.messages > 0), &page)
     });
+    check_demo_objects(&core);
+    let stats: Stats = query(&core, "cluster stats");
+    for sample in &stats.samples {
+        assert_eq!(sample.drop_rate, 0.0, "{sample:?}");
+    }
+    // Last, because messages that the rules withhold from a subscriber count as dropped.
+    check_demo_access(replicant.mqtt.unwrap().port());
     dev.interrupt();
+}
+
+fn check_demo_access(port: u16) {
+    let client = |command: &str| run(&words(&format!("{command} --port {port}")));
+    client("pub -q 1 --retain hello/world hi").expect_success();
+    assert_eq!(client("sub -C 1 -W 30 hello/#").expect_success(), "hi\n");
+    let reading = client("sub -C 1 -W 30 -v -u austin -P demo $stream/telemetry");
+    assert_contains(reading.expect_success(), "sites/austin/");
+    client("pub -q 1 -u austin -P demo sites/lyon/note hi").expect_failure(EXIT_NOT_ALLOWED);
+}
+
+fn check_demo_objects(core: &Path) {
+    wait_until("a consumer has finished a job", || {
+        let queue: ObjectInfo = query(core, "queue show inspections");
+        let stats = queue.stats.ok_or("no statistics")?;
+        assert_eq!(stats.dead_letters, 0);
+        ensure(stats.appended > stats.messages, stats)
+    });
+    for command in ["sink show strong-vibration", "source show weather"] {
+        wait_until(&format!("`{command}` reports a delivery"), || {
+            let object: ObjectInfo = query(core, command);
+            let worker = object.connector.unwrap().worker.ok_or("no worker")?;
+            assert_eq!(worker.rejected, 0);
+            ensure(worker.delivered > 0, worker)
+        });
+    }
+    wait_until("a message is delayed", || {
+        let page: StoredMessagePage = query(core, "delayed list");
+        ensure(page.total > 0, page)
+    });
+    // A busy machine can raise other alarms, such as the one for a slow disk.
+    let alarms: Vec<Alarm> = query(core, "cluster alarms");
+    for alarm in alarms {
+        assert!(!alarm.name.starts_with("object_"), "{alarm:?}");
+        assert_ne!(alarm.name, "connector_failing", "{alarm:?}");
+    }
 }
 
 #[test]

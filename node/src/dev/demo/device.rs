@@ -15,6 +15,7 @@ use quorate_mqtt::version::Version;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::access::PASSWORD;
 use crate::platform::random_seed;
 
 const KEEP_ALIVE_S: u16 = 20;
@@ -33,6 +34,7 @@ const REFUSED_BACKOFF: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub(super) struct Device {
     pub(super) id: String,
+    pub(super) user: &'static str,
     /// Set for a persistent session.
     pub(super) session_expiry_s: Option<u32>,
     /// Topic of the retained online status, and of the will that replaces it.
@@ -43,6 +45,8 @@ pub(super) struct Device {
     pub(super) feed: Option<Feed>,
     /// Time that the device needs to process one QoS 1 or 2 message.
     pub(super) processing_time: Duration,
+    /// Time for which the device processes nothing once it has caught up.
+    pub(super) idle_time: Duration,
     pub(super) churn: Option<Churn>,
 }
 
@@ -53,7 +57,6 @@ pub(super) struct Feed {
     pub(super) topics: Vec<String>,
     pub(super) period: Duration,
     pub(super) qos: QoS,
-    pub(super) expiry_s: u32,
     /// Builds a payload from the current load, which is 1 on average.
     pub(super) payload: fn(f64) -> Value,
 }
@@ -134,6 +137,9 @@ impl Device {
                         connection.acknowledge(&message);
                     }
                     process_at = Instant::now() + self.processing_time;
+                    if unprocessed.is_empty() {
+                        process_at += self.idle_time;
+                    }
                 }
                 () = sleep_until(publish_at), if period.is_some() => {
                     if let Some(feed) = &self.feed {
@@ -158,13 +164,15 @@ impl Device {
             qos: QoS::AtLeastOnce,
             retain: true,
             delay_s: WILL_DELAY_S,
-            properties: json_properties(None),
+            properties: json_properties(),
         });
         let connect = Connect {
             clean_start: self.session_expiry_s.is_none(),
             session_expiry_s: self.session_expiry_s,
             keep_alive_s: KEEP_ALIVE_S,
             will,
+            user_name: Some(self.user),
+            password: Some(PASSWORD.as_bytes()),
             ..Connect::new(Version::V5, &self.id)
         };
         let mut connection = Connection::open(endpoint, connect).await?;
@@ -198,7 +206,7 @@ impl Feed {
             payload: payload.as_bytes(),
             qos: self.qos,
             retain: false,
-            properties: json_properties(Some(self.expiry_s)),
+            properties: json_properties(),
         })?;
         Ok(())
     }
@@ -223,16 +231,15 @@ fn retain(connection: &mut Connection, topic: &str, payload: &[u8]) -> Result<()
         payload,
         qos: QoS::AtLeastOnce,
         retain: true,
-        properties: json_properties(None),
+        properties: json_properties(),
     })?;
     Ok(())
 }
 
-fn json_properties(expiry_s: Option<u32>) -> PublishProperties<'static> {
+fn json_properties() -> PublishProperties<'static> {
     PublishProperties {
         payload_is_utf8: Some(true),
         content_type: Some("application/json"),
-        expiry_s,
         ..PublishProperties::default()
     }
 }

@@ -1,20 +1,21 @@
 //! The simulated company: four sites with sensors and valves, some trucks, and back-end services.
-//! Together they publish about 200 messages per second.
+//! Together they publish nearly 200 messages per second.
 //!
-//! Only commands and alerts go to persistent sessions, so that the cores store few messages.
+//! The cores share one disk, and each syncs every message for a stream, queue, sink, shared group or
+//! persistent session. Most of the traffic is therefore vibration readings, which go to none.
+//!
+//! Nothing is dropped: messages do not expire, and every subscriber catches up periodically.
 
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
 use serde_json::{Value, json};
 
+use super::access::{BACKEND_USER, PARTNER_USER, SITES, TRUCK_USER};
 use super::device::{Churn, Device, Exit, Feed, random_fraction};
 
-const SITES: [&str; 4] = ["austin", "berlin", "lyon", "osaka"];
-const SESSION_EXPIRY_S: u32 = 3_600;
-/// The expiry intervals bound the queue of the slow consumer and the backlog of offline sessions.
-const TELEMETRY_EXPIRY_S: u32 = 60;
-const COMMAND_EXPIRY_S: u32 = 900;
+/// Long enough for the backlogs to last until the next run in the same directory.
+const SESSION_EXPIRY_S: u32 = 7 * 24 * 60 * 60;
 
 /// A kind of device that reports telemetry.
 struct Model {
@@ -30,15 +31,15 @@ struct Model {
 const SITE_MODELS: [Model; 4] = [
     Model {
         name: "climate",
-        count: 14,
-        period_ms: 1_000,
+        count: 18,
+        period_ms: 5_000,
         qos: QoS::AtMostOnce,
         is_persistent: false,
         telemetry: |load| json!({"celsius": near(17.0 + 4.0 * load), "humidity": near(45.0)}),
     },
     Model {
         name: "meter",
-        count: 10,
+        count: 3,
         period_ms: 1_000,
         qos: QoS::AtLeastOnce,
         is_persistent: false,
@@ -46,7 +47,7 @@ const SITE_MODELS: [Model; 4] = [
     },
     Model {
         name: "vibration",
-        count: 5,
+        count: 8,
         period_ms: 220,
         qos: QoS::AtMostOnce,
         is_persistent: false,
@@ -65,14 +66,15 @@ const SITE_MODELS: [Model; 4] = [
 const TRUCK: Model = Model {
     name: "truck",
     count: TRUCK_CHURN.len(),
-    period_ms: 1_000,
+    period_ms: 2_000,
     qos: QoS::AtMostOnce,
     is_persistent: true,
     telemetry: |load| json!({"speed_kmh": near(62.0 * load), "cargo_celsius": near(4.0)}),
 };
 
 /// The first trucks are parked most of the time, and collect a backlog. The others have poor
-/// reception; falling silent and returning at once takes over the truck's own session.
+/// reception; falling silent and returning at once takes over the truck's own session. Such
+/// failures are too rare for the alert `QuorateAbnormalDisconnects`.
 const TRUCK_CHURN: [Churn; 10] = [
     churn(4, Exit::Disconnect, 1_200),
     churn(5, Exit::Disconnect, 900),
@@ -80,9 +82,9 @@ const TRUCK_CHURN: [Churn; 10] = [
     churn(8, Exit::Disconnect, 300),
     churn(10, Exit::FallSilent, 90),
     churn(50, Exit::FallSilent, 60),
-    churn(25, Exit::FallSilent, 1),
-    churn(15, Exit::CloseSocket, 10),
-    churn(35, Exit::CloseSocket, 15),
+    churn(60, Exit::FallSilent, 1),
+    churn(60, Exit::CloseSocket, 10),
+    churn(90, Exit::CloseSocket, 15),
     churn(20, Exit::Disconnect, 8),
 ];
 
@@ -98,7 +100,7 @@ pub(super) fn devices() -> Vec<Device> {
     let mut devices = Vec::new();
     for (index, churn) in TRUCK_CHURN.into_iter().enumerate() {
         let id = format!("{}-{:02}", TRUCK.name, index + 1);
-        let mut truck = TRUCK.device(&id, &format!("fleet/{id}"));
+        let mut truck = TRUCK.device(&id, TRUCK_USER, &format!("fleet/{id}"));
         truck.churn = Some(churn);
         devices.push(truck);
     }
@@ -107,7 +109,7 @@ pub(super) fn devices() -> Vec<Device> {
             for number in 1..=model.count {
                 let id = format!("{site}-{}-{number:02}", model.name);
                 let prefix = format!("sites/{site}/{}/{number:02}", model.name);
-                devices.push(model.device(&id, &prefix));
+                devices.push(model.device(&id, site, &prefix));
             }
         }
     }
@@ -123,10 +125,11 @@ pub(super) fn devices() -> Vec<Device> {
 
 impl Model {
     /// The device's topics start with `prefix`. Its first subscription is its command topic.
-    fn device(&self, id: &str, prefix: &str) -> Device {
+    fn device(&self, id: &str, user: &'static str, prefix: &str) -> Device {
         let config = json!({"model": self.name, "firmware": "2.4.1", "report_ms": self.period_ms});
         Device {
             id: id.to_owned(),
+            user,
             session_expiry_s: self.is_persistent.then_some(SESSION_EXPIRY_S),
             status_topic: Some(format!("{prefix}/status")),
             config: Some((format!("{prefix}/config"), config)),
@@ -138,7 +141,6 @@ impl Model {
                 topics: vec![format!("{prefix}/telemetry")],
                 period: Duration::from_millis(self.period_ms),
                 qos: self.qos,
-                expiry_s: TELEMETRY_EXPIRY_S,
                 payload: self.telemetry,
             }),
             ..Device::default()
@@ -152,40 +154,69 @@ fn services(command_topics: Vec<String>) -> Vec<Device> {
         "sites/+/+/+/status",
         "fleet/#",
         "alerts/#",
+        "weather/#",
     ];
     let mut services = vec![
         subscriber("dashboard", &dashboard_filters, QoS::AtMostOnce),
-        // The slow consumer: it receives ten messages per second, and processes fewer than seven.
+        subscriber("historian", &["$stream/telemetry"], QoS::AtMostOnce),
+        // The slow subscriber: about 120 messages pile up while it idles.
         Device {
-            processing_time: Duration::from_millis(150),
-            ..subscriber(
-                "billing",
-                &["sites/berlin/meter/+/telemetry"],
-                QoS::AtLeastOnce,
-            )
+            processing_time: Duration::from_millis(20),
+            idle_time: Duration::from_secs(10),
+            ..subscriber("billing", &["sites/+/meter/+/telemetry"], QoS::AtLeastOnce)
         },
         Device {
             session_expiry_s: Some(SESSION_EXPIRY_S),
             churn: Some(churn(3, Exit::Disconnect, 600)),
             ..subscriber("alert-archive", &["alerts/#"], QoS::ExactlyOnce)
         },
-        Device {
-            id: "scheduler".to_owned(),
-            feed: Some(Feed {
+        publisher(
+            "scheduler",
+            BACKEND_USER,
+            Feed {
                 topics: command_topics,
                 period: Duration::from_millis(400),
                 qos: QoS::AtLeastOnce,
-                expiry_s: COMMAND_EXPIRY_S,
                 payload: |load| json!({"command": "set_target", "value": near(50.0 * load)}),
-            }),
-            ..Device::default()
-        },
+            },
+        ),
+        publisher(
+            "planner",
+            BACKEND_USER,
+            Feed {
+                topics: SITES.map(|site| format!("inspections/{site}")).into(),
+                period: Duration::from_secs(1),
+                qos: QoS::AtLeastOnce,
+                payload: |load| json!({"check": "bearings", "minutes": near(20.0 * load)}),
+            },
+        ),
+        publisher(
+            "reminder",
+            BACKEND_USER,
+            Feed {
+                topics: SITES
+                    .map(|site| format!("$delayed/60/inspections/{site}"))
+                    .into(),
+                period: Duration::from_secs(4),
+                qos: QoS::AtLeastOnce,
+                payload: |load| json!({"check": "follow_up", "minutes": near(5.0 * load)}),
+            },
+        ),
+        publisher(
+            "weather-station",
+            PARTNER_USER,
+            Feed {
+                topics: SITES.map(|site| format!("partner/weather/{site}")).into(),
+                period: Duration::from_secs(2),
+                qos: QoS::AtLeastOnce,
+                payload: |load| json!({"celsius": near(14.0), "wind_kmh": near(18.0 * load)}),
+            },
+        ),
         Device {
             feed: Some(Feed {
                 topics: SITES.map(|site| format!("alerts/{site}/vibration")).into(),
                 period: Duration::from_secs(4),
                 qos: QoS::ExactlyOnce,
-                expiry_s: COMMAND_EXPIRY_S,
                 payload: |load| json!({"severity": "warning", "rms_mm_s": near(7.1 * load)}),
             }),
             ..subscriber(
@@ -207,13 +238,31 @@ fn services(command_topics: Vec<String>) -> Vec<Device> {
             ..subscriber(&id, &["$share/on-call/alerts/#"], QoS::AtLeastOnce)
         });
     }
+    for number in 1..=2 {
+        let id = format!("inspector-{number}");
+        services.push(Device {
+            processing_time: Duration::from_millis(300),
+            idle_time: Duration::from_secs(3),
+            ..subscriber(&id, &["$queue/inspections"], QoS::AtLeastOnce)
+        });
+    }
     services
+}
+
+fn publisher(id: &str, user: &'static str, feed: Feed) -> Device {
+    Device {
+        id: id.to_owned(),
+        user,
+        feed: Some(feed),
+        ..Device::default()
+    }
 }
 
 fn subscriber(id: &str, filters: &[&str], qos: QoS) -> Device {
     let subscriptions = filters.iter().map(|&filter| (filter.to_owned(), qos));
     Device {
         id: id.to_owned(),
+        user: BACKEND_USER,
         subscriptions: subscriptions.collect(),
         ..Device::default()
     }
