@@ -1,6 +1,7 @@
 /** Entry point: shows the login page, or the page that the URL selects. */
 
 import { watchCluster } from './lib/cluster.js';
+import { watchHealth } from './lib/health.js';
 import { currentPath, param } from './lib/router.js';
 import { identity, logInWithKey, onSessionChange, resumeSession } from './lib/session.js';
 import { createShell } from './lib/shell.js';
@@ -32,6 +33,7 @@ function showSession(error) {
   sessionLifetime = new AbortController();
   if (identity) {
     watchCluster(sessionLifetime.signal);
+    watchHealth(sessionLifetime.signal);
     shell = createShell(NAVIGATION, sessionLifetime.signal);
     root.replaceChildren(shell.element);
     showPage();

@@ -1,7 +1,9 @@
 /** Every page of the console, and its place in the navigation. */
 
+import { alarmsPage } from './pages/alarms.js';
 import { apiKeysPage } from './pages/api-keys.js';
 import { auditPage } from './pages/audit.js';
+import { authenticatorsPage } from './pages/authenticators.js';
 import { bansPage } from './pages/bans.js';
 import { clientPage } from './pages/client.js';
 import { clientsPage } from './pages/clients.js';
@@ -11,6 +13,7 @@ import { delayedPage } from './pages/delayed.js';
 import { disconnectsPage } from './pages/disconnects.js';
 import { groupsPage } from './pages/groups.js';
 import { historyPage } from './pages/history.js';
+import { listenersPage } from './pages/listeners.js';
 import { nodePage } from './pages/node.js';
 import { notFoundPage } from './pages/not-found.js';
 import { operationsPage } from './pages/operations.js';
@@ -33,7 +36,9 @@ import { streamPage } from './pages/stream.js';
 import { streamsPage } from './pages/streams.js';
 import { subscribersPage } from './pages/subscribers.js';
 import { tokensPage } from './pages/tokens.js';
+import { topicsPage } from './pages/topics.js';
 import { tracePage } from './pages/trace.js';
+import { trafficPage } from './pages/traffic.js';
 import { usersPage } from './pages/users.js';
 
 /**
@@ -53,12 +58,18 @@ import { usersPage } from './pages/users.js';
 
 export const NAVIGATION = [
   {
-    routes: [{ path: '/', title: 'Overview', icon: 'gauge', page: overviewPage }],
+    routes: [
+      { path: '/', title: 'Overview', icon: 'gauge', page: overviewPage },
+      { path: '/topics', title: 'Topic tree', icon: 'tree', page: topicsPage },
+      { path: '/traffic', title: 'Traffic', icon: 'bars', page: trafficPage },
+      { path: '/alarms', title: 'Alarms', icon: 'bell', page: alarmsPage },
+    ],
   },
   {
     title: 'Cluster',
     routes: [
       { path: '/cluster', title: 'Topology', icon: 'network', page: clusterPage },
+      { path: '/listeners', title: 'Listeners', icon: 'port', page: listenersPage },
       { path: '/operations', title: 'Operations', icon: 'server', page: operationsPage },
       { path: '/shards', title: 'Message log', icon: 'database', page: shardsPage },
       { path: '/history', title: 'Membership history', icon: 'history', page: historyPage },
@@ -101,6 +112,7 @@ export const NAVIGATION = [
   {
     title: 'Access',
     routes: [
+      { path: '/authenticators', title: 'Authenticators', icon: 'lock', page: authenticatorsPage },
       { path: '/users', title: 'Users', icon: 'user', page: usersPage },
       { path: '/rules', title: 'Rules', icon: 'shield', page: rulesPage },
       { path: '/bans', title: 'Bans', icon: 'ban', page: bansPage },

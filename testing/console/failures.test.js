@@ -28,10 +28,13 @@ describe('a killed leader', () => {
     await tab.checkAccessibility();
 
     await tab.visit('Overview');
-    await tab.sees('A core is down', tab.region('Alarms'));
+    await tab.sees(`${leader} is down`, tab.region('Alarms'));
     await tab.sees(`quorate cluster force-leave ${leader}`, tab.region('Alarms'));
     await tab.sees('Degraded', tab.region('Health'));
+    await tab.sees(`Down: ${leader}`, tab.region('Health'));
     await tab.checkAccessibility();
+    await tab.visit('Alarms');
+    await tab.seesRow('Alarm history', 'node_down', leader, 'Active');
 
     await tab.visit('Topology');
     await tab.follow(leader, tab.rows('Nodes', 'Down'));
@@ -54,7 +57,7 @@ describe('a killed replicant', () => {
     const forceLeave = tab.button('Force leave', tab.rows('Nodes', 'rep2@'));
     await tab.logIn((await cluster.post('api-keys', { role: 'viewer' })).key);
     cluster.kill('rep2');
-    await tab.sees('A replicant is down', tab.region('Alarms'));
+    await tab.sees(/rep2@\S+ is down/, tab.region('Alarms'));
     await tab.visit('Topology');
     assert.ok(await forceLeave.isDisabled());
 

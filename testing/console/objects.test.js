@@ -191,6 +191,6 @@ test('a viewer can browse, but is offered no changes', async (tab) => {
   ]) {
     await tab.page.goto(`${cluster.url}/#/${location}`);
     await tab.seesRow(table, 'mail');
-    assert.deepEqual(await tab.main.getByRole('button').allInnerTexts(), buttons);
+    assert.deepEqual(await tab.main.locator('button:not(.sort)').allInnerTexts(), buttons);
   }
 });

@@ -17,6 +17,22 @@ const PAGES = {
     await tab.main.getByRole('radio', { name: '15 min' }).check({ force: true });
     await tab.main.getByRole('img', { name: 'Message rate over time' }).waitFor();
   },
+  async 'Topic tree'(tab) {
+    await tab.submit(tab.main, { 'Topic filter': 'sites/berlin/meter/01/#' }, 'Apply');
+    await tab.main.getByRole('treeitem', { name: 'telemetry' }).click();
+    await tab.sees('with history from the stream', tab.region('Plot'));
+  },
+  Traffic: row('Busiest topics', 'sites/'),
+  // A busy machine may have raised an alarm.
+  Alarms: (tab) => tab.sees(/No alarms so far|Raised/, tab.region('History')),
+  async Listeners(tab) {
+    await tab.seesRow('Listeners', 'tcp.default', 'rep2@');
+    await tab.sees('Not encrypted', tab.region('tcp.default'));
+  },
+  async Authenticators(tab) {
+    await tab.seesRow('Order by listener', 'tcp.default', '1. Password', 'Allowed');
+    await tab.sees('To enable it', tab.region('JWT'));
+  },
   Topology: row('Nodes', 'Leader'),
   Operations: row('Releases', 'core1@'),
   'Message log': row('Shards', 'Streams, queues', 'Available', 'Leader'),
@@ -41,12 +57,11 @@ const PAGES = {
     await tab.button('Test').click();
     await tab.sees('"temperature": 31.5', tab.region('Result'));
   },
-  // A user would lock the demo's anonymous devices out, so this page is empty.
-  Users: (tab) => tab.sees('No users'),
+  Users: row('Users', 'backend'),
   async Rules(tab) {
     await tab.submit(tab.region('Rule tester'), { Topic: 'fleet/truck-01/status' }, 'Test');
     await tab.sees('Allowed');
-    await tab.sees('No rules');
+    await tab.seesRow('Rules', 'firmware/#');
   },
   Bans: row('Bans', 'Stolen'),
   'API keys': row('API keys', 'quorate dev', 'In use here'),

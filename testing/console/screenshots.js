@@ -20,6 +20,16 @@ async function capture(tab, folder) {
   await tab.sees('No active alarms');
   await save('console-overview');
 
+  await tab.page.goto(`${tab.cluster.url}/#/topics?topic=sites/berlin/meter/01/telemetry`);
+  await tab.sees('with history from the stream');
+  await tab.sees(/Watching for \d\d s/);
+  await save('console-topics');
+
+  await tab.visit('Traffic');
+  await tab.rows('Busiest topics').nth(9).waitFor();
+  await tab.seesRow('Slow subscribers', 'billing');
+  await save('console-traffic', 'dark');
+
   await tab.visit('Topology');
   await save('console-topology', 'dark');
 

@@ -1,14 +1,22 @@
-/** Line charts of the cluster's samples. */
+/** Line charts of the cluster's samples, and of a topic's values. */
 
 import { card } from './components.js';
 import { h, onResize, patch } from './dom.js';
-import { clock } from './format.js';
+import { clock, dateTime } from './format.js';
 
 const HEIGHT = 176;
 const MARGIN = { top: 10, right: 18, bottom: 26, left: 58 };
 const MIN_TIME_LABEL_WIDTH = 56;
-const TIME_STEPS_MS = [1, 2, 5, 10, 15, 30].map((minutes) => minutes * 60_000);
-/** Samples that are more than this many intervals apart are not connected. */
+const LABEL_CHARACTER_WIDTH = 7;
+const MINUTE_MS = 60_000;
+const DAY_MS = 86_400_000;
+const TIME_STEPS_MS = [
+  ...[0.25, 0.5, 1, 2, 5, 10, 15, 30, 60, 180, 360, 720].map((minutes) => minutes * MINUTE_MS),
+  ...[1, 2, 7, 30].map((days) => days * DAY_MS),
+];
+/** Keeps the ticks of a fitted axis distinct, as a fraction of its values. */
+const MIN_RELATIVE_SPAN = 1e-7;
+/** Samples that are at least this many intervals apart are not connected. */
 const GAP_INTERVALS = 2.5;
 
 /**
@@ -17,6 +25,8 @@ const GAP_INTERVALS = 2.5;
  * @property {string} note
  * @property {(value: number) => string} format
  * @property {number} [minScale] The least value at the top of the axis.
+ * @property {boolean} [isFitted] Whether the axis spans only the values, instead of starting at 0.
+ * @property {*} [actions]
  * @property {Array<{label: string, value: (sample: object) => ?number}>} series
  */
 
@@ -55,8 +65,8 @@ export function createChart(spec, signal) {
   onResize(plot, signal, render);
   return {
     element: card(spec, plot, legend),
-    /** Shows the last `rangeMs` of the samples. */
-    update({ samples, interval_ms: intervalMs }, rangeMs) {
+    /** Shows the last `rangeMs` of the samples. Without an interval, all are connected. */
+    update({ samples, interval_ms: intervalMs = Infinity }, rangeMs) {
       const start = samples.at(-1)?.time_ms - rangeMs;
       const visible = samples.filter((sample) => sample.time_ms >= start);
       view = { samples: visible, start, rangeMs, intervalMs };
@@ -76,18 +86,22 @@ function drawing(spec, view, width, pointerX) {
   const values = spec.series.flatMap(({ value }) => samples.map(value)).filter(Number.isFinite);
   if (values.length === 0) return h('p.chart-empty', 'No samples in this period');
 
-  const ticks = valueTicks(Math.max(spec.minScale ?? 4, ...values));
-  const [left, right] = [MARGIN.left, width - MARGIN.right];
+  const ticks = spec.isFitted
+    ? fittedTicks(values)
+    : valueTicks(0, Math.max(spec.minScale ?? 4, ...values));
+  const labelLength = Math.max(...ticks.map((tick) => spec.format(tick).length));
+  const left = Math.max(MARGIN.left, (labelLength + 2) * LABEL_CHARACTER_WIDTH);
+  const right = width - MARGIN.right;
   const [top, bottom] = [MARGIN.top, HEIGHT - MARGIN.bottom];
   const x = (time) => left + ((time - start) / rangeMs) * (right - left);
-  const y = (value) => bottom - (value / ticks.at(-1)) * (bottom - top);
+  const y = (value) => bottom - ((value - ticks[0]) / (ticks.at(-1) - ticks[0])) * (bottom - top);
 
   const valueAxis = ticks.map((tick) => [
     h('line.grid', { x1: left, x2: right, y1: y(tick), y2: y(tick) }),
     h('text.value-label', { x: left - 8, y: y(tick) + 4 }, spec.format(tick)),
   ]);
-  const timeAxis = timeTicks(view, right - left).map((tick) =>
-    h('text.time-label', { x: x(tick), y: bottom + 18 }, clock(tick).slice(0, 5)),
+  const timeAxis = timeTicks(view, right - left).map(({ time, label }) =>
+    h('text.time-label', { x: x(time), y: bottom + 18 }, label),
   );
 
   const curves = spec.series.map(({ value }, index) => {
@@ -99,7 +113,7 @@ function drawing(spec, view, width, pointerX) {
     const runs = connectedRuns(view, value);
     return h(
       `g.series-${index}`,
-      h('path.area', { d: runs.map(area).join('') }),
+      !spec.isFitted && h('path.area', { d: runs.map(area).join('') }),
       h('path.curve', { d: runs.map(line).join('') }),
     );
   });
@@ -116,18 +130,31 @@ function drawing(spec, view, width, pointerX) {
     return Number.isFinite(reading) && h(`circle.series-${index}`, { cx, cy: y(reading), r: 3.5 });
   });
   const side = cx > width / 2 ? 'before' : 'after';
-  const tooltip = [h('p', clock(nearest.time_ms)), h('ul', readings(spec, nearest))];
+  const formatTime = spec.isFitted ? dateTime : clock;
+  const tooltip = [h('p', formatTime(nearest.time_ms)), h('ul', readings(spec, nearest))];
   return [
     svg(h('line.crosshair', { x1: cx, x2: cx, y1: top, y2: bottom }), markers),
     h('div.tooltip', { class: side, style: { left: `${cx}px` } }, tooltip),
   ];
 }
 
-/** Returns up to five round values from zero, of which the last is at least `max`. */
-function valueTicks(max) {
-  const magnitude = 10 ** Math.floor(Math.log10(max / 4));
-  const step = [1, 2, 5, 10].map((factor) => factor * magnitude).find((size) => size * 4 >= max);
-  return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => index * step);
+/** Returns up to six round values that enclose `min` and the greater `max`. */
+function valueTicks(min, max) {
+  const leastStep = (max - min) / 4;
+  const magnitude = 10 ** Math.floor(Math.log10(leastStep));
+  const factor = [1, 2, 5].find((candidate) => candidate * magnitude >= leastStep) ?? 10;
+  const step = factor * magnitude;
+  const first = Math.floor(min / step);
+  const length = Math.ceil(max / step) - first + 1;
+  return Array.from({ length }, (_, index) => (first + index) * step);
+}
+
+function fittedTicks(values) {
+  const min = Math.min(...values);
+  const max = Math.max(...values);
+  const leastSpan = Math.max(Math.abs(max) * MIN_RELATIVE_SPAN, Number.EPSILON);
+  const padding = max - min < leastSpan ? Math.max(leastSpan, 1) : 0;
+  return valueTicks(min - padding, max + padding);
 }
 
 function timeTicks({ start, rangeMs }, width) {
@@ -135,9 +162,14 @@ function timeTicks({ start, rangeMs }, width) {
   const step = TIME_STEPS_MS.find(fits) ?? rangeMs;
   const ticks = [];
   for (let tick = Math.ceil(start / step) * step; tick <= start + rangeMs; tick += step) {
-    ticks.push(tick);
+    ticks.push({ time: tick, label: timeLabel(tick, step) });
   }
   return ticks;
+}
+
+function timeLabel(time, step) {
+  if (step >= DAY_MS) return dateTime(time).slice(5, 10);
+  return step >= MINUTE_MS ? clock(time).slice(0, 5) : clock(time);
 }
 
 /** Splits the samples that have a value wherever some are missing. */
@@ -145,7 +177,7 @@ function connectedRuns({ samples, intervalMs }, value) {
   const runs = [];
   let previousTime = -Infinity;
   for (const sample of samples.filter((candidate) => Number.isFinite(value(candidate)))) {
-    if (sample.time_ms - previousTime > intervalMs * GAP_INTERVALS) runs.push([]);
+    if (sample.time_ms - previousTime >= intervalMs * GAP_INTERVALS) runs.push([]);
     runs.at(-1).push(sample);
     previousTime = sample.time_ms;
   }

@@ -36,6 +36,7 @@ export function watchCluster(signal) {
 }
 
 export const isCore = (node) => node.roles.includes('core');
+export const isReplicant = (node) => node.roles.includes('replicant');
 export const isDown = (node) => node.state === 'down';
 export const stateTone = (state) => STATE_TONES[state] ?? 'neutral';
 
@@ -52,20 +53,6 @@ export function nodeProblems({ details }) {
   if (!details) return [];
   const disk = { low: 'the disk is almost full', slow: 'the disk is slow' }[details.disk_alarm];
   return [...details.problems, disk].filter(Boolean);
-}
-
-/** Summarises the cluster's state as a label and a tone. */
-export function health(cluster) {
-  if (!hasQuorum(cluster)) return { label: 'No quorum', tone: 'bad' };
-  if (!cluster.leader) return { label: 'No leader', tone: 'bad' };
-  const isImpaired = (node) =>
-    ['warn', 'bad'].includes(stateTone(node.state)) ||
-    nodeProblems(node).length > 0 ||
-    node.details?.drain ||
-    node.details?.degraded_links.length > 0;
-  return cluster.nodes.some(isImpaired) || cluster.shards.some((shard) => !shard.leader)
-    ? { label: 'Degraded', tone: 'warn' }
-    : { label: 'Healthy', tone: 'good' };
 }
 
 /** A filter for the URL parameter `node`, whose options follow the cluster's membership. */

@@ -41,6 +41,11 @@ export function patch(parent, ...children) {
 
   let position = parent.firstChild;
   for (const node of nodes) {
+    // Moving a node would take its focus, so the nodes before it make way and are inserted later.
+    while (node !== position && node.contains(document.activeElement)) {
+      position = position.nextSibling;
+      position.previousSibling.remove();
+    }
     if (node === position) position = position.nextSibling;
     else parent.insertBefore(node, position);
   }

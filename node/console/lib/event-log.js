@@ -24,8 +24,11 @@ import { column, table, tableFooter } from './table.js';
 const POLL_INTERVAL_MS = 500;
 const MAX_EVENTS = 200;
 
-export const timeColumn = column('Time', ({ time_ms: time }) =>
-  muted(`${clock(time)}.${String(time % 1000).padStart(3, '0')}`),
+export const timeColumn = column(
+  'Time',
+  ({ time_ms: time }) => muted(`${clock(time)}.${String(time % 1000).padStart(3, '0')}`),
+  null,
+  (event) => event.time_ms,
 );
 
 export const payloadColumn = column('Payload', (event) => {

@@ -16,6 +16,9 @@ const UNPRINTABLE = /[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}\u200b\u2060\ufeff]/gu;
 /** Stands for a value that is unknown or does not apply. */
 export const NONE = '–';
 
+/** Orders text as a reader expects, with `node2` before `node10`. */
+export const compareText = new Intl.Collator('en', { numeric: true }).compare;
+
 /** Truncates `text`, and replaces its unprintable characters with escapes such as `\u202e`. */
 export function printable(text, maxLength = 200) {
   const escape = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
@@ -44,9 +47,17 @@ export function plural(value, noun) {
 
 export function bytes(value) {
   if (!Number.isFinite(value)) return NONE;
-  const power = Math.min(Math.floor(Math.log2(value || 1) / 10), BYTE_UNITS.length - 1);
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), BYTE_UNITS.length - 1);
   const scaled = value / 1024 ** power;
   return `${scaled.toFixed(power > 0 && scaled < 100 ? 1 : 0)} ${BYTE_UNITS[power]}`;
+}
+
+export function messageRate(value) {
+  return Number.isFinite(value) ? `${compact(Math.round(value * 100) / 100)}/s` : NONE;
+}
+
+export function byteRate(value) {
+  return Number.isFinite(value) ? `${bytes(value)}/s` : NONE;
 }
 
 export function milliseconds(value) {

@@ -2,6 +2,9 @@
 
 import { queryString } from './router.js';
 
+/** The largest `limit` that a list accepts. */
+export const MAX_PAGE_SIZE = 1_000;
+
 const READ_TIMEOUT_MS = 10_000;
 const WRITE_TIMEOUT_MS = 30_000;
 const STALE_MEMORY_MS = 5_000;
@@ -14,6 +17,7 @@ export class ApiError extends Error {
     super(message);
     this.status = status;
     this.hint = hint;
+    this.code = code;
     /** Whether the node cannot confirm the key, and so shows only the cluster's health. */
     this.needsQuorum = code === 'no_quorum';
   }

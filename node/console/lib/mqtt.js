@@ -3,7 +3,7 @@
 import { badge, inline, muted, status, untrusted } from './components.js';
 import { confirmDialog } from './dialog.js';
 import { h } from './dom.js';
-import { NONE, bytes, count, humanise } from './format.js';
+import { NONE, byteRate, bytes, count, humanise, messageRate } from './format.js';
 import { api } from './session.js';
 import { column } from './table.js';
 
@@ -41,6 +41,18 @@ export const reasonColumn = column('Reason', ({ reason, refusal }) => {
   const detail = refusal ? ['Refused: ', untrusted(refusal)] : explanation;
   return h('span.reason', badge(label, tone), muted(detail));
 });
+
+/** Shows a `Rate` in messages and in bytes. */
+export function trafficRate(rate) {
+  if (!rate) return muted(NONE);
+  if (rate.messages === 0) return muted(messageRate(0));
+  return h('span.rate', messageRate(rate.messages), ' ', muted(byteRate(rate.bytes)));
+}
+
+export function rateColumn(title, rate) {
+  const sortKey = (row) => rate(row)?.messages;
+  return column(title, (row) => trafficRate(rate(row)), 'number', sortKey);
+}
 
 export function userName(name) {
   return name ? untrusted(name) : muted('Anonymous');

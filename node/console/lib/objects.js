@@ -56,7 +56,12 @@ const TONES = new Map([
 const conditionTone = (condition) => TONES.get(condition) ?? 'warn';
 
 export const DEAD_LETTERS_COLUMN = countColumn('Dead letters', ({ stats }) => stats?.dead_letters);
-export const OLDEST_COLUMN = column('Oldest', ({ stats }) => oldestAge(stats), 'number');
+export const OLDEST_COLUMN = column(
+  'Oldest',
+  ({ stats }) => oldestAge(stats),
+  'number',
+  ({ stats }) => stats?.oldest_age_ms,
+);
 
 /** `spec.columns` follow the name and status. The defaults are those of streams and queues. */
 export function objectListPage(signal, spec) {
@@ -86,7 +91,7 @@ function storageColumns(kind) {
     countColumn('Messages', ({ stats }) => stats?.messages),
     kind === 'queue' && DEAD_LETTERS_COLUMN,
     OLDEST_COLUMN,
-    column('Size', usage),
+    column('Size', usage, null, ({ stats }) => stats?.bytes),
     column('Topic filters', ({ topics: [first, ...rest] }) =>
       inline(mono(first), rest.length > 0 && muted(`and ${rest.length} more`)),
     ),

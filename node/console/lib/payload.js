@@ -18,29 +18,58 @@ export function payloadPreview(payload) {
 }
 
 export function payloadViewer(payload) {
-  const isText = payload.encoding === 'plain';
-  const isCut = payload.truncated || payload.size > MAX_TEXT_LENGTH;
-  const text = payload.data.slice(0, MAX_TEXT_LENGTH);
-  const formats = new Map();
-  if (isText && !isCut && isJson(text)) formats.set('JSON', () => indentJson(text));
-  if (isText) formats.set('Text', () => text);
-  formats.set('Hex', () => hexDump(toBytes(payload).subarray(0, MAX_HEX_BYTES)));
+  const viewer = createPayloadViewer();
+  viewer.show(payload);
+  return viewer.element;
+}
 
+/** A viewer that keeps the chosen format and its scroll position from one payload to the next. */
+export function createPayloadViewer() {
+  const choices = h('div');
   const output = h('div.payload-output');
-  function show(format) {
+  let payload;
+  let chosen;
+  let offered = '';
+
+  function choose(format) {
+    chosen = format;
+    show(payload);
+  }
+
+  function show(next) {
+    payload = next;
+    const formats = formatsOf(payload);
+    const names = [...formats.keys()];
+    const format = formats.has(chosen) ? chosen : names[0];
+    if (names.join() !== offered) {
+      offered = names.join();
+      const options = names.map((name) => [name, name]);
+      choices.replaceChildren(segmented('Payload format', options, format, choose));
+    }
     const content = printableLines(formats.get(format)());
-    const isPartial = isCut || (format === 'Hex' && payload.size > MAX_HEX_BYTES);
+    const isPartial = isCut(payload) || (format === 'Hex' && payload.size > MAX_HEX_BYTES);
     patch(
       output,
       h('pre.code-block', { class: format === 'Hex' && 'hex', tabindex: 0, dir: 'ltr' }, content),
       isPartial && notice('info', `Only the beginning of the ${bytes(payload.size)} is shown`),
     );
   }
+  return { element: h('div.payload', choices, output), show };
+}
 
-  const names = [...formats.keys()];
-  const options = names.map((name) => [name, name]);
-  show(names[0]);
-  return h('div.payload', segmented('Payload format', options, names[0], show), output);
+function isCut(payload) {
+  return payload.truncated || payload.size > MAX_TEXT_LENGTH;
+}
+
+/** Returns a renderer for each format that suits the payload, best first. */
+function formatsOf(payload) {
+  const isText = payload.encoding === 'plain';
+  const text = payload.data.slice(0, MAX_TEXT_LENGTH);
+  const formats = new Map();
+  if (isText && !isCut(payload) && isJson(text)) formats.set('JSON', () => indentJson(text));
+  if (isText) formats.set('Text', () => text);
+  formats.set('Hex', () => hexDump(toBytes(payload).subarray(0, MAX_HEX_BYTES)));
+  return formats;
 }
 
 function toBytes({ data, encoding }) {

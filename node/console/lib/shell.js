@@ -1,10 +1,11 @@
 /** The frame around every page: navigation, the cluster's status and the page's heading. */
 
-import { hasQuorum, health, topology } from './cluster.js';
+import { hasQuorum, topology } from './cluster.js';
 import { badge, link, muted, notice, prose, status, untrusted } from './components.js';
 import { h, patch } from './dom.js';
 import { iconButton } from './form.js';
 import { ago, printable } from './format.js';
+import { health, onHealthChange } from './health.js';
 import { sawStaleResponse } from './http.js';
 import { icon } from './icons.js';
 import { href } from './router.js';
@@ -35,7 +36,7 @@ export function createShell(groups, signal) {
 
   menuButton.classList.add('menu-button');
   navigation.onclick = ({ target }) => target.closest('a') && showMenu(false);
-  topology.subscribe(() => {
+  onHealthChange(() => {
     patch(summary, clusterSummary(topology));
     patch(banner, clusterWarning(topology));
   }, signal);

@@ -3,12 +3,16 @@
  * messages comes from a window of offsets before the end.
  */
 
+import { MAX_PAGE_SIZE } from './http.js';
 import { api } from './session.js';
 
 /** The offsets that one backward page searches for a topic filter. */
 const FILTER_WINDOW = 1_000;
 /** Shrinks the window of a stream whose messages are large. */
 const WINDOW_BYTES = 2 * 1024 * 1024;
+/** The windows of `readRecent`, as multiples of its limit. None exceeds `MAX_WINDOW_BYTES`. */
+const SEARCH_STEPS = [1, 4, 20, 75];
+const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
 
 /** Returns a loader for `list`, which reads a page again only if that can have grown. */
 export function streamLoader(path) {
@@ -38,8 +42,7 @@ async function readBackwards(path, { from, topic, limit }, previous, signal) {
   const { stats } = await api.get(path, {}, signal);
   if (!stats) throw new Error('the message log did not respond');
   const end = from ? Number(from) : stats.next_offset;
-  const affordable = stats.bytes > 0 ? Math.ceil((WINDOW_BYTES * stats.messages) / stats.bytes) : 1;
-  const width = Math.min(topic ? FILTER_WINDOW : limit, affordable);
+  const width = Math.min(topic ? FILTER_WINDOW : limit, messagesIn(WINDOW_BYTES, stats));
 
   const isAdjacent = previous?.end >= end - width && previous.end <= end;
   const windowEnd = isAdjacent ? end : await skipGap(path, stats, end, signal);
@@ -50,6 +53,32 @@ async function readBackwards(path, { from, topic, limit }, previous, signal) {
   const messages = matches.filter(({ offset }) => offset >= stats.first_offset).slice(0, limit);
   const begin = messages.length === limit ? messages.at(-1).offset : known.begin;
   return { messages, begin, end, next: begin > stats.first_offset ? String(begin) : null };
+}
+
+/**
+ * Returns up to `limit` of a topic's latest messages from the offset `from` on, oldest first, and
+ * the offset at which to continue. The search is bounded, so it may miss those of a rare topic.
+ */
+export async function readRecent(path, { topic, from, limit }, signal) {
+  const { stats } = await api.get(path, {}, signal);
+  if (!stats) throw new Error('the message log did not respond');
+  const first = Math.max(from, stats.first_offset);
+  let messages = [];
+  let end = stats.next_offset;
+  for (const factor of SEARCH_STEPS) {
+    if (end <= first || messages.length >= limit) break;
+    end = await skipGap(path, stats, end, signal);
+    const width = Math.min(limit * factor, messagesIn(MAX_WINDOW_BYTES, stats));
+    const begin = Math.max(end - width, first);
+    const older = await readRange(path, topic, begin, end, signal);
+    messages = [...older, ...messages];
+    end = begin;
+  }
+  return { messages: messages.slice(-limit), next: stats.next_offset };
+}
+
+function messagesIn(bytes, stats) {
+  return stats.bytes > 0 ? Math.ceil((bytes * stats.messages) / stats.bytes) : 1;
 }
 
 /** Returns the offset after the last message before `end`. A restore leaves unused offsets. */
@@ -74,7 +103,7 @@ async function readRange(path, topic, begin, end, signal) {
   const messages = [];
   let from = begin;
   while (from < end) {
-    const query = { from, topic, limit: end - from, skip_removed: true };
+    const query = { from, topic, limit: Math.min(end - from, MAX_PAGE_SIZE), skip_removed: true };
     const page = await api.get(`${path}/messages`, query, signal);
     messages.push(...page.messages.filter(({ offset }) => offset < end));
     if (page.at_end) break;

@@ -1,9 +1,10 @@
-/** Tables, and lists with filters and cursor paging whose state is kept in the URL. */
+/** Sortable tables, and lists with filters and cursor paging whose state is kept in the URL. */
 
 import { emptyState } from './components.js';
-import { h } from './dom.js';
+import { h, patch } from './dom.js';
 import { field, valueOf } from './form.js';
-import { count } from './format.js';
+import { NONE, bytes, compareText, count } from './format.js';
+import { icon } from './icons.js';
 import { Resource, live } from './resource.js';
 import { param, setParams } from './router.js';
 import { api } from './session.js';
@@ -16,20 +17,31 @@ const TYPING_DELAY_MS = 250;
  * @property {string} title
  * @property {(row: *) => *} cell
  * @property {'number' | 'actions' | 'wrap'} [kind]
+ * @property {(row: *) => ?(number | string)} [sortKey] By default, the time or text in the cell.
  *
  * @typedef {object} TableSpec
  * @property {string} label The accessible name.
  * @property {Column[]} columns
  * @property {(row: *) => *} [key] Identifies a row across updates.
  * @property {[string, *?]} empty A title and an explanation, shown if there are no rows.
+ * @property {boolean} [isPartial] Whether there are further rows, which sorting does not cover.
+ * @property {boolean} [hasFixedOrder] Disables sorting, where another order would mislead.
  */
 
-export function column(title, cell, kind) {
-  return { title, cell, kind };
+export function column(title, cell, kind, sortKey) {
+  return { title, cell, kind, sortKey };
+}
+
+export function numberColumn(title, value, format) {
+  return column(title, (row) => format(value(row)), 'number', value);
 }
 
 export function countColumn(title, value) {
-  return column(title, (row) => count(value(row)), 'number');
+  return numberColumn(title, value, count);
+}
+
+export function bytesColumn(title, value) {
+  return numberColumn(title, value, bytes);
 }
 
 export function actionsColumn(cell) {
@@ -37,16 +49,77 @@ export function actionsColumn(cell) {
 }
 
 /** @param {TableSpec} spec */
-export function table({ label, columns, key, empty }, rows) {
-  if (rows.length === 0) return emptyState(...empty);
-  const heading = ({ title, kind }) => h('th', { scope: 'col', class: kind }, title);
+export function table(spec, rows) {
+  if (rows.length === 0) return emptyState(...spec.empty);
+  return h('div.table-scroll', { tabindex: 0 }, sortedTable(spec, rows));
+}
+
+/** The order is in the URL, as `sort-TABLE=COLUMN.DIRECTION`. */
+function sortedTable(spec, rows) {
+  const { label, columns, key, isPartial, hasFixedOrder } = spec;
+  const parameter = `sort-${slug(label)}`;
+  const [sortedName, direction] = param(parameter).split('.');
+  const sortable = hasFixedOrder ? [] : columns.filter(({ kind }) => kind !== 'actions');
+  const sorted = sortable.find(({ title }) => slug(title) === sortedName);
+
+  function heading(shown) {
+    const { title, kind } = shown;
+    const current = shown === sorted && direction;
+    function onclick({ currentTarget }) {
+      const next = nextDirection(kind, current);
+      setParams({ [parameter]: next && `${slug(title)}.${next}` });
+      patch(currentTarget.closest('.table-scroll'), sortedTable(spec, rows));
+    }
+    const content = sortable.includes(shown)
+      ? h('button.sort', { type: 'button', onclick }, title, icon('chevron'))
+      : title;
+    return h('th', { scope: 'col', class: kind, 'aria-sort': current }, content);
+  }
+
   const cells = (row) => columns.map(({ cell, kind }) => h('td', { class: kind }, cell(row)));
-  const head = h('thead', h('tr', columns.map(heading)));
-  const body = h(
-    'tbody',
-    rows.map((row) => h('tr', { key: key?.(row) }, cells(row))),
+  const ordered = sorted ? sortRows(rows, sorted, direction) : rows;
+  return h(
+    'table',
+    { 'aria-label': label },
+    h('thead', h('tr', columns.map(heading)), sorted && isPartial && partialNote(columns)),
+    h(
+      'tbody',
+      ordered.map((row) => h('tr', { key: key?.(row) }, cells(row))),
+    ),
   );
-  return h('div.table-scroll', { tabindex: 0 }, h('table', { 'aria-label': label }, head, body));
+}
+
+/** Goes below the headings, so that they stay under the pointer. */
+function partialNote(columns) {
+  const text = 'Only the rows on this page are sorted.';
+  return h('tr', h('td.sort-note', { colspan: columns.length }, text));
+}
+
+function slug(title) {
+  return title.toLowerCase().replace(/\W+/g, '-');
+}
+
+/** Numbers start with the largest. The third click restores the original order. */
+function nextDirection(kind, current) {
+  const cycle = kind === 'number' ? ['descending', 'ascending'] : ['ascending', 'descending'];
+  return cycle[cycle.indexOf(current) + 1];
+}
+
+/** Rows without a value come last in both directions. */
+function sortRows(rows, { cell, sortKey = (row) => shownValue(cell(row)) }, direction) {
+  const sign = direction === 'descending' ? -1 : 1;
+  const entries = rows.map((row) => ({ row, value: sortKey(row) ?? null }));
+  entries.sort(({ value: a }, { value: b }) => {
+    if (a === null || b === null) return (a === null) - (b === null);
+    return sign * (typeof a === 'number' ? a - b : compareText(a, b));
+  });
+  return entries.map(({ row }) => row);
+}
+
+function shownValue(content) {
+  const cell = h('td', content);
+  const text = cell.querySelector('time')?.dateTime ?? cell.textContent;
+  return text === '' || text === NONE ? null : text;
 }
 
 export function tableFooter(...content) {
@@ -135,9 +208,10 @@ export function list(signal, spec) {
     const rows = items ? response[items] : response;
     const isFiltered = names.some(param);
     const empty = isFiltered ? ['No matches', 'Try other search terms.', 'search'] : spec.empty;
+    const isPartial = Boolean(param('from') || response.next) || response.total > rows.length;
     return [
       above?.(response),
-      table({ ...spec, empty: spec.explainEmpty?.(response) ?? empty }, rows),
+      table({ isPartial, ...spec, empty: spec.explainEmpty?.(response) ?? empty }, rows),
       (rows.length > 0 || param('from') || response.next) && pager(rows.length, response),
     ];
   }

@@ -18,7 +18,7 @@ import {
 import { h, patch } from '../lib/dom.js';
 import { diagnose } from '../lib/findings.js';
 import { button, field, form, submitButton } from '../lib/form.js';
-import { NONE, bytes, count, duration } from '../lib/format.js';
+import { NONE, count, duration } from '../lib/format.js';
 import {
   aclVerdict,
   backlogSize,
@@ -27,12 +27,13 @@ import {
   matchesTopic,
   reasonColumn,
   subscriptionOptions,
+  trafficRate,
   userName,
 } from '../lib/mqtt.js';
 import { Resource, live, orNull } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { column, table } from '../lib/table.js';
+import { bytesColumn, column, table } from '../lib/table.js';
 import { notFoundPage } from './not-found.js';
 
 const POLL_INTERVAL_MS = 3_000;
@@ -63,7 +64,7 @@ const MESSAGES = {
     ),
     column('QoS', (message) => message.qos),
     column('Packet ID', (message) => message.packet_id ?? NONE, 'number'),
-    column('Size', (message) => bytes(message.size), 'number'),
+    bytesColumn('Size', (message) => message.size),
   ],
 };
 
@@ -217,6 +218,8 @@ function sessionCard(session, stored) {
       ['Storage', stored ? badge('Persistent', 'info') : badge('In memory')],
       ['Expires', expiry(session, stored)],
       !session && ['User', userName(stored.user)],
+      session && ['Published', trafficRate(session.published)],
+      session && ['Delivered', trafficRate(session.delivered)],
       session && ['In flight', count(session.inflight)],
       session && ['Queued', count(session.queued)],
       stored && ['Backlog', backlogSize(stored.backlog)],

@@ -2,13 +2,14 @@ import { nodeFilter } from '../lib/cluster.js';
 import {
   clientLink,
   connectionStatus,
+  linkButton,
   mono,
   relativeTime,
   status,
   untrusted,
 } from '../lib/components.js';
 import { removeButton } from '../lib/form.js';
-import { confirmDrop, confirmKick, userName } from '../lib/mqtt.js';
+import { confirmDrop, confirmKick, rateColumn, userName } from '../lib/mqtt.js';
 import {
   actionsColumn,
   column,
@@ -28,6 +29,7 @@ export function clientsPage(signal) {
   return {
     description:
       'The MQTT clients of all nodes. Open one to see why it does or does not get its messages.',
+    actions: linkButton('Busiest and slowest', 'bars', '/traffic'),
     content: list(signal, {
       label: 'Clients',
       path: 'clients',
@@ -49,7 +51,8 @@ export function clientsPage(signal) {
         column('Address', ({ session }) => mono(session?.address)),
         column('Since', ({ session }) => relativeTime(session?.since)),
         countColumn('Subs', ({ session }) => session?.subscriptions),
-        countColumn('In flight', ({ session }) => session?.inflight),
+        rateColumn('Published', ({ session }) => session?.published),
+        rateColumn('Delivered', ({ session }) => session?.delivered),
         countColumn('Queued', ({ session }) => session?.queued),
         actionsColumn(({ id, session }) =>
           session?.connected === false

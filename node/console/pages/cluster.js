@@ -11,9 +11,16 @@ import { badge, card, inline, nodeLink } from '../lib/components.js';
 import { createDiagram } from '../lib/diagram.js';
 import { h, patch } from '../lib/dom.js';
 import { drainStatus } from '../lib/drain.js';
-import { bytes, capitalise, count, duration, plural } from '../lib/format.js';
+import { capitalise, count, duration, plural } from '../lib/format.js';
 import { live } from '../lib/resource.js';
-import { actionsColumn, column, countColumn, table } from '../lib/table.js';
+import {
+  actionsColumn,
+  bytesColumn,
+  column,
+  countColumn,
+  numberColumn,
+  table,
+} from '../lib/table.js';
 
 const NODES = {
   label: 'Nodes',
@@ -27,8 +34,8 @@ const NODES = {
     countColumn('Revision', (node) => node.details?.revision),
     countColumn('Lag', (node) => node.lag),
     countColumn('Clients', (node) => node.details?.broker?.clients),
-    column('Memory', (node) => bytes(node.details?.memory_bytes), 'number'),
-    column('Uptime', (node) => duration(node.details?.uptime_s), 'number'),
+    bytesColumn('Memory', (node) => node.details?.memory_bytes),
+    numberColumn('Uptime', (node) => node.details?.uptime_s, duration),
   ],
 };
 

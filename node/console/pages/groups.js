@@ -1,14 +1,20 @@
 import { badge, link, mono, nodeLinks, prose, untrusted } from '../lib/components.js';
 import { h } from '../lib/dom.js';
-import { plural } from '../lib/format.js';
-import { column, list, searchField } from '../lib/table.js';
+import { count, messageRate, plural } from '../lib/format.js';
+import { backlogSize } from '../lib/mqtt.js';
+import { api } from '../lib/session.js';
+import { column, list, numberColumn, searchField } from '../lib/table.js';
+
+const POLL_INTERVAL_MS = 3_000;
 
 export function groupsPage(signal) {
   return {
-    description: 'Each message for a shared subscription goes to one member of its group.',
+    description:
+      "Each message goes to one member of a group. Its lag is its stored backlog, or else its members' queues.",
     content: list(signal, {
       label: 'Shared groups',
-      path: 'groups',
+      load: groupLoader(),
+      intervalMs: POLL_INTERVAL_MS,
       items: 'groups',
       key: (group) => group.filter,
       filters: [searchField('Group name or topic filter')],
@@ -20,12 +26,40 @@ export function groupsPage(signal) {
       columns: [
         column('Group', ({ filter }) => h('strong', untrusted(filter.split('/')[1]))),
         column('Topic filter', ({ filter }) => mono(filter.split('/').slice(2).join('/'))),
-        column('Members', ({ filter, members }) =>
-          link('/subscribers', { filter }, plural(members, 'member')),
+        column(
+          'Members',
+          ({ filter, members }) => link('/subscribers', { filter }, plural(members, 'member')),
+          'number',
+          (group) => group.members,
+        ),
+        numberColumn('Delivered', (group) => group.rate, messageRate),
+        column(
+          'Lag',
+          ({ stored, backlog, queued }) => (stored ? backlogSize(backlog) : count(queued)),
+          'number',
+          ({ stored, backlog, queued }) => (stored ? backlog?.messages : queued),
         ),
         column('Messages', ({ stored }) => (stored ? badge('Stored', 'info') : badge('In memory'))),
         column('Nodes', (group) => nodeLinks(group.nodes)),
       ],
     }),
+  };
+}
+
+/** Returns a loader that adds each group's `rate` of deliveries since the previous request. */
+function groupLoader() {
+  let previousCounts = new Map();
+  let previousTime = 0;
+  return async (query, request) => {
+    const page = await api.get('groups', query, request);
+    const now = performance.now();
+    const seconds = (now - previousTime) / 1000;
+    for (const group of page.groups.filter(({ filter }) => previousCounts.has(filter))) {
+      // The counter falls when a node's last member leaves.
+      group.rate = Math.max(group.delivered - previousCounts.get(group.filter), 0) / seconds;
+    }
+    previousCounts = new Map(page.groups.map((group) => [group.filter, group.delivered]));
+    previousTime = now;
+    return page;
   };
 }

@@ -27,6 +27,7 @@ const LISTENERS = {
   columns: [
     column('Name', (listener) => untrusted(listener.name)),
     column('Address', (listener) => mono(listener.address)),
+    countColumn('Open', (listener) => listener.connections),
   ],
 };
 

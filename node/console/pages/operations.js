@@ -27,7 +27,7 @@ const SERVING_NODES = {
   empty: ['No node serves clients'],
   columns: [
     column('Node', (node) => nodeLink(node.name)),
-    column('Drain', (node) => drainStatus(node) ?? muted('Not drained')),
+    column('Drain status', (node) => drainStatus(node) ?? muted('Not drained')),
     countColumn('Clients', (node) => node.details.broker.clients),
     actionsColumn((node) => drainButtons(node, 'quiet')),
   ],

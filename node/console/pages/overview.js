@@ -1,17 +1,15 @@
+import { alarmList } from '../lib/alarms.js';
 import { createChart } from '../lib/chart.js';
-import { health, isCore, isDown, topology } from '../lib/cluster.js';
-import { facts, link, nodeLink, notice, prose, tiles } from '../lib/components.js';
-import { h } from '../lib/dom.js';
+import { isCore, isDown, isReplicant, topology } from '../lib/cluster.js';
+import { facts, link, nodeLink, tiles } from '../lib/components.js';
+import { h, patch } from '../lib/dom.js';
 import { segmented } from '../lib/form.js';
-import { bytes, capitalise, compact, count, milliseconds, plural } from '../lib/format.js';
+import { bytes, compact, count, milliseconds, plural } from '../lib/format.js';
+import { alarms, health, onHealthChange, stats } from '../lib/health.js';
 import { icon } from '../lib/icons.js';
-import { objectAlarmLinks } from '../lib/objects.js';
-import { Resource, live } from '../lib/resource.js';
+import { live, resourceView } from '../lib/resource.js';
 import { param, setParams } from '../lib/router.js';
-import { api } from '../lib/session.js';
 
-const POLL_INTERVAL_MS = 2_000;
-const HISTORY_MS = 3_600_000;
 const RANGES = [
   ['5', '5 min'],
   ['15', '15 min'],
@@ -46,9 +44,9 @@ const CHARTS = [
   },
   {
     title: 'Backlog',
-    note: 'Messages in the message log',
+    note: 'Waiting for sessions and groups',
     format: compact,
-    series: [series('Stored', 'backlog')],
+    series: [series('Messages', 'backlog')],
   },
   {
     title: 'Drops and disconnects',
@@ -67,9 +65,7 @@ const CHARTS = [
 ];
 
 export function overviewPage(signal) {
-  const loadAlarms = (request) => api.get('cluster/alarms', {}, request);
-  const alarms = new Resource(signal, loadAlarms, 2 * POLL_INTERVAL_MS);
-  const stats = new Resource(signal, statsLoader(), POLL_INTERVAL_MS);
+  const summary = h('section', { 'aria-label': 'Health' });
   const charts = CHARTS.map((spec) => createChart(spec, signal));
   let [minutes] = RANGES.find(([value]) => value === param('range')) ?? RANGES[0];
 
@@ -83,13 +79,14 @@ export function overviewPage(signal) {
     drawCharts();
   }
 
+  onHealthChange(() => patch(summary, resourceView(topology, healthSummary)), signal);
   stats.subscribe(drawCharts, signal);
   return {
     actions: segmented('Time range', RANGES, minutes, selectRange),
     content: [
       h(
         'div.card',
-        h('section', { 'aria-label': 'Health' }, live(topology, signal, healthSummary)),
+        summary,
         h('section.alarms', { 'aria-label': 'Alarms' }, live(alarms, signal, alarmList)),
       ),
       live(stats, signal, ({ samples }) => keyFigures(samples.at(-1) ?? {})),
@@ -101,24 +98,12 @@ export function overviewPage(signal) {
   };
 }
 
-/** Returns a loader that requests only the samples that it does not have yet. */
-function statsLoader() {
-  let samples = [];
-  return async (request) => {
-    const newest = samples.at(-1)?.time_ms ?? 0;
-    const stats = await api.get('cluster/stats', { after_ms: newest }, request);
-    const kept = samples.filter((sample) => sample.time_ms > newest - HISTORY_MS);
-    samples = [...kept, ...stats.samples];
-    return { ...stats, samples };
-  };
-}
-
 function healthSummary(cluster) {
-  const { label, tone } = health(cluster);
+  const { label, tone, cause } = health(cluster);
   const { nodes, quorum, shards } = cluster;
   const up = (members) =>
     `${members.filter((node) => !isDown(node)).length} of ${members.length} up`;
-  const replicants = nodes.filter((node) => node.roles.includes('replicant'));
+  const replicants = nodes.filter(isReplicant);
   const led = shards.filter((shard) => shard.leader);
   return h(
     'div.health',
@@ -126,7 +111,7 @@ function healthSummary(cluster) {
       'div.verdict',
       { class: tone },
       icon(tone),
-      h('div', h('h2', label), link('/cluster', {}, 'Show topology')),
+      h('div', h('h2', label), cause && h('p', cause), link('/cluster', {}, 'Show topology')),
     ),
     facts([
       ['Leader', cluster.leader ? nodeLink(cluster.leader) : 'None'],
@@ -136,21 +121,6 @@ function healthSummary(cluster) {
       ['Shards', `${led.length} of ${shards.length} available`],
     ]),
   );
-}
-
-function alarmList(alarms) {
-  if (alarms.length === 0) return h('p.all-clear', icon('good'), 'No active alarms');
-  return alarms.map(({ name, severity, summary, action, node }) => {
-    const tone = severity === 'critical' ? 'bad' : 'warn';
-    const title = [`${capitalise(severity)}: `, prose(summary)];
-    return notice(
-      tone,
-      title,
-      prose(action),
-      node && [' ', link('/node', { name: node }, 'Show node')],
-      objectAlarmLinks(name, summary).map((element) => [' ', element]),
-    );
-  });
 }
 
 function keyFigures(sample) {
@@ -179,7 +149,7 @@ function keyFigures(sample) {
     {
       label: 'Backlog',
       value: count(sample.backlog),
-      detail: `${bytes(sample.backlog_bytes)} stored`,
+      detail: `${bytes(sample.backlog_bytes)}, log ${bytes(sample.log_bytes)}`,
     },
     {
       label: 'Retained messages',

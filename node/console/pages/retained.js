@@ -2,12 +2,12 @@ import { errorNotice, mono, muted } from '../lib/components.js';
 import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { button, field, removeButton } from '../lib/form.js';
-import { bytes, plural } from '../lib/format.js';
+import { plural } from '../lib/format.js';
 import { messageFacts } from '../lib/messages.js';
 import { payloadPreview, payloadViewer } from '../lib/payload.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, list, searchField } from '../lib/table.js';
+import { actionsColumn, bytesColumn, column, list, searchField } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
 export function retainedPage(signal) {
@@ -28,7 +28,7 @@ export function retainedPage(signal) {
         column('Topic', (message) => mono(message.topic)),
         column('Payload', (message) => muted(payloadPreview(message.payload))),
         column('QoS', (message) => message.qos),
-        column('Size', (message) => bytes(message.payload.size), 'number'),
+        bytesColumn('Size', (message) => message.payload.size),
         actionsColumn(({ topic }) => [
           button('View', () => showMessage(topic), { kind: 'quiet' }),
           removeButton('Delete', () => deleteMessage(topic)),

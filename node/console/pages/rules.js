@@ -47,6 +47,7 @@ export function rulesPage(signal) {
       list(signal, {
         label: 'Rules',
         path: 'acl',
+        hasFixedOrder: true,
         items: 'rules',
         key: (rule) => rule.id,
         above: ({ no_match: permission }) =>

@@ -66,8 +66,12 @@ export function sessionsPage(signal) {
         column('Node', (session) => nodeLink(session.node)),
         column('Expires', (session) => relativeTime(session.expires)),
         countColumn('Subs', (session) => session.subscriptions),
-        column('Backlog', (session) => backlogSize(session.backlog), 'number'),
-        countColumn('Log lag', (session) => session.lag),
+        column(
+          'Backlog',
+          (session) => backlogSize(session.backlog),
+          'number',
+          (session) => session.backlog?.messages,
+        ),
         actionsColumn(
           ({ client }) => !isGroup(client) && removeButton('Drop', () => confirmDrop(client)),
         ),

@@ -1,9 +1,9 @@
 import { isCore, stateBadge, topology } from '../lib/cluster.js';
-import { badge, inline, muted, status, untrusted } from '../lib/components.js';
+import { badge, inline, muted, status } from '../lib/components.js';
 import { h } from '../lib/dom.js';
-import { bytes, count } from '../lib/format.js';
+import { count, printable } from '../lib/format.js';
 import { live } from '../lib/resource.js';
-import { column, countColumn, table } from '../lib/table.js';
+import { bytesColumn, column, countColumn, table } from '../lib/table.js';
 
 export function shardsPage(signal) {
   return {
@@ -16,7 +16,7 @@ export function shardsPage(signal) {
 function shardTable({ shards, nodes }) {
   const largest = (shard, name) => Math.max(...shard.replicas.map((replica) => replica[name]));
   const replicaColumn = ({ name }) =>
-    column(untrusted(name), (shard) => {
+    column(printable(name, 60), (shard) => {
       const replica = shard.replicas.find(({ node }) => node === name);
       if (!replica) return status('No response', 'bad');
       const lag = largest(shard, 'applied') - replica.applied;
@@ -34,7 +34,7 @@ function shardTable({ shards, nodes }) {
     countColumn('Term', (shard) => largest(shard, 'term')),
     countColumn('Applied index', (shard) => largest(shard, 'applied')),
     countColumn('Messages', (shard) => largest(shard, 'messages')),
-    column('Size', (shard) => bytes(largest(shard, 'bytes')), 'number'),
+    bytesColumn('Size', (shard) => largest(shard, 'bytes')),
   ];
   const empty = ['No shards', 'No core has reported one.', 'database'];
   return table({ label: 'Shards', columns, empty, key: (shard) => shard.shard }, shards);

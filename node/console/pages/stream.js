@@ -1,11 +1,17 @@
 import { absoluteTime, clientLink, notice } from '../lib/components.js';
 import { field } from '../lib/form.js';
-import { bytes } from '../lib/format.js';
 import { CONTENT_COLUMNS, viewButton } from '../lib/messages.js';
 import { subscribablePage } from '../lib/objects.js';
 import { param } from '../lib/router.js';
 import { streamLoader } from '../lib/stream-reader.js';
-import { actionsColumn, column, filterField, list, searchField } from '../lib/table.js';
+import {
+  actionsColumn,
+  bytesColumn,
+  column,
+  filterField,
+  list,
+  searchField,
+} from '../lib/table.js';
 
 const POLL_INTERVAL_MS = 1_000;
 const STARTS = [
@@ -51,7 +57,7 @@ function messageBrowser(signal, path) {
       column('Stored', (message) => absoluteTime(message.time)),
       ...CONTENT_COLUMNS,
       column('Publisher', (message) => clientLink(message.client)),
-      column('Size', (message) => bytes(message.payload.size), 'number'),
+      bytesColumn('Size', (message) => message.payload.size),
       actionsColumn(viewButton),
     ],
   });

@@ -71,7 +71,7 @@ function results(response) {
   const hasGroups = subscribers.some(({ subscription }) => isGroup(subscription.filter));
   return [
     unreachableNotice(unreachable),
-    table(SUBSCRIBERS, subscribers),
+    table({ ...SUBSCRIBERS, isPartial: total > subscribers.length }, subscribers),
     total > 0 &&
       tableFooter(
         h('span', `${count(subscribers.length)} shown · ${count(total)} in total`),

@@ -1,0 +1,88 @@
+/** A node's listeners and their authenticators, derived from its configuration. */
+
+import { isReplicant, nodeFilter, topology } from './cluster.js';
+import { badge, inline, muted, status } from './components.js';
+import { Resource } from './resource.js';
+import { param } from './router.js';
+import { api } from './session.js';
+import { filterBar } from './table.js';
+
+export const AUTHENTICATOR_LABELS = {
+  certificate: 'Certificate',
+  password: 'Password',
+  jwt: 'JWT',
+  http: 'HTTP backend',
+};
+
+/** Polls the settings of the node that the returned `picker` selects. */
+export function watchListeners(signal) {
+  const resource = new Resource(signal, load);
+  const nodes = nodeFilter(signal, 'First replicant', isReplicant);
+  return { resource, picker: filterBar([nodes], () => resource.requery()) };
+}
+
+async function load(request) {
+  const { nodes } = topology.data ?? (await api.get('cluster/topology', {}, request));
+  const chosen = param('node') || nodes.find(({ details }) => details?.broker)?.name;
+  const [{ node, entries }, { total: users }] = await Promise.all([
+    api.get('config', { node: chosen }, request),
+    api.get('users', { limit: 1 }, request),
+  ]);
+  const auth = section(entries, 'auth.');
+  const names = entries.map(({ key }) => key.match(/^listeners\.(\w+\.\w+)\.enabled$/)?.[1]);
+  const listeners = names.filter(Boolean).map((name) => {
+    const settings = section(entries, `listeners.${name}.`);
+    return { name, settings, ...chain(settings, auth, users) };
+  });
+  return { node, auth, users, listeners };
+}
+
+function section(entries, prefix) {
+  const own = entries.filter(({ key }) => key.startsWith(prefix));
+  return Object.fromEntries(own.map(({ key, value }) => [key.slice(prefix.length), parse(value)]));
+}
+
+/** Most TOML values are also JSON. The rest, such as tables, are only displayed. */
+function parse(value) {
+  try {
+    return JSON.parse(value);
+  } catch {
+    return value;
+  }
+}
+
+/** Returns which of `jwt` and `http` are configured. */
+export function externalAuthenticators(auth) {
+  const hasJwtKey = auth['jwt.secret'] || auth['jwt.public_key'] || auth['jwt.jwks_url'];
+  return [hasJwtKey && 'jwt', auth['http.url'] && 'http'].filter(Boolean);
+}
+
+/** Mirrors `Chain::new` in `auth/src/chain.rs`. */
+function chain(settings, auth, users) {
+  const { verify = 'none', authenticators: named = [] } = settings;
+  const certificate = verify === 'none' ? [] : ['certificate'];
+  const external = externalAuthenticators(auth);
+  const steps = named.length > 0 ? named : [...certificate, 'password', ...external];
+
+  // Every client then has a certificate, and so is never anonymous.
+  if (verify === 'required' && steps.includes('certificate')) return { steps, anonymous: false };
+  const explicit = [settings.allow_anonymous, auth.allow_anonymous].find(
+    (value) => value !== 'auto',
+  );
+  const isProtected = [...certificate, ...named, ...external].length > 0 || Boolean(auth.file);
+  const automatic = isProtected || users > 0 ? false : 'auto';
+  return { steps, anonymous: explicit ?? automatic };
+}
+
+export function chainSteps({ steps }) {
+  return inline(
+    steps.map((step, index) => badge(`${index + 1}. ${AUTHENTICATOR_LABELS[step]}`, 'info')),
+  );
+}
+
+export function anonymousAccess({ anonymous }) {
+  if (!anonymous) return status('Refused', 'good');
+  // The API does not tell whether a cluster without users has had any.
+  const condition = anonymous === 'auto' && muted('unless a user has ever been added');
+  return inline(status('Allowed', 'warn'), condition);
+}

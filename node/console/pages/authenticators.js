@@ -1,0 +1,160 @@
+import { topology } from '../lib/cluster.js';
+import {
+  card,
+  facts,
+  inline,
+  link,
+  mono,
+  nodeLink,
+  prose,
+  status,
+  untrusted,
+} from '../lib/components.js';
+import { h } from '../lib/dom.js';
+import { plural } from '../lib/format.js';
+import {
+  AUTHENTICATOR_LABELS,
+  anonymousAccess,
+  chainSteps,
+  externalAuthenticators,
+  watchListeners,
+} from '../lib/listeners.js';
+import { live } from '../lib/resource.js';
+import { column, countColumn, table } from '../lib/table.js';
+
+/** `keys` has the label of each key under `auth.` that is shown. */
+const AUTHENTICATORS = {
+  certificate: {
+    purpose:
+      'Names a client after its TLS certificate. It passes on a client that also sends a password or token, if a later step can check that.',
+    setup: 'To enable it, set `client_ca` on a tls, wss or quic listener, and restart the node.',
+    keys: {},
+  },
+  password: {
+    purpose:
+      'Checks the password of a user that the cluster stores, and passes on an unknown name. It also offers SCRAM-SHA-256, unless the HTTP backend comes before it.',
+    setup: 'To enable it, add a user on the Users page, or run `quorate user add NAME`.',
+    keys: { file: 'Access file' },
+  },
+  jwt: {
+    purpose:
+      'Verifies a JSON Web Token, and disconnects the client when that expires. It passes on a client without a token.',
+    setup:
+      'To enable it, set `secret`, `public_key` or `jwks_url` in `[auth.jwt]`, and restart the node.',
+    keys: {
+      'jwt.secret': 'Secret',
+      'jwt.public_key': 'Public key',
+      'jwt.jwks_url': 'Key set',
+      'jwt.from': 'Token field',
+      'jwt.issuer': 'Issuer',
+      'jwt.audience': 'Audience',
+      'jwt.username_claim': 'User name claim',
+      'jwt.claims': 'Required claims',
+    },
+  },
+  http: {
+    purpose:
+      'Asks your service, which allows the client, denies it or passes it on. If the service fails, the client is refused.',
+    setup: 'To enable it, set `url` in `[auth.http]`, and restart the node.',
+    keys: {
+      'http.url': 'URL',
+      'http.method': 'Method',
+      'http.timeout': 'Timeout',
+      'http.max_requests': 'Concurrent requests',
+    },
+  },
+};
+
+const CHAINS = {
+  label: 'Order by listener',
+  key: (listener) => listener.name,
+  empty: ['No listener is enabled', null, 'port'],
+  columns: [
+    column('Listener', ({ name, node }) => link('/listeners', { node }, untrusted(name))),
+    column('Authenticators', chainSteps),
+    column('Anonymous clients', anonymousAccess),
+    column('Node', ({ node }) => nodeLink(node)),
+  ],
+};
+
+const loginColumn = (title, name) => countColumn(title, (node) => node.details.broker.logins[name]);
+
+const LOGINS = {
+  label: 'Logins',
+  key: (node) => node.name,
+  empty: ['No node is serving MQTT clients'],
+  columns: [
+    column('Node', (node) => nodeLink(node.name)),
+    countColumn('Accepted', (node) => node.details.broker.connects),
+    loginColumn('Failed', 'failed'),
+    loginColumn('Being checked', 'pending'),
+    loginColumn('HTTP backend errors', 'http_errors'),
+    loginColumn('Key set errors', 'jwks_errors'),
+  ],
+};
+
+const enabledListeners = ({ listeners }) => listeners.filter(({ settings }) => settings.enabled);
+
+export function authenticatorsPage(signal) {
+  const { resource, picker } = watchListeners(signal);
+  const cards = (data) => Object.keys(AUTHENTICATORS).map((name) => authenticatorCard(name, data));
+  return {
+    description:
+      'Each authenticator allows a client, denies it or passes it on. If all pass it on, it is refused.',
+    content: [
+      card({ title: CHAINS.label }, picker, live(resource, signal, chainTable)),
+      live(resource, signal, (data) => h('div.settings', cards(data))),
+      card(
+        {
+          title: LOGINS.label,
+          note: 'Since each node started',
+          actions: link('/disconnects', {}, 'Show refused clients'),
+        },
+        live(topology, signal, loginTable),
+      ),
+    ],
+  };
+}
+
+function chainTable(data) {
+  const rows = enabledListeners(data).map((listener) => ({ ...listener, node: data.node }));
+  return table(CHAINS, rows);
+}
+
+function loginTable({ nodes }) {
+  const serving = nodes.filter((node) => node.details?.broker);
+  return table(LOGINS, serving);
+}
+
+function isConfigured(name, { auth, users, listeners }) {
+  if (name === 'password') return users > 0;
+  if (name !== 'certificate') return externalAuthenticators(auth).includes(name);
+  return listeners.some(({ settings }) => ['optional', 'required'].includes(settings.verify));
+}
+
+function authenticatorCard(name, data) {
+  const { purpose, setup, keys } = AUTHENTICATORS[name];
+  const show = (state, ...content) =>
+    card(
+      { title: AUTHENTICATOR_LABELS[name], actions: state },
+      h('p.explanation.muted', purpose),
+      content,
+    );
+  if (!isConfigured(name, data))
+    return show(status('Off', 'neutral'), h('p.explanation', prose(setup)));
+
+  const listeners = enabledListeners(data).filter(({ steps }) => steps.includes(name));
+  if (listeners.length === 0) {
+    const advice = `To use it, add \`"${name}"\` to a listener's \`authenticators\`, and restart.`;
+    return show(status('Unused', 'warn'), h('p.explanation', prose(advice)));
+  }
+  const present = Object.keys(keys).filter((key) => key in data.auth);
+  return show(
+    status('On', 'good'),
+    facts([
+      ['Listeners', inline(listeners.map((listener) => untrusted(listener.name)))],
+      name === 'password' && ['Users', link('/users', {}, plural(data.users, 'user'))],
+      ...present.map((key) => [keys[key], mono(String(data.auth[key]))]),
+    ]),
+  );
+}

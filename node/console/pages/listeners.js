@@ -1,0 +1,111 @@
+import { isReplicant, topology } from '../lib/cluster.js';
+import {
+  badge,
+  card,
+  facts,
+  inline,
+  mono,
+  muted,
+  nodeLink,
+  prose,
+  unreachableNotice,
+  untrusted,
+} from '../lib/components.js';
+import { h } from '../lib/dom.js';
+import { capitalise, count, printable, yesNo } from '../lib/format.js';
+import { anonymousAccess, chainSteps, watchListeners } from '../lib/listeners.js';
+import { live } from '../lib/resource.js';
+import { column, countColumn, table } from '../lib/table.js';
+
+const TRANSPORTS = {
+  tcp: 'TCP',
+  tls: 'TLS',
+  ws: 'WebSocket',
+  wss: 'WebSocket with TLS',
+  quic: 'QUIC',
+};
+
+const LISTENERS = {
+  label: 'Listeners',
+  key: ({ node, name }) => `${node} ${name}`,
+  empty: ['No listeners', 'No node is serving MQTT clients.', 'port'],
+  columns: [
+    column('Listener', ({ name }) => h('strong', untrusted(name))),
+    column('Node', ({ node }) => nodeLink(node)),
+    column('Transport', ({ name }) => TRANSPORTS[name.split('.')[0]]),
+    column('Address', ({ address }) => mono(address)),
+    countColumn('Connections', ({ connections }) => connections),
+  ],
+};
+
+export function listenersPage(signal) {
+  const { resource, picker } = watchListeners(signal);
+  const cards = ({ node, listeners }) => listeners.map((listener) => settingsCard(node, listener));
+  return {
+    description: prose(
+      "Where clients connect. To add one, put `[listeners.KIND.NAME]` in a node's file and restart it.",
+    ),
+    content: [
+      card(
+        { title: 'Open listeners', note: 'On all nodes' },
+        live(topology, signal, openListeners),
+      ),
+      card({ title: 'Settings', note: 'Each node has its own' }, picker),
+      live(resource, signal, (data) => h('div.settings', cards(data))),
+    ],
+  };
+}
+
+function openListeners({ nodes }) {
+  const silent = nodes.filter((node) => isReplicant(node) && !node.details);
+  const rows = nodes.flatMap(({ name, details }) => {
+    const listeners = details?.broker?.listeners ?? [];
+    return listeners.map((listener) => ({ ...listener, node: name }));
+  });
+  return [unreachableNotice(silent.map((node) => node.name)), table(LISTENERS, rows)];
+}
+
+function settingsCard(node, listener) {
+  const { name, settings } = listener;
+  const header = { title: name, note: `On ${printable(node)}` };
+  if (!settings.enabled) {
+    const advice = prose(`To open it, set \`listeners.${name}.enabled = true\` and restart.`);
+    return card({ ...header, actions: badge('Disabled') }, h('p.explanation', advice));
+  }
+  const encryption = settings.cert
+    ? badge(`TLS ${settings.min_tls_version ?? '1.3'} or later`, 'good')
+    : badge('Not encrypted', 'warn');
+  return card(
+    { ...header, actions: encryption },
+    facts([
+      ['Address', mono(settings.bind)],
+      ['Authenticators', chainSteps(listener)],
+      ['Anonymous clients', anonymousAccess(listener)],
+      ...transportFacts(settings),
+      ['Connections', limit(settings.max_connections, '')],
+      ['From one address', limit(settings.max_connections_per_address, '')],
+      ['New connections', limit(settings.max_connect_rate, '/s')],
+      ['Publishes per client', limit(settings.max_messages_rate, '/s')],
+      ['Bytes per client', limit(settings.max_bytes_rate, '/s')],
+      ['Time to send CONNECT', settings.first_packet_timeout],
+    ]),
+  );
+}
+
+function transportFacts(settings) {
+  const { cert, verify, client_ca: ca, crl, path, allowed_origins: origins = [] } = settings;
+  return [
+    cert && ['Server certificate', mono(cert)],
+    cert && ['Client certificates', verify === 'none' ? 'Not requested' : capitalise(verify)],
+    ca && ['Client CA', mono(ca)],
+    crl && ['Revocation lists', mono(crl)],
+    path && ['Path', mono(path)],
+    path && ['Allowed origins', origins.length > 0 ? inline([origins].flat().map(mono)) : 'Any'],
+    ['PROXY protocol', yesNo(settings.proxy_protocol)],
+  ];
+}
+
+function limit(value, unit) {
+  if (value === 'off') return muted('No limit');
+  return `Up to ${typeof value === 'number' ? count(value) : value}${unit}`;
+}

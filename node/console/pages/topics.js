@@ -1,0 +1,156 @@
+import { emptyState, notice, unreachableNotice } from '../lib/components.js';
+import { h, patch } from '../lib/dom.js';
+import { button, form, submitButton } from '../lib/form.js';
+import { byteRate, count, duration, messageRate } from '../lib/format.js';
+import { MAX_PAGE_SIZE } from '../lib/http.js';
+import { matchesTopic } from '../lib/mqtt.js';
+import { Resource, resourceView } from '../lib/resource.js';
+import { param, setParams } from '../lib/router.js';
+import { api } from '../lib/session.js';
+import { filterField, tableFooter } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
+import { topicPanel } from '../lib/topic-panel.js';
+import { Expansion, narrowFilter, parentOf, visibleRows } from '../lib/topic-tree.js';
+import { treeView } from '../lib/tree-view.js';
+
+const TREE_INTERVAL_MS = 1_000;
+const RETAINED_INTERVAL_MS = 15_000;
+
+const currentFilter = () => param('filter') || '#';
+const selectedTopic = () => (/^[^#+]+$/.test(param('topic')) ? param('topic') : null);
+
+export function topicsPage(signal) {
+  let expansion = initialExpansion();
+  let focused = selectedTopic();
+  let panelLifetime;
+
+  const loadTree = (request) =>
+    api.post('traffic/tree', { filter: currentFilter(), expanded: expansion.list() }, request);
+  const tree = new Resource(signal, loadTree, TREE_INTERVAL_MS);
+  const retained = new Resource(signal, loadRetained, RETAINED_INTERVAL_MS);
+  const region = h('div.live');
+  const panel = h('section.stack.topic-panel', { 'aria-label': 'Selected topic' });
+  // Each filter takes one of a node's few watches, so it is not applied while it is being typed.
+  const question = form({
+    label: 'Filter the tree',
+    fields: filterField('filter', 'Topic filter', { placeholder: '# or plant/+/temperature' }),
+    buttons: [submitButton('Apply'), button('Show all', () => applyFilter(''))],
+    submit: ({ filter }) => applyFilter(filter),
+    inline: true,
+  });
+  const input = question.querySelector('input');
+
+  function applyFilter(filter) {
+    input.value = filter;
+    setParams({ filter });
+    if (selectedTopic() && !matchesTopic(currentFilter(), selectedTopic())) select(null);
+    focused = selectedTopic();
+    expansion = initialExpansion();
+    tree.requery();
+    retained.requery();
+  }
+
+  function narrow(path) {
+    const filter = narrowFilter(currentFilter(), path);
+    input.focus();
+    if (filter !== currentFilter()) return applyFilter(filter);
+    // The branch is too wide even by itself, so the operator has to name one of its children.
+    input.value = `${path}/NAME/#`;
+    input.setSelectionRange(path.length + 1, input.value.lastIndexOf('/'));
+  }
+
+  function toggle({ path, isExpanded }) {
+    if (isExpanded) expansion.collapse(path);
+    else if (expansion.expand(path)) tree.refresh();
+    else toast('Too many branches are open', 'Close some of them first.', 'info');
+    render();
+  }
+
+  function activate(row) {
+    if (row.isRemainder) return narrow(parentOf(row.path));
+    const hasMessage = row.branch?.last || row.retained;
+    if (row.hasChildren && !hasMessage) return toggle(row);
+    if (row.path !== selectedTopic()) select(row.path);
+    render();
+    const isBelowTree = panel.offsetTop > region.offsetTop;
+    if (isBelowTree) panel.scrollIntoView({ block: 'nearest' });
+  }
+
+  function focus({ path }) {
+    focused = path;
+    render();
+  }
+
+  function select(topic) {
+    setParams({ topic });
+    panelLifetime?.abort();
+    panelLifetime = new AbortController();
+    const lifetime = AbortSignal.any([signal, panelLifetime.signal]);
+    panel.replaceChildren(...(topic ? topicPanel(topic, tree, lifetime) : [placeholder()]));
+  }
+
+  function treeContent(data) {
+    const selected = selectedTopic();
+    const messages = retained.data?.messages ?? [];
+    const filter = currentFilter();
+    const sources = {
+      branches: data.branches,
+      retained: messages.filter(({ topic }) => matchesTopic(filter, topic)),
+      pinned: [selected, focused].filter((path) => path !== null && !path.endsWith('#')),
+    };
+    const rows = visibleRows(sources, expansion);
+    return [
+      rows.length > 0
+        ? treeView(rows, { selected, focused, focus, toggle, activate })
+        : emptyState('Waiting for messages', 'A topic appears with its next message.', 'pulse'),
+      summary(data, retained),
+    ];
+  }
+
+  function render() {
+    patch(region, resourceView(tree, treeContent));
+  }
+
+  tree.subscribe(render, signal);
+  retained.subscribe(render, signal);
+  select(selectedTopic());
+  return {
+    description: 'What is being published on all nodes, and what is retained.',
+    content: h('div.explorer', h('div.card', question, region), panel),
+  };
+}
+
+function initialExpansion() {
+  const expansion = new Expansion();
+  expansion.reveal(currentFilter());
+  expansion.reveal(selectedTopic() ?? '');
+  return expansion;
+}
+
+function loadRetained(request) {
+  // With a filter, even `#`, the node visits every match to count them.
+  const filter = currentFilter() === '#' ? null : currentFilter();
+  return api.get('retained', { filter, limit: MAX_PAGE_SIZE }, request);
+}
+
+function placeholder() {
+  const detail = 'See its latest value, its retained message and a plot of its numbers.';
+  return h('div.card', emptyState('Select a topic', detail, 'tree'));
+}
+
+/** Goes below the tree, so that a notice does not move the rows. */
+function summary({ rate, watched_ms: watchedMs, truncated, unreachable }, retained) {
+  const advice = 'Narrow the topic filter to see the others.';
+  const { next, total } = retained.data ?? {};
+  return [
+    tableFooter(
+      h('span', `${messageRate(rate.messages)} · ${byteRate(rate.bytes)} in total`),
+      h('span', `Watching for ${duration(watchedMs / 1000)}`),
+    ),
+    unreachableNotice(unreachable),
+    truncated && notice('info', 'Not all topics are listed', advice),
+    next &&
+      notice('info', `Showing ${count(MAX_PAGE_SIZE)} of ${count(total)} retained topics`, advice),
+    retained.error && notice('warn', 'The retained topics could not be loaded'),
+  ];
+}
