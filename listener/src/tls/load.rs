@@ -10,6 +10,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::Ticketer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::pem::{self, PemObject};
@@ -64,16 +65,16 @@ pub(super) fn load(
     let verifies_clients = config.verify != Verify::None;
     let builder = if verifies_clients {
         let verifier = RevocationVerifier {
-            inner: client_verifier(config, &cas, provider)?,
+            inner: client_verifier(config, &cas, Arc::clone(&provider))?,
             revocations: Arc::clone(in_force),
         };
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
     };
-    let mut tls = builder
-        .with_single_cert(chain, key)
-        .map_err(|cause| key_pair_error(config, cause))?;
+    let certified =
+        certified_key(chain, key, &provider).map_err(|cause| key_pair_error(config, cause))?;
+    let mut tls = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     tls.alpn_protocols = vec![ALPN_MQTT.to_vec()];
     if has_websocket {
         tls.alpn_protocols.push(ALPN_WEBSOCKET.to_vec());
@@ -99,6 +100,25 @@ pub(super) fn load(
         revocations,
         expiries,
     })
+}
+
+/// Unlike the check of rustls, this accepts a certificate of X.509 version 1, which is what
+/// mosquitto's manual produces. Whether to trust it is up to the client.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let key = provider.key_provider.load_private_key(key)?;
+    let certified = CertifiedKey::new(chain, key);
+    let (_, certificate) = x509_parser::parse_x509_certificate(certified.end_entity_cert()?)
+        .map_err(|_| rustls::CertificateError::BadEncoding)?;
+    if let Some(public_key) = certified.key.public_key()
+        && public_key.as_ref() != certificate.public_key().raw
+    {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(certified)
 }
 
 fn key_pair_error(config: &ListenerTls, cause: rustls::Error) -> CertificateError {
@@ -194,5 +214,21 @@ fn pem_error(file: &Path, cause: pem::Error) -> CertificateError {
     CertificateError::Pem {
         file: file.to_owned(),
         cause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_certificate_may_have_version_1() {
+        const VERSION_3: [u8; 5] = [0xa0, 3, 2, 1, 2];
+        let generated = rcgen::generate_simple_self_signed([]).unwrap();
+        let mut certificate = generated.cert.der().to_vec();
+        let field = certificate.windows(5).position(|bytes| bytes == VERSION_3);
+        certificate[field.unwrap() + 4] = 0;
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
+        certified_key(vec![certificate.into()], key, &quorate_crypto::provider()).unwrap();
     }
 }
