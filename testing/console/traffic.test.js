@@ -74,6 +74,9 @@ test('a viewer can plot a JSON field from a stream', async (tab) => {
   await tab.sees('1437', tab.region('Plot'));
   await send('pumps/1', 1441);
   await tab.sees('3 values');
+  const polled = await tab.page.waitForResponse(/traffic\/tree/);
+  const { branches } = await polled.json();
+  assert.equal(branches.find(({ path }) => path === 'pumps/1').last.payload, null);
 });
 
 test('rankings and groups show a busy publisher and a slow subscriber', async (tab) => {

@@ -6,7 +6,7 @@ import { clock, dateTime } from './format.js';
 
 const HEIGHT = 176;
 const MARGIN = { top: 10, right: 18, bottom: 26, left: 58 };
-const MIN_TIME_LABEL_WIDTH = 56;
+const TIME_LABEL_GAP = 20;
 const LABEL_CHARACTER_WIDTH = 7;
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
@@ -100,9 +100,9 @@ function drawing(spec, view, width, pointerX) {
     h('line.grid', { x1: left, x2: right, y1: y(tick), y2: y(tick) }),
     h('text.value-label', { x: left - 8, y: y(tick) + 4 }, spec.format(tick)),
   ]);
-  const timeAxis = timeTicks(view, right - left).map(({ time, label }) =>
-    h('text.time-label', { x: x(time), y: bottom + 18 }, label),
-  );
+  const timeAxis = timeTicks(view, right - left)
+    .filter(({ time, label }) => x(time) + labelWidth(label) / 2 <= width)
+    .map(({ time, label }) => h('text.time-label', { x: x(time), y: bottom + 18 }, label));
 
   const curves = spec.series.map(({ value }, index) => {
     const coordinates = (sample) =>
@@ -158,13 +158,18 @@ function fittedTicks(values) {
 }
 
 function timeTicks({ start, rangeMs }, width) {
-  const fits = (step) => (step / rangeMs) * width >= MIN_TIME_LABEL_WIDTH;
+  const fits = (step) =>
+    (step / rangeMs) * width >= labelWidth(timeLabel(start, step)) + TIME_LABEL_GAP;
   const step = TIME_STEPS_MS.find(fits) ?? rangeMs;
   const ticks = [];
   for (let tick = Math.ceil(start / step) * step; tick <= start + rangeMs; tick += step) {
     ticks.push({ time: tick, label: timeLabel(tick, step) });
   }
   return ticks;
+}
+
+function labelWidth(label) {
+  return label.length * LABEL_CHARACTER_WIDTH;
 }
 
 function timeLabel(time, step) {

@@ -3,7 +3,15 @@
  */
 
 import { h } from './dom.js';
-import { NONE, ago, capitalise, dateTime, printable, printableLines } from './format.js';
+import {
+  NONE,
+  ago,
+  capitalise,
+  compareText,
+  dateTime,
+  printable,
+  printableLines,
+} from './format.js';
 import { icon } from './icons.js';
 import { href } from './router.js';
 
@@ -59,7 +67,7 @@ export function nodeLink(name) {
 export function nodeLinks(names, max = 4) {
   if (names.length === 0) return muted(NONE);
   const rest = names.length > max && muted(`and ${names.length - max} more`);
-  return inline(names.slice(0, max).map(nodeLink), rest);
+  return inline(names.toSorted(compareText).slice(0, max).map(nodeLink), rest);
 }
 
 export function inline(...content) {

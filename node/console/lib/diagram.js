@@ -42,7 +42,7 @@ function diagram(cluster, availableWidth) {
   const canvas = h(
     'div.diagram',
     { class: topology.error && 'frozen', style: { width: `${width}px`, height: `${height}px` } },
-    zones.map((zone) => h('div.zone', { style: position(zone) }, zone.title)),
+    zones.map((zone) => h('div.zone', { style: position(zone) }, h('span', zone.title))),
     groups.map((group) => {
       const caption = group.upstream ? plural(group.nodes.length, 'replicant') : 'No upstream';
       return h('div.node-group', { style: position(group) }, caption);

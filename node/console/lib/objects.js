@@ -207,7 +207,7 @@ export function keyFigures(object, messagesLabel, ownTile) {
     },
     ownTile(object),
     { label: 'Size', value: bytes(stats.bytes), detail: `of ${bytes(max_bytes)}` },
-    { label: 'Oldest', value: oldestAge(stats), detail: 'since it was stored' },
+    { label: 'Oldest', value: oldestAge(stats), detail: 'message age' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },
     { label: 'Expired', value: count(stats.expired), detail: 'by the age limit' },
   ]);

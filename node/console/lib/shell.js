@@ -27,6 +27,16 @@ export function createShell(groups, signal) {
   function showMenu(isOpen) {
     menuButton.ariaExpanded = String(isOpen);
     sidebar.classList.toggle('open', isOpen);
+    revealCurrentLink();
+  }
+
+  /** Avoids `scrollIntoView`, which would also move the starting point of the Tab key. */
+  function revealCurrentLink() {
+    const current = navigation.querySelector('[aria-current]');
+    if (!current) return;
+    const top = current.offsetTop - sidebar.scrollTop;
+    const isVisible = top >= 0 && top + current.offsetHeight <= sidebar.clientHeight;
+    if (!isVisible) sidebar.scrollTop = current.offsetTop - sidebar.clientHeight / 2;
   }
 
   function skipToContent(event) {

@@ -76,7 +76,10 @@ function sortedTable(spec, rows) {
     return h('th', { scope: 'col', class: kind, 'aria-sort': current }, content);
   }
 
-  const cells = (row) => columns.map(({ cell, kind }) => h('td', { class: kind }, cell(row)));
+  const cells = (row) =>
+    columns.map(({ title, cell, kind }) =>
+      h('td', { class: kind, 'data-title': title }, cell(row)),
+    );
   const ordered = sorted ? sortRows(rows, sorted, direction) : rows;
   return h(
     'table',

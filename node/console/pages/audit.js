@@ -14,7 +14,7 @@ export function auditPage(signal) {
         column('Time', (entry) => absoluteTime(entry.time)),
         column('Actor', (entry) => untrusted(entry.actor)),
         column('Action', (entry) => badge(entry.action)),
-        column('Target', (entry) => mono(entry.target)),
+        column('Target', (entry) => mono(entry.target), 'wrap'),
         column('Address', (entry) => mono(entry.address)),
         column('Node', (entry) => untrusted(entry.node)),
       ],

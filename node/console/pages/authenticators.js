@@ -26,19 +26,19 @@ import { column, countColumn, table } from '../lib/table.js';
 const AUTHENTICATORS = {
   certificate: {
     purpose:
-      'Names a client after its TLS certificate. It passes on a client that also sends a password or token, if a later step can check that.',
+      'Names a client after its TLS certificate. A client that also sends a password or token is left to a later authenticator, if one can check that.',
     setup: 'To enable it, set `client_ca` on a tls, wss or quic listener, and restart the node.',
     keys: {},
   },
   password: {
     purpose:
-      'Checks the password of a user that the cluster stores, and passes on an unknown name. It also offers SCRAM-SHA-256, unless the HTTP backend comes before it.',
+      'Checks the password of a user that the cluster stores, and leaves an unknown name to the next authenticator. It also offers SCRAM-SHA-256, unless the HTTP backend comes before it.',
     setup: 'To enable it, add a user on the Users page, or run `quorate user add NAME`.',
     keys: { file: 'Access file' },
   },
   jwt: {
     purpose:
-      'Verifies a JSON Web Token, and disconnects the client when that expires. It passes on a client without a token.',
+      'Verifies a JSON Web Token, and disconnects the client when that expires. A client without a token is left to the next authenticator.',
     setup:
       'To enable it, set `secret`, `public_key` or `jwks_url` in `[auth.jwt]`, and restart the node.',
     keys: {
@@ -54,7 +54,7 @@ const AUTHENTICATORS = {
   },
   http: {
     purpose:
-      'Asks your service, which allows the client, denies it or passes it on. If the service fails, the client is refused.',
+      'Asks your service, which allows the client, denies it or leaves it undecided. If the service fails, the client is refused.',
     setup: 'To enable it, set `url` in `[auth.http]`, and restart the node.',
     keys: {
       'http.url': 'URL',
@@ -100,7 +100,7 @@ export function authenticatorsPage(signal) {
   const cards = (data) => Object.keys(AUTHENTICATORS).map((name) => authenticatorCard(name, data));
   return {
     description:
-      'Each authenticator allows a client, denies it or passes it on. If all pass it on, it is refused.',
+      'Each authenticator allows a client, denies it or leaves it to the next. If none decides, the client is refused.',
     content: [
       card({ title: CHAINS.label }, picker, live(resource, signal, chainTable)),
       live(resource, signal, (data) => h('div.settings', cards(data))),

@@ -10,7 +10,7 @@ const POLL_INTERVAL_MS = 3_000;
 export function groupsPage(signal) {
   return {
     description:
-      "Each message goes to one member of a group. Its lag is its stored backlog, or else its members' queues.",
+      'Each message goes to one member of a group. Lag counts the messages that are waiting.',
     content: list(signal, {
       label: 'Shared groups',
       load: groupLoader(),
@@ -39,7 +39,7 @@ export function groupsPage(signal) {
           'number',
           ({ stored, backlog, queued }) => (stored ? backlog?.messages : queued),
         ),
-        column('Messages', ({ stored }) => (stored ? badge('Stored', 'info') : badge('In memory'))),
+        column('Storage', ({ stored }) => (stored ? badge('Stored', 'info') : badge('In memory'))),
         column('Nodes', (group) => nodeLinks(group.nodes)),
       ],
     }),

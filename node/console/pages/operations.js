@@ -140,8 +140,8 @@ function finalize(target) {
 function backupCard() {
   const backup =
     'Run `quorate backup create FILE` on a core, or elsewhere with `--admin URL` and an admin ' +
-    'key. It saves users, rules, retained messages and persistent sessions while the cluster ' +
-    'runs, and verifies the file. The file is not encrypted.';
+    'key. It saves users, rules, retained messages, persistent sessions, streams, queues, sinks ' +
+    'and sources while the cluster runs, and verifies the file. The file is not encrypted.';
   const restore = 'Run `quorate backup restore FILE` on one empty core. It forms a new cluster.';
   const recover =
     'If half or more of the cores are lost for good, run `quorate cluster recover` on one that ' +

@@ -154,7 +154,7 @@ function keyFigures(sample) {
     {
       label: 'Retained messages',
       value: count(sample.retained),
-      detail: link('/retained', {}, 'Browse topics'),
+      detail: link('/retained', {}, 'Show messages'),
     },
   ]);
 }

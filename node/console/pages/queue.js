@@ -28,7 +28,7 @@ export function queuePage(signal) {
     tile: ({ stats, delivery }) => ({
       label: 'Dead letters',
       value: count(stats.dead_letters),
-      detail: `after ${plural(delivery.max_attempts, 'failed attempt')}`,
+      detail: `limit: ${plural(delivery.max_attempts, 'attempt')}`,
     }),
     examples: (name) => [
       [

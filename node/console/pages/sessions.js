@@ -4,12 +4,13 @@ import {
   connectionStatus,
   link,
   mono,
+  muted,
   nodeLink,
   relativeTime,
 } from '../lib/components.js';
 import { confirmDialog } from '../lib/dialog.js';
 import { button, field, removeButton } from '../lib/form.js';
-import { count } from '../lib/format.js';
+import { NONE, count } from '../lib/format.js';
 import { backlogSize, confirmDrop, isGroup } from '../lib/mqtt.js';
 import { api } from '../lib/session.js';
 import {
@@ -64,7 +65,7 @@ export function sessionsPage(signal) {
           isGroup(client) ? badge('Shared group', 'info') : connectionStatus(node !== null),
         ),
         column('Node', (session) => nodeLink(session.node)),
-        column('Expires', (session) => relativeTime(session.expires)),
+        column('Expires', expiry),
         countColumn('Subs', (session) => session.subscriptions),
         column(
           'Backlog',
@@ -78,6 +79,12 @@ export function sessionsPage(signal) {
       ],
     }),
   };
+}
+
+function expiry({ client, node, expires }) {
+  // A group's time is only that of the next check for members.
+  if (isGroup(client)) return muted('When unused');
+  return relativeTime(expires, node === null ? 'Never' : NONE);
 }
 
 function dropByUser() {

@@ -8,7 +8,7 @@ import { bytesColumn, column, countColumn, table } from '../lib/table.js';
 export function shardsPage(signal) {
   return {
     description:
-      'Stores messages for persistent sessions, shared groups, streams and queues. Each shard is a Raft group.',
+      'Stores messages for persistent sessions, shared groups, streams, queues and sinks. Each shard is a Raft group.',
     content: h('div.card', live(topology, signal, shardTable)),
   };
 }

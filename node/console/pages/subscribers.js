@@ -66,7 +66,8 @@ export function subscribersPage(signal) {
 }
 
 function results(response) {
-  if (!response) return emptyState('Enter a topic', 'Nothing is published.', 'target');
+  if (!response)
+    return emptyState('Enter a topic', 'The search does not publish a message.', 'target');
   const { subscribers, total, unreachable } = response;
   const hasGroups = subscribers.some(({ subscription }) => isGroup(subscription.filter));
   return [

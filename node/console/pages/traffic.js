@@ -21,7 +21,7 @@ const MEASURES = [
 const SLOW_SUBSCRIBERS = {
   label: 'Slow subscribers',
   key: (client) => client.id,
-  empty: ['No connected client has queued messages', null, 'good'],
+  empty: ['No connected client is behind', null, 'good'],
   columns: [
     column('Client ID', (client) => clientLink(client.id)),
     countColumn('Queued', ({ session }) => session?.queued),
@@ -62,7 +62,7 @@ export function trafficPage(signal) {
       card(
         {
           title: 'Slow subscribers',
-          note: 'Connected clients with the longest queues in memory',
+          note: 'Connected clients with the most waiting messages',
           actions: link('/sessions', { order: 'backlog' }, 'Show stored backlogs'),
         },
         live(slowest, signal, ({ clients, unreachable }) =>
@@ -88,7 +88,7 @@ function busiestClients({ clients, unreachable }) {
 function busiestTopics({ topics, watched_ms: watchedMs, unreachable }) {
   const rows = topics.map(({ topic, rate }) => ({ name: topic, rate }));
   const topicLink = (topic) => link('/topics', { topic }, mono(topic));
-  const explanation = watchedMs < MIN_WATCH_MS ? 'Measuring…' : 'No messages are being published';
+  const explanation = watchedMs < MIN_WATCH_MS ? 'Measuring…' : 'No topic stands out';
   const spec = {
     label: 'Busiest topics',
     key: (row) => row.name,

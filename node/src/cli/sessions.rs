@@ -147,9 +147,9 @@ fn table(sessions: &[PersistentSessionInfo]) -> Table<'_, PersistentSessionInfo>
 /// subscription group, so those are shown as `-`.
 fn format_expiry(session: &PersistentSessionInfo) -> &str {
     match (&session.expires, &session.node) {
+        _ if is_group(session) => "-",
         (Some(expires), _) => expires,
         (None, Some(_)) => "-",
-        (None, None) if is_group(session) => "-",
         (None, None) => "never",
     }
 }

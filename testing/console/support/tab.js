@@ -185,9 +185,10 @@ class Tab {
     assert.deepEqual(serious, []);
   }
 
-  /** Whether the page fits its window without horizontal scrolling. */
+  /** Whether the page and its tables fit the window without horizontal scrolling. */
   fits() {
-    return this.page.locator('html').evaluate((html) => html.scrollWidth <= html.clientWidth);
+    const boxes = this.page.locator('html, .table-scroll');
+    return boxes.evaluateAll((all) => all.every((box) => box.scrollWidth <= box.clientWidth));
   }
 }
 
