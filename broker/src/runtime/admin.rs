@@ -74,7 +74,6 @@ pub struct ClientReport {
     pub disconnect_cause: Option<DisconnectCause>,
     pub subscription_count: usize,
     pub load: ClientLoad,
-    pub inflight: usize,
     /// The first subscriptions and messages. Empty unless details were requested.
     pub subscriptions: Vec<SubscriptionReport>,
     pub messages: Vec<PendingMessage>,
@@ -85,6 +84,7 @@ pub struct ClientLoad {
     pub published: Rate,
     pub delivered: Rate,
     pub queued: usize,
+    pub inflight: usize,
 }
 
 /// The messages of a shared subscription's members on one node.
@@ -490,6 +490,7 @@ impl Tables<'_> {
             published: entry.traffic.published.rate(age_ms, self.now),
             delivered: entry.traffic.delivered.rate(age_ms, self.now),
             queued: entry.session.queued_messages(),
+            inflight: entry.session.inflight_messages(),
         }
     }
 
@@ -563,7 +564,6 @@ impl Tables<'_> {
             disconnect_cause: entry.disconnect_cause,
             subscription_count: entry.filters.len(),
             load: self.load(entry),
-            inflight: entry.session.inflight_messages(),
             subscriptions: filters.filter_map(report).collect(),
             messages: entry.session.pending_messages(limit(MAX_REPORTED_MESSAGES)),
         })

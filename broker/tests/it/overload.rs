@@ -34,7 +34,7 @@ fn inflight_messages(broker: &TestBroker, client: &str) -> u64 {
     let admin = broker.broker().admin();
     let reports = admin.describe(clients, false);
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    runtime.unwrap().block_on(reports)[0].inflight as u64
+    runtime.unwrap().block_on(reports)[0].load.inflight as u64
 }
 
 /// Reports that `percent` of 16 MiB is in use.

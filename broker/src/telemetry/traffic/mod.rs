@@ -41,7 +41,7 @@ struct Watches {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TreeKey {
-    /// Operators do not share a tree, so that the start of each one's watch can be audited.
+    /// Admins do not share a tree, so that the start of each one's watch can be audited.
     pub actor: String,
     pub filter: TopicFilter,
 }
@@ -82,7 +82,7 @@ impl TopicWatches {
         }
     }
 
-    /// The rates of the busiest topics and some others, in the order of their names.
+    /// The rates of the busiest topics, in any order.
     pub(crate) fn poll_ranking(&self, now: MonotonicTime) -> Watched<Vec<(String, Rate)>> {
         let mut watches = self.watches.lock();
         self.is_active.store(true, Ordering::Relaxed);

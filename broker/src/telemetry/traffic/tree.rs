@@ -15,7 +15,11 @@ use super::meter::{Meter, Rate};
 const MAX_CHILDREN: usize = 500;
 /// All further depths share the last budget.
 const BUDGETS: usize = 8;
-const BUDGET_BYTES: usize = 2 << 20;
+const BUDGET_BYTES: usize = 3 << 20;
+/// This part of each budget is for the first children of a branch, so that a wide branch does not
+/// hide the narrow ones beside it.
+const RESERVED_BYTES: usize = 1 << 20;
+const RESERVED_CHILDREN: usize = 3;
 /// Charged for each branch in addition to its name. Includes the payload and a node of `children`.
 const BRANCH_BYTES: usize = 512;
 const MAX_PATH_BYTES: usize = 512;
@@ -119,7 +123,12 @@ impl Tree {
         let siblings = &mut self.branches[parent].children;
         let used_bytes = &mut self.used_bytes[depth.min(BUDGETS - 1)];
         let bytes = BRANCH_BYTES + name.len();
-        if siblings.len() >= MAX_CHILDREN || *used_bytes + bytes > BUDGET_BYTES {
+        let budget = if siblings.len() < RESERVED_CHILDREN {
+            BUDGET_BYTES
+        } else {
+            BUDGET_BYTES - RESERVED_BYTES
+        };
+        if siblings.len() >= MAX_CHILDREN || *used_bytes + bytes > budget {
             return None;
         }
         *used_bytes += bytes;
@@ -243,7 +252,8 @@ pub(super) mod tests {
             let topic = format!("fleet/{}/{number}", number % 1_000);
             tree.record(&message(&topic), NOW);
         }
-        tree.record(&message("alerts/fire"), NOW);
+        tree.record(&message("alerts/fire/hall"), NOW);
+        assert!(tree.find("alerts/fire/hall").is_some());
         assert!(tree.branches.len() < MAX_CHILDREN + BUDGET_BYTES / BRANCH_BYTES);
         let report = tree.report(&[String::from("alerts")], 0, NOW);
         assert_eq!(

@@ -53,8 +53,8 @@ pub struct GroupInfo {
     /// Number of messages in the members' queues, for any of their subscriptions.
     #[serde(default)]
     pub queued: u64,
-    /// Number of messages delivered to members. A node counts from 0 again when its last member
-    /// has left.
+    /// Number of messages sent to members or queued for them. A node counts from 0 again when its
+    /// last member has left.
     #[serde(default)]
     pub delivered: u64,
 }

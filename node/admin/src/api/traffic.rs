@@ -25,7 +25,8 @@ impl AddAssign for Rate {
     }
 }
 
-/// What to rank clients by. `queued` finds the slow subscribers.
+/// What to rank clients by. `queued` finds the slow subscribers; it also counts the messages in
+/// flight once none has been sent for 5 to 10 seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientMeasure {
@@ -75,7 +76,7 @@ pub struct TopicRanking {
 pub struct TopicRate {
     /// Topic name.
     pub topic: String,
-    /// A lower bound if more than 1,000 topics are in use.
+    /// A lower bound if more than 16,000 topics are in use.
     pub rate: Rate,
 }
 

@@ -333,7 +333,7 @@ pub(super) fn session_info(report: &ClientReport) -> SessionInfo {
         queued: report.load.queued as u64,
         published: rate_info(report.load.published),
         delivered: rate_info(report.load.delivered),
-        inflight: report.inflight as u64,
+        inflight: report.load.inflight as u64,
         filters: subscriptions
             .clone()
             .map(|report| report.subscription.filter.to_string())

@@ -70,7 +70,7 @@ pub(in crate::admin) async fn rank_local_clients(
         ClientMeasure::PublishedBytes => |load| load.published.bytes,
         ClientMeasure::DeliveredMessages => |load| load.delivered.messages,
         ClientMeasure::DeliveredBytes => |load| load.delivered.bytes,
-        ClientMeasure::Queued => |load| load.queued as f64,
+        ClientMeasure::Queued => waiting_messages,
     };
     let limit = parse_limit(query.limit)?;
     let mut scored = Vec::new();
@@ -83,6 +83,16 @@ pub(in crate::admin) async fn rank_local_clients(
         scored.push((measure(&report.load), client));
     }
     Ok(scored)
+}
+
+fn waiting_messages(load: &ClientLoad) -> f64 {
+    // A client that keeps up has messages in flight too, but only recent ones.
+    let overdue = if load.delivered.messages > 0.0 {
+        0
+    } else {
+        load.inflight
+    };
+    (load.queued + overdue) as f64
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -126,7 +136,7 @@ async fn rank_topics(
     }))
 }
 
-/// Returns all topics that the node measures: the cluster's busiest need not lead on any node.
+/// Ignores the request's limit: the cluster's busiest need not lead on any node.
 pub(in crate::admin) fn local_topic_rates(node: &LocalNode) -> Result<TopicRanking, Problem> {
     let watched = node.broker()?.poll_topic_rates();
     let to_info = |(topic, rate)| TopicRate {
@@ -152,10 +162,14 @@ async fn poll_topic_tree(
     JsonBody(request): JsonBody<TopicTreeRequest>,
 ) -> Result<Json<TopicTree>, Problem> {
     let filter = parse_tree_request(&request)?;
-    let query = Query::PollTopicTree {
-        actor: caller.identity.actor.clone(),
-        request,
+    let is_admin = caller.identity.role == AdminRole::Admin;
+    // Viewers count as one actor, so that together they cannot take all trees.
+    let actor = if is_admin {
+        caller.identity.actor.clone()
+    } else {
+        String::new()
     };
+    let query = Query::PollTopicTree { actor, request };
     let members = &node.members;
     let responses = members
         .ask_all::<TopicTree>(members.serving(), |_| query.clone())
@@ -169,7 +183,7 @@ async fn poll_topic_tree(
     let mut tree = merge_trees(trees.collect());
     tree.unreachable = responses.unreachable;
     // As in a trace, only an admin sees live payloads, and that is audited.
-    if caller.identity.role != AdminRole::Admin {
+    if !is_admin {
         let branches = tree.branches.iter_mut();
         for last in branches.filter_map(|branch| branch.last.as_mut()) {
             last.payload = None;

@@ -34,13 +34,10 @@ pub(super) fn router() -> Router {
     get, path = "/api/v1/cluster/alarms/history", tag = "cluster",
     responses((status = OK, body = AlarmHistory), Problem)
 )]
-async fn alarm_history(
-    State(node): HandlerState,
-    consistency: Consistency,
-) -> Result<Json<AlarmHistory>, Problem> {
+async fn alarm_history(State(node): HandlerState) -> Result<Json<AlarmHistory>, Problem> {
     node.require_version(version::V3)?;
     let copy = |state: &ClusterState| Vec::from_iter(state.alarm_history().cloned());
-    let periods = node.read_with(consistency, copy).await?;
+    let periods = node.read_with(Consistency::Stale, copy).await?;
     let offset = node.cluster.clock_offset();
     let newest_first = periods.into_iter().rev();
     let alarms = newest_first.map(|period| period_info(period, offset));
