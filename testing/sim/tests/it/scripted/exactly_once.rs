@@ -66,7 +66,8 @@ fn qos_2_retransmission_reaches_clean_sessions_once() {
     });
 }
 
-/// The former owner is cut off with the append until the shard has forgotten the ended session.
+/// The former owner is cut off with the append until the shard has forgotten the ended session. The
+/// append waits behind its retain command, so the node's next incarnation sends it.
 #[test]
 fn late_append_for_a_forgotten_session_is_not_stored_again() {
     run(cluster(1, 2), |sim| {
@@ -74,6 +75,7 @@ fn late_append_for_a_forgotten_session_is_not_stored_again() {
         let mut publisher = sim.connect_persistent(3, "publisher");
         let partition = sim.inject(FaultKind::Partition(vec![(3, 1), (3, 2)]));
         publisher.send_publish(&Publish {
+            retain: true,
             packet_id: Some(to_packet_id(PACKET_ID.into())),
             ..message(TOPIC, QoS::ExactlyOnce, b"same")
         });
