@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use crate::acl;
 use crate::client::HttpClient;
 use crate::error::SetupError;
-use crate::login::{Login, external_name, timestamp, wall_clock};
+use crate::login::{Login, timestamp, wall_clock};
 use crate::template::{Field, Template};
 
 const JSON: &str = "application/json";
@@ -127,7 +127,7 @@ impl Backend {
         let user_name = user_name.filter(|name| self.sees_user_name && !name.is_empty());
         let certificate = login.certificate.as_ref();
         match (user_name, certificate.and_then(|names| names.name.clone())) {
-            (Some(name), _) => external_name(name),
+            (Some(name), _) => UserName::external(name),
             (None, Some(name)) => Some(name),
             (None, None) => login.name_from_client_id(),
         }

@@ -74,14 +74,6 @@ impl Login {
     }
 }
 
-/// Validates a user name from a token or the HTTP backend. Rejects names that start with
-/// `CLIENT_ID_PREFIX`, which could impersonate a client that is named after its client ID.
-pub(crate) fn external_name(name: &str) -> Option<UserName> {
-    UserName::new(name)
-        .ok()
-        .filter(|_| !name.starts_with(UserName::CLIENT_ID_PREFIX))
-}
-
 /// Converts Unix seconds, which may have a fraction. The conversion saturates.
 pub(crate) fn timestamp(seconds: f64) -> Timestamp {
     Timestamp::new((seconds * 1000.0) as u64)

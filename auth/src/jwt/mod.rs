@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 use crate::acl;
 use crate::client::HttpClient;
 use crate::error::SetupError;
-use crate::login::{Login, external_name, timestamp};
+use crate::login::{Login, timestamp};
 use crate::template::Template;
 
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
@@ -226,12 +226,12 @@ impl Jwt {
     /// checked `claims` against `auth.jwt.claims`.
     fn principal_name(&self, claims: &Object, login: &Login) -> Option<UserName> {
         match claims.get(&self.config.username_claim) {
-            Some(Value::String(name)) => external_name(name),
-            Some(Value::Number(number)) => external_name(&number.to_string()),
+            Some(Value::String(name)) => UserName::external(name),
+            Some(Value::Number(number)) => UserName::external(&number.to_string()),
             None if self.config.username_claim == "sub" => {
                 let mut expected = self.config.claims.values();
                 if expected.any(|value| value == "${username}") {
-                    external_name(login.user_name.as_deref()?)
+                    UserName::external(login.user_name.as_deref()?)
                 } else {
                     login.name_from_client_id()
                 }

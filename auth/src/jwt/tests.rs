@@ -245,6 +245,7 @@ fn token_without_a_subject_gets_no_unverified_name() {
     assert_eq!(name("sub", false, json!({"sub": 7})).unwrap(), "7");
     assert_eq!(name("sub", true, json!({"user": "eve"})), None);
     assert_eq!(name("sub", false, json!({"sub": "clientid:other"})), None);
+    assert_eq!(name("sub", false, json!({"sub": "source:orders"})), None);
     assert_eq!(name("email", false, json!({"sub": "alice"})), None);
 }
 

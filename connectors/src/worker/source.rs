@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_model::access::UserName;
 use quorate_model::ids::ObjectId;
 use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::packet::Publication;
@@ -55,7 +56,7 @@ impl<'a> SourceWorker<'a> {
             open,
             settings,
             retrier,
-            principal: format!("source:{}", settings.context.name),
+            principal: format!("{}{}", UserName::SOURCE_PREFIX, settings.context.name),
             timeout: settings.duration(TIMEOUT)?,
             skips_rejected: settings.is_on(SKIP_REJECTED)?,
             position: watch::Sender::new(position),

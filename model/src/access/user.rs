@@ -29,6 +29,17 @@ impl UserName {
     /// A client that authenticates without a verified user name is named by this prefix and its
     /// client ID, so no other name may start with it.
     pub const CLIENT_ID_PREFIX: &str = "clientid:";
+    /// A source publishes under this prefix and its own name.
+    pub const SOURCE_PREFIX: &str = "source:";
+
+    /// Validates a name from a token, a certificate or the HTTP backend. `None` also if it has one of
+    /// the prefixes above, with which a client could gain another's rights.
+    pub fn external(name: &str) -> Option<Self> {
+        if name.starts_with(Self::CLIENT_ID_PREFIX) || name.starts_with(Self::SOURCE_PREFIX) {
+            return None;
+        }
+        Self::new(name).ok()
+    }
 }
 
 fn check(name: &str) -> Result<(), UserNameError> {

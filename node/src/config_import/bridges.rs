@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_admin::api::Problem;
-use quorate_model::access::{Action, NameMatcher, Permission, Rule, RuleError, RuleTopic};
+use quorate_model::access::{
+    Action, NameMatcher, Permission, Rule, RuleError, RuleTopic, UserName,
+};
 use quorate_model::topic::filter::TopicFilter;
 
 use super::Host;
@@ -124,7 +126,7 @@ fn with_prefix(prefix: &str, patterns: &[String]) -> Vec<String> {
 fn grant(source: &str, filter: &str) -> Result<Rule, RuleError> {
     let topic = RuleTopic::filter(&filter.replace("${", "${$}{"))?;
     let mut rule = Rule::new(Permission::Allow, Action::Publish, topic);
-    rule.user = NameMatcher::exact(&format!("source:{source}"))?;
+    rule.user = NameMatcher::exact(&format!("{}{source}", UserName::SOURCE_PREFIX))?;
     Ok(rule)
 }
 

@@ -588,7 +588,7 @@ fn nonce() -> String {
 /// A client's certificate as the authenticator sees it, named by the part `kind`.
 fn certificate(names: &ClientNames, kind: CertificateName) -> Certificate {
     Certificate {
-        name: names.get(kind).and_then(|name| UserName::new(name).ok()),
+        name: names.get(kind).and_then(UserName::external),
         common_name: names.common_name.clone(),
         subject: names.subject.clone(),
     }
