@@ -235,12 +235,6 @@ pub fn decode_raw(format: Format, bytes: &[u8]) -> Result<&[u8], FrameError> {
     }
 }
 
-/// The version in a frame's header, which selects the layout to decode it with. It is verified only
-/// by decoding.
-pub fn version_of(bytes: &[u8]) -> Option<u16> {
-    Some(u16::from_le_bytes(*bytes.get(4..)?.first_chunk()?))
-}
-
 /// Rejects input larger than `limit`, before it is parsed.
 pub fn check_size(format: Format, bytes: &[u8], limit: usize) -> Result<(), FrameError> {
     if bytes.len() > limit {

@@ -360,21 +360,32 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
     }
 }
 
-#[test]
-fn disconnect_in_the_dropped_input_of_a_reset_connection_cancels_the_will() {
+/// The second listener of this broker reads 10 messages per second.
+fn rate_limited_broker() -> TestBroker {
     let mut limited = tcp_listener();
     limited.common.max_messages_rate = NonZeroU32::new(10);
-    let broker = TestBroker::with_listeners(vec![tcp_listener(), limited]);
-    let mut responder = connect_responder(&broker);
+    TestBroker::with_listeners(vec![tcp_listener(), limited])
+}
+
+/// Sends publishes that take a `rate_limited_broker` 100 s to read, then `last_packets`, and resets
+/// the connection.
+fn flood_and_reset(broker: &TestBroker, last_packets: &[Packet<'_>]) {
     let mut client = open_client(broker.broker().addresses()[1], Version::V5);
     client.connect(&requester_connect(false));
     let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
     let mut input = encode_all(Version::V5, &[Packet::PingReq, publish]).repeat(1_000);
-    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
-    input.extend(encode_all(Version::V5, &[disconnect]));
+    input.extend(encode_all(Version::V5, last_packets));
     client.send_bytes(&input);
+    // Wait for a PINGRESP and leave it unread, so that closing the socket resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
-    drop(client);
+}
+
+#[test]
+fn disconnect_in_the_dropped_input_of_a_reset_connection_cancels_the_will() {
+    let broker = rate_limited_broker();
+    let mut responder = connect_responder(&broker);
+    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
+    flood_and_reset(&broker, &[disconnect]);
     let clients = &broker.broker().metrics().clients;
     wait_until(|| clients.load(Ordering::Relaxed) == 1);
     let _client = broker.connect(&requester_connect(false));
@@ -383,18 +394,8 @@ fn disconnect_in_the_dropped_input_of_a_reset_connection_cancels_the_will() {
 
 #[test]
 fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
-    let mut limited = tcp_listener();
-    limited.common.max_messages_rate = NonZeroU32::new(10);
-    let broker = TestBroker::with_listeners(vec![tcp_listener(), limited]);
+    let broker = rate_limited_broker();
     let mut responder = connect_responder(&broker);
-    let mut client = open_client(broker.broker().addresses()[1], Version::V5);
-    client.connect(&requester_connect(false));
-    // At 10 messages per second, reading these 1,000 publishes takes about 100 s, far longer than
-    // the test waits for the will.
-    let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
-    client.send_bytes(&encode_all(Version::V5, &[Packet::PingReq, publish]).repeat(1_000));
-    // Wait for a PINGRESP and leave it unread, so that closing the socket resets the connection.
-    client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
-    drop(client);
+    flood_and_reset(&broker, &[]);
     responder.expect_message("request", b"will");
 }

@@ -12,7 +12,7 @@ const DEFAULT_QUEUE_BYTES: u32 = 1 << 20;
 const MAX_INFLIGHT: u32 = 32_767;
 const MAX_EXPIRY_HOURS: u64 = 36_500 * 24;
 
-/// From the least to the most verbose. Debug output of the other crates is not about clients.
+/// Log filters in order of verbosity. Only the broker's debug output is about clients.
 const LOG_LEVELS: [&str; 5] = ["off", "error", "warn", "info", "info,quorate_broker=debug"];
 
 pub(super) fn convert(

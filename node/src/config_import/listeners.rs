@@ -15,7 +15,7 @@ use super::settings::Settings;
 const DEFAULT_PORT: u16 = 1883;
 const BUILT_IN_LISTENER: &str = "listeners.tcp.default";
 
-/// What `listener`, or `port` and `bind_address`, say.
+/// A listener's address, from the option `listener`, or from `port` and `bind_address`.
 struct Endpoint {
     /// `None` if the configuration has none of them. mosquitto then listens on loopback, and
     /// allows anonymous clients by default.
@@ -363,12 +363,12 @@ impl Tls {
         let cert = section.take("certfile");
         let key = section.take("keyfile");
         let required = section.take_enabled("require_certificate")?;
-        let (Some(cert_line), Some(key_line)) = (&cert, &key) else {
-            return match cert.or(key).or(required) {
-                Some(line) => Err(line.unsupported("TLS needs both `certfile` and `keyfile`")),
-                None => Ok(None),
-            };
+        let Some(first_line) = cert.as_ref().or(key.as_ref()).or(required.as_ref()) else {
+            return Ok(None);
         };
+        let incomplete = || first_line.unsupported("TLS needs both `certfile` and `keyfile`");
+        let cert_line = cert.as_ref().ok_or_else(incomplete)?;
+        let key_line = key.as_ref().ok_or_else(incomplete)?;
         let mut files = vec![("cert", cert_line.path(host)), ("key", key_line.path(host))];
         let identity = section.take_enabled("use_identity_as_username")?;
         if let Some(line) = &required {

@@ -192,7 +192,7 @@ fn lists_cover_all_nodes(cluster: &Cluster) {
     }
 }
 
-/// Only 2 of the 22 logged messages wait, for the offline session of `lists_cover_all_nodes`.
+/// Only two of the logged messages wait, for the offline session of `lists_cover_all_nodes`.
 fn traffic_is_summed_over_all_nodes(cluster: &Cluster) {
     let [core, replicant] = observers(cluster).map(Node::admin_client);
     let request = TopicTreeRequest {
@@ -221,22 +221,38 @@ fn traffic_is_summed_over_all_nodes(cluster: &Cluster) {
     assert_eq!(counts, [("busy", 20), ("jobs", 2), ("jobs/a", 2)]);
     let last = branches[2].last.clone().unwrap();
     assert_eq!(last.payload.unwrap().data, "value");
-    assert_eq!(call(replicant.rank_topics(1)).topics[0].topic, "busy");
-    for (measure, busiest) in [
-        (ClientMeasure::PublishedMessages, "publisher-1"),
-        (ClientMeasure::DeliveredBytes, "member"),
-    ] {
-        assert_eq!(call(core.rank_clients(measure, 1)).clients[0].id, busiest);
-    }
-    wait_for_value("the group's deliveries and lag", (20, Some(0)), || {
-        let group = call(replicant.list_groups(Some("busy"), &PAGE))
-            .groups
-            .remove(0);
-        (
-            group.delivered,
-            group.backlog.map(|backlog| backlog.messages),
-        )
-    });
+    // Rates expire within seconds, so each attempt publishes again.
+    let mut delivered = 20;
+    let busiest = ["busy", "publisher-1", "member"].map(|name| Some(name.to_owned()));
+    wait_for_value(
+        "the busiest topic, publisher and subscriber",
+        busiest,
+        || {
+            publishers[1].publish(&message("busy", QoS::AtLeastOnce, b"x"));
+            member.expect_and_ack("busy", b"x");
+            delivered += 1;
+            let topic = call(replicant.rank_topics(1)).topics.pop();
+            let client = |measure| call(core.rank_clients(measure, 1)).clients.pop();
+            [
+                topic.map(|ranked| ranked.topic),
+                client(ClientMeasure::PublishedMessages).map(|ranked| ranked.id),
+                client(ClientMeasure::DeliveredBytes).map(|ranked| ranked.id),
+            ]
+        },
+    );
+    wait_for_value(
+        "the group's deliveries and lag",
+        (delivered, Some(0)),
+        || {
+            let group = call(replicant.list_groups(Some("busy"), &PAGE))
+                .groups
+                .remove(0);
+            (
+                group.delivered,
+                group.backlog.map(|backlog| backlog.messages),
+            )
+        },
+    );
     wait_for_value("the cluster's backlog", Some(2), || {
         call(core.stats(0))
             .samples

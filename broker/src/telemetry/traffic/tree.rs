@@ -32,7 +32,7 @@ const ROOT: usize = 0;
 pub(super) struct Tree {
     /// Branches are never removed, so their indexes stay valid.
     branches: Vec<Branch>,
-    /// By depth. Each is at most `BUDGET_BYTES`.
+    /// The memory of the branches at each depth, at most `BUDGET_BYTES`.
     used_bytes: [usize; BUDGETS],
 }
 
