@@ -78,7 +78,7 @@ impl Proposer {
     /// Sends the results of a proposal to the reactors that wait for them. `waiters` has one entry
     /// per command.
     fn on_proposal_done(&self, waiters: Vec<Waiter>, outcome: Result<Committed, Unavailable>) {
-        self.proposals.complete(&waiters);
+        self.proposals.complete(&waiters, outcome.is_ok());
         if outcome.is_ok() {
             self.commit_count.fetch_add(1, Ordering::Relaxed);
         }

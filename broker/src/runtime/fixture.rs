@@ -147,7 +147,7 @@ impl Fixture {
         let mut proposed = Vec::new();
         proposals.submit_ready(|commands, waiters| {
             proposed.extend(commands);
-            proposals.complete(&waiters);
+            proposals.complete(&waiters, true);
         });
         proposed
     }

@@ -936,11 +936,7 @@ impl Reactor {
             } => self
                 .publish_handler()
                 .confirm_and_expect(ack_id, fallback_peers),
-            Effect::Abandon(continuation) => self.on_proposal_result(ProposalResult {
-                continuation,
-                reply: None,
-                revision: Revision::default(),
-            }),
+            Effect::Abandon(continuation) => self.abandon(continuation),
         }
         self.run_effects();
     }
@@ -1102,12 +1098,7 @@ impl Reactor {
                 self.unpause(PauseReason::NodeFull);
             }
             ReactorEvent::BackpressureChanged => self.turn.emit(Effect::ResumePublishers),
-            ReactorEvent::ProposalResults(results) => {
-                results
-                    .into_iter()
-                    .for_each(|result| self.on_proposal_result(result));
-                self.forward_handler().forward_to_late_subscribers();
-            }
+            ReactorEvent::ProposalResults(results) => self.on_proposal_results(results),
             ReactorEvent::ReplyCountMismatch { commands, replies } => {
                 panic!(
                     "cluster sent {replies} replies to {commands} commands; expected \
@@ -1269,6 +1260,32 @@ impl Reactor {
             Notice::Kicked { client, epoch } => self.ownership_handler().on_kicked(&client, epoch),
         }
         self.run_effects();
+    }
+
+    fn on_proposal_results(&mut self, results: Vec<ProposalResult>) {
+        let mut failed_publishers = Vec::new();
+        for result in results {
+            if result.reply.is_none() {
+                failed_publishers.extend(result.continuation.waiting_publisher());
+            }
+            self.on_proposal_result(result);
+        }
+        // By now, their sessions accept no further publishes.
+        let proposals = &self.shared.proposals;
+        let cancelled = proposals.cancel_later_retains(self.turn.reactor(), &failed_publishers);
+        for continuation in cancelled {
+            self.abandon(continuation);
+        }
+        self.forward_handler().forward_to_late_subscribers();
+    }
+
+    /// Fails the operation that waits for a command which will not be submitted.
+    fn abandon(&mut self, continuation: Continuation) {
+        self.on_proposal_result(ProposalResult {
+            continuation,
+            reply: None,
+            revision: Revision::default(),
+        });
     }
 
     /// Resumes the operation that waited for a command.

@@ -8,9 +8,10 @@ use std::thread;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, retained_message};
+use crate::support::{Client, TestBroker, retained_message, to_packet_id};
 
 /// Sends a SUBSCRIBE with packet ID 1, without waiting for the SUBACK.
 fn send_subscribe(client: &mut Client, filter: &str) {
@@ -62,6 +63,32 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         let expected: &[&[u8]] = if newer.is_empty() { &[] } else { &[newer] };
         assert_eq!(pending_payloads(&mut late_subscriber), expected);
     }
+}
+
+#[test]
+fn retained_message_does_not_overtake_an_earlier_one_that_failed() {
+    let broker = TestBroker::start();
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let mut bystander = broker.client(Version::V5, "bystander");
+    let retain = |client: &mut Client, packet_id: u16, topic: &str| {
+        let mut publish = retained_message(topic, QoS::AtLeastOnce, topic.as_bytes());
+        publish.packet_id = Some(to_packet_id(packet_id));
+        client.send_publish(&publish);
+        client.expect_nothing_pending();
+    };
+    broker.control_plane.pause_commits();
+    retain(&mut publisher, 1, "first");
+    broker.control_plane.wait_for_pending_proposals(1);
+    retain(&mut publisher, 2, "second");
+    retain(&mut publisher, 3, "third");
+    retain(&mut bystander, 1, "other");
+
+    broker.control_plane.fail_next();
+    publisher.expect_disconnect(ReasonCode::ServerBusy);
+    broker.control_plane.resume_commits();
+    bystander.expect_puback(1);
+    bystander.subscribe_to("#", QoS::AtMostOnce);
+    assert_eq!(pending_payloads(&mut bystander), [b"other"]);
 }
 
 /// A client that subscribes during the publish must get the message either live or as retained.

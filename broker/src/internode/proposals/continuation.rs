@@ -76,6 +76,16 @@ pub(crate) enum Continuation {
     },
 }
 
+impl Continuation {
+    /// The session whose PUBACK or PUBREC waits for the command.
+    pub(crate) fn waiting_publisher(&self) -> Option<SessionHandle> {
+        match self {
+            Self::Retain { publisher, .. } => publisher.map(|publisher| publisher.session),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Reclaim {
     pub(crate) session: SessionHandle,

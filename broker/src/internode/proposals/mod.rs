@@ -7,12 +7,17 @@
 //! their turn (see `connection::fair_share`). That keeps the queue short without reordering it. The
 //! one exception is the removal of routes, of which the end of a session can cause any number at
 //! once: no client waits for it, so a congested queue postpones it.
+//!
+//! A retain command whose publisher awaits an ack is *ordered*: if it fails, the publisher's later
+//! ones must not commit before its retransmission. Only one proposal with ordered commands is in
+//! flight, so the later ones are then still in the queue, where the reactor cancels them.
 
 mod continuation;
 mod in_flight;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::BuildHasher;
+use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 pub(crate) use continuation::{
@@ -28,7 +33,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
 use crate::internode::queue_load::QueueLoad;
-use crate::util::ids::ReactorNumber;
+use crate::util::ids::{ReactorNumber, SessionHandle};
 
 /// The maximum number of proposals in flight: enough to prepare one while another commits, and few
 /// enough that commands accumulate into batches.
@@ -66,6 +71,9 @@ pub(crate) struct Proposals {
     queue: Mutex<Queue>,
     /// The number of proposals that have been submitted and have not completed.
     in_flight: AtomicUsize,
+    /// The number of submitted ordered commands that have neither committed nor been passed to
+    /// `cancel_later_retains`. They all belong to one proposal.
+    unsettled_retains: AtomicUsize,
     /// A copy of `Queue::is_full` that can be read without the lock.
     is_full: AtomicBool,
     /// The cost of the queued commands, including the postponed ones.
@@ -252,14 +260,20 @@ impl Proposals {
         self.in_flight.load(Ordering::Acquire) > 0
     }
 
-    /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
-    /// reached. The lock is held throughout, which keeps the batches in order. Returns whether the
-    /// queue stopped being full, so that paused clients can resume.
+    /// Passes batches of queued commands to `submit` until the queue is empty or must wait for an
+    /// earlier proposal. The lock is held throughout, which keeps the batches in order. Returns
+    /// whether the queue stopped being full, so that paused clients can resume.
     pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
         let mut queue = self.queue.lock();
         while !queue.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
+            let may_take_ordered = self.unsettled_retains.load(Ordering::Acquire) == 0;
+            let (commands, waiters) = queue.take_batch(may_take_ordered, &self.load);
+            if commands.is_empty() {
+                break;
+            }
             self.in_flight.fetch_add(1, Ordering::Relaxed);
-            let (commands, waiters) = queue.take_batch(&self.load);
+            self.unsettled_retains
+                .fetch_add(count_ordered(&waiters), Ordering::Relaxed);
             submit(commands, waiters);
         }
         self.is_full() && !queue.is_full() && {
@@ -270,7 +284,11 @@ impl Proposals {
 
     /// Records that a proposal has finished, before its waiters are notified. Must not lock the
     /// queue: it runs inside `submit` when a proposal fails immediately.
-    pub(crate) fn complete(&self, waiters: &[Waiter]) {
+    pub(crate) fn complete(&self, waiters: &[Waiter], is_committed: bool) {
+        if is_committed {
+            self.unsettled_retains
+                .fetch_sub(count_ordered(waiters), Ordering::Release);
+        }
         for topic in waiters
             .iter()
             .filter_map(|waiter| waiter.retained_topic.as_ref())
@@ -279,6 +297,50 @@ impl Proposals {
         }
         self.in_flight.fetch_sub(1, Ordering::Release);
     }
+
+    /// `failed` has the publisher of each of the reactor's ordered commands in a failed proposal.
+    /// Cancels their queued ones, and returns the continuations, which the reactor must abandon.
+    pub(crate) fn cancel_later_retains(
+        &self,
+        reactor: ReactorNumber,
+        failed: &[SessionHandle],
+    ) -> Vec<Continuation> {
+        if failed.is_empty() {
+            return Vec::new();
+        }
+        let publishers: HashSet<&SessionHandle> = failed.iter().collect();
+        let mut cancelled = Vec::new();
+        let mut queue = self.queue.lock();
+        for queued in &mut queue.commands {
+            let waiter = &mut queued.waiter;
+            if waiter.reactor == reactor
+                && let Some(publisher) = waiter.continuation.waiting_publisher()
+                && publishers.contains(&publisher)
+                && let Some(topic) = waiter.retained_topic.take()
+            {
+                self.pending_retains.remove(&topic);
+                // Removing the command instead would shift the positions of the later ones.
+                queued.command = Command::Barrier;
+                cancelled.push(mem::replace(
+                    &mut waiter.continuation,
+                    Continuation::Nothing,
+                ));
+            }
+        }
+        self.unsettled_retains
+            .fetch_sub(failed.len(), Ordering::Release);
+        cancelled
+    }
+}
+
+impl Waiter {
+    fn is_ordered(&self) -> bool {
+        self.continuation.waiting_publisher().is_some()
+    }
+}
+
+fn count_ordered(waiters: &[Waiter]) -> usize {
+    waiters.iter().filter(|waiter| waiter.is_ordered()).count()
 }
 
 impl Queue {
@@ -291,11 +353,16 @@ impl Queue {
     }
 
     /// Removes as many of the oldest commands as fit into one proposal.
-    fn take_batch(&mut self, load: &QueueLoad) -> (Vec<Command>, Vec<Waiter>) {
+    fn take_batch(
+        &mut self,
+        may_take_ordered: bool,
+        load: &QueueLoad,
+    ) -> (Vec<Command>, Vec<Waiter>) {
         let mut commands = Vec::new();
         let mut waiters = Vec::new();
         let mut cost = 0;
         while let Some(next) = self.commands.front()
+            && (may_take_ordered || !next.waiter.is_ordered())
             && commands.len() < MAX_COMMANDS
             && (commands.is_empty() || cost + next.cost <= MAX_BYTES)
             && let Some(queued) = self.commands.pop_front()
@@ -365,7 +432,7 @@ mod tests {
             add_route(&proposals, number);
             assert!(take_ready(&proposals).0.is_empty());
         }
-        proposals.complete(&[]);
+        proposals.complete(&[], true);
         let (batches, _) = take_ready(&proposals);
         assert_eq!(batches.len(), 1);
         let filters = batches[0].iter().map(|command| match command {
@@ -403,7 +470,7 @@ mod tests {
         let mut batches = Vec::new();
         while !proposals.is_empty() {
             for commands in take_ready(&proposals).0 {
-                proposals.complete(&[]);
+                proposals.complete(&[], true);
                 batches.push(commands);
             }
         }
@@ -434,11 +501,11 @@ mod tests {
         }
         assert!(proposals.has_pending_retains() && proposals.is_retain_pending(&topic("t")));
         take_ready(&proposals);
-        proposals.complete(&[retain_waiter("t"), retain_waiter("u")]);
+        proposals.complete(&[retain_waiter("t"), retain_waiter("u")], true);
         assert!(
             proposals.is_retain_pending(&topic("t")) && !proposals.is_retain_pending(&topic("u"))
         );
-        proposals.complete(&[retain_waiter("t")]);
+        proposals.complete(&[retain_waiter("t")], true);
         assert!(!proposals.has_pending_retains() && !proposals.is_retain_pending(&topic("t")));
     }
 
@@ -479,7 +546,7 @@ mod tests {
                 // 4,096 (`MAX_BYTES / SUBSCRIPTION_COST`).
                 assert!(commands.len() * 50 <= 4_096);
                 released += commands.len();
-                proposals.complete(&[]);
+                proposals.complete(&[], true);
             }
         }
         assert_eq!(released, 5_000);
