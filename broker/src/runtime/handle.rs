@@ -25,6 +25,7 @@ use crate::clients::ingress::ListenerSocket;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::internode::control_plane::ControlPlane;
+use crate::internode::proposals::FailedRetains;
 use crate::shared::Shared;
 use crate::state::mailbox::{Mailbox, ReactorEvent};
 use crate::telemetry::metrics::Metrics;
@@ -261,6 +262,17 @@ fn warn_of_open_listeners(shared: &Shared) {
     }
 }
 
+/// Stands in for the reactors, which have exited. A failed retain command would otherwise block the
+/// queue of proposals.
+fn settle_failed_retains(shared: &Shared) {
+    for (index, mailbox) in shared.mailboxes.iter().enumerate() {
+        let failed = FailedRetains::among(&mailbox.take_proposal_results());
+        shared
+            .proposals
+            .cancel_later_retains(ReactorNumber::new(index), failed);
+    }
+}
+
 /// Waits a bounded time for the work that the reactors left queued when they exited.
 fn flush(shared: &Shared) {
     let mut commits = shared.proposer.commit_count();
@@ -268,6 +280,7 @@ fn flush(shared: &Shared) {
     let mut is_cut_off = false;
     // Wait for queued commands, so that retained messages are not lost at shutdown.
     let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
+        settle_failed_retains(shared);
         shared.proposer.submit();
         let count = shared.proposer.commit_count();
         if count != commits {

@@ -49,7 +49,7 @@ use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, read_entries_while};
-use crate::internode::proposals::{Continuation, ProposalResult};
+use crate::internode::proposals::{Continuation, FailedRetains, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{DeferredBatches, ForwardHandler, Forwarder};
 use crate::messaging::objects::{
@@ -1263,16 +1263,13 @@ impl Reactor {
     }
 
     fn on_proposal_results(&mut self, results: Vec<ProposalResult>) {
-        let mut failed_publishers = Vec::new();
+        let failed = FailedRetains::among(&results);
         for result in results {
-            if result.reply.is_none() {
-                failed_publishers.extend(result.continuation.waiting_publisher());
-            }
             self.on_proposal_result(result);
         }
-        // By now, their sessions accept no further publishes.
+        // By now, a session with a failed publish accepts no further ones.
         let proposals = &self.shared.proposals;
-        let cancelled = proposals.cancel_later_retains(self.turn.reactor(), &failed_publishers);
+        let cancelled = proposals.cancel_later_retains(self.turn.reactor(), failed);
         for continuation in cancelled {
             self.abandon(continuation);
         }

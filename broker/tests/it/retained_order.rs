@@ -4,8 +4,11 @@
 //! does not wait.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
+use quorate_broker::ControlPlane;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -65,9 +68,9 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
     }
 }
 
-#[test]
-fn retained_message_does_not_overtake_an_earlier_one_that_failed() {
-    let broker = TestBroker::start();
+/// Pauses commits. A publisher then retains three messages, of which the first is proposed, and a
+/// bystander retains one on `other`. Returns these two clients.
+fn queue_retained_messages(broker: &TestBroker) -> [Client; 2] {
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut bystander = broker.client(Version::V5, "bystander");
     let retain = |client: &mut Client, packet_id: u16, topic: &str| {
@@ -82,7 +85,27 @@ fn retained_message_does_not_overtake_an_earlier_one_that_failed() {
     retain(&mut publisher, 2, "second");
     retain(&mut publisher, 3, "third");
     retain(&mut bystander, 1, "other");
+    [publisher, bystander]
+}
 
+#[test]
+fn retained_message_that_fails_during_shutdown_holds_up_no_other_client() {
+    let mut broker = TestBroker::start();
+    let control_plane = Arc::clone(&broker.control_plane);
+    drop(queue_retained_messages(&broker));
+    let drain_thread = thread::spawn(move || broker.drain());
+    // Lets the reactors exit. The outcome must be the same if they have not.
+    thread::sleep(Duration::from_millis(300));
+    control_plane.fail_next();
+    control_plane.resume_commits();
+    drain_thread.join().unwrap();
+    control_plane.view(&mut |view| assert_eq!(view.retained_count(), 1));
+}
+
+#[test]
+fn retained_message_does_not_overtake_an_earlier_one_that_failed() {
+    let broker = TestBroker::start();
+    let [mut publisher, mut bystander] = queue_retained_messages(&broker);
     broker.control_plane.fail_next();
     publisher.expect_disconnect(ReasonCode::ServerBusy);
     broker.control_plane.resume_commits();

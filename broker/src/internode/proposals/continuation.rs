@@ -78,7 +78,7 @@ pub(crate) enum Continuation {
 
 impl Continuation {
     /// The session whose PUBACK or PUBREC waits for the command.
-    pub(crate) fn waiting_publisher(&self) -> Option<SessionHandle> {
+    pub(super) fn waiting_publisher(&self) -> Option<SessionHandle> {
         match self {
             Self::Retain { publisher, .. } => publisher.map(|publisher| publisher.session),
             _ => None,

@@ -8,7 +8,7 @@
 //! one exception is the removal of routes, of which the end of a session can cause any number at
 //! once: no client waits for it, so a congested queue postpones it.
 //!
-//! A retain command whose publisher awaits an ack is *ordered*: if it fails, the publisher's later
+//! The retain command of a client's QoS 1 or 2 publish is *ordered*: if it fails, the client's later
 //! ones must not commit before its retransmission. Only one proposal with ordered commands is in
 //! flight, so the later ones are then still in the queue, where the reactor cancels them.
 
@@ -286,8 +286,7 @@ impl Proposals {
     /// queue: it runs inside `submit` when a proposal fails immediately.
     pub(crate) fn complete(&self, waiters: &[Waiter], is_committed: bool) {
         if is_committed {
-            self.unsettled_retains
-                .fetch_sub(count_ordered(waiters), Ordering::Release);
+            self.settle_retains(count_ordered(waiters));
         }
         for topic in waiters
             .iter()
@@ -298,38 +297,65 @@ impl Proposals {
         self.in_flight.fetch_sub(1, Ordering::Release);
     }
 
-    /// `failed` has the publisher of each of the reactor's ordered commands in a failed proposal.
-    /// Cancels their queued ones, and returns the continuations, which the reactor must abandon.
+    /// Cancels the queued ordered commands of the publishers in `failed`, and lets the queue move on.
+    /// Returns the continuations, which the reactor must abandon.
     pub(crate) fn cancel_later_retains(
         &self,
         reactor: ReactorNumber,
-        failed: &[SessionHandle],
+        failed: FailedRetains,
     ) -> Vec<Continuation> {
-        if failed.is_empty() {
+        let FailedRetains { count, publishers } = failed;
+        if count == 0 {
             return Vec::new();
         }
-        let publishers: HashSet<&SessionHandle> = failed.iter().collect();
         let mut cancelled = Vec::new();
         let mut queue = self.queue.lock();
         for queued in &mut queue.commands {
-            let waiter = &mut queued.waiter;
-            if waiter.reactor == reactor
-                && let Some(publisher) = waiter.continuation.waiting_publisher()
+            if queued.waiter.reactor == reactor
+                && let Some(publisher) = queued.waiter.continuation.waiting_publisher()
                 && publishers.contains(&publisher)
-                && let Some(topic) = waiter.retained_topic.take()
             {
-                self.pending_retains.remove(&topic);
-                // Removing the command instead would shift the positions of the later ones.
-                queued.command = Command::Barrier;
-                cancelled.push(mem::replace(
-                    &mut waiter.continuation,
-                    Continuation::Nothing,
-                ));
+                cancelled.push(self.cancel(queued));
             }
         }
-        self.unsettled_retains
-            .fetch_sub(failed.len(), Ordering::Release);
+        self.settle_retains(count);
         cancelled
+    }
+
+    /// Leaves a barrier in the command's place, so that the positions of later ones remain valid.
+    fn cancel(&self, queued: &mut QueuedCommand) -> Continuation {
+        if let Some(topic) = queued.waiter.retained_topic.take() {
+            self.pending_retains.remove(&topic);
+        }
+        queued.command = Command::Barrier;
+        mem::replace(&mut queued.waiter.continuation, Continuation::Nothing)
+    }
+
+    fn settle_retains(&self, count: usize) {
+        let unsettled = self.unsettled_retains.fetch_sub(count, Ordering::Release);
+        assert!(unsettled >= count, "an ordered command is settled once");
+    }
+}
+
+/// The ordered commands that have failed among one reactor's results.
+#[derive(Debug, Default)]
+pub(crate) struct FailedRetains {
+    count: usize,
+    publishers: HashSet<SessionHandle, RandomState>,
+}
+
+impl FailedRetains {
+    pub(crate) fn among(results: &[ProposalResult]) -> Self {
+        let mut failed = Self::default();
+        for result in results {
+            if result.reply.is_none()
+                && let Some(publisher) = result.continuation.waiting_publisher()
+            {
+                failed.count += 1;
+                failed.publishers.insert(publisher);
+            }
+        }
+        failed
     }
 }
 

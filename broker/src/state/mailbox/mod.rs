@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::filter::TopicFilter;
 
+use crate::internode::proposals::ProposalResult;
 use crate::util::ids::ReactorNumber;
 
 /// A mailbox is congested once it holds this many bytes of messages.
@@ -156,6 +157,16 @@ impl Mailbox {
 
     fn is_congested(&self) -> bool {
         self.contents.lock().is_congested()
+    }
+
+    pub(crate) fn take_proposal_results(&self) -> Vec<ProposalResult> {
+        let mut taken = Vec::new();
+        for event in &mut self.contents.lock().events {
+            if let ReactorEvent::ProposalResults(results) = event {
+                taken.append(results);
+            }
+        }
+        taken
     }
 
     pub(crate) fn take(&self) -> MailboxBatch {
