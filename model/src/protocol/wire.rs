@@ -19,6 +19,11 @@ pub trait RaftCommand: Encodable + Clone + Send + Sync + 'static {
     const BATCH: Format;
     const REQUEST: Format;
     const OUTCOME: Format;
+
+    /// Whether the command holds the key of a node, a join token or a certificate authority.
+    fn holds_key(&self) -> bool {
+        false
+    }
 }
 
 impl RaftCommand for Command {
@@ -27,10 +32,34 @@ impl RaftCommand for Command {
     const BATCH: Format = Format::new(*b"QBAT", 1);
     const REQUEST: Format = Format::new(*b"QREQ", 1);
     const OUTCOME: Format = Format::new(*b"QOUT", 1);
+
+    fn holds_key(&self) -> bool {
+        matches!(
+            self,
+            Self::Form { .. }
+                | Self::AddMember { .. }
+                | Self::ReplaceMember { .. }
+                | Self::CreateToken { .. }
+                | Self::AddAuthority { .. }
+        )
+    }
 }
 
 pub fn encode_batch<C: RaftCommand>(batch: &Batch<C>) -> Vec<u8> {
     frame::encode(C::BATCH, batch)
+}
+
+/// Turns `encoded`, the encoding of `batch`, into a Raft entry without spare capacity.
+///
+/// An entry that holds a key is not compressed, so that its size does not depend on the key. Keys
+/// are random even in the simulator, where one byte more in a packet changes the rest of the run.
+pub fn finish_entry<C: RaftCommand>(batch: &Batch<C>, mut encoded: Vec<u8>) -> Vec<u8> {
+    let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
+    if commands.any(C::holds_key) {
+        encoded.shrink_to_fit();
+        return encoded;
+    }
+    compress_batch(encoded)
 }
 
 /// Compresses an encoded batch, unless it is short or would shrink by less than an eighth.
@@ -108,5 +137,44 @@ impl Sequencer {
             sequence: self.last_sequence,
             commands,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
+    use crate::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp, TokenId};
+
+    fn entry_bytes(last: Command) -> usize {
+        let mut commands = vec![Command::Barrier; 100];
+        commands.push(last);
+        let request = Request {
+            origin: Origin {
+                node: NodeId::new(1),
+                incarnation: Incarnation::new(1),
+            },
+            sequence: Sequence::new(1),
+            commands,
+        };
+        let batch = Batch {
+            time: Timestamp::new(1),
+            requests: vec![request],
+        };
+        finish_entry(&batch, encode_batch(&batch)).len()
+    }
+
+    #[test]
+    fn size_of_an_entry_does_not_depend_on_a_key() {
+        let token = |key| Command::CreateToken {
+            id: TokenId::new(1),
+            role: TokenRole::Core,
+            key,
+            lifetime_ms: 1,
+        };
+        let uniform = entry_bytes(token([0; TOKEN_KEY_BYTES]));
+        let varied = entry_bytes(token(std::array::from_fn(|index| index as u8)));
+        assert_eq!(uniform, varied);
+        assert!(entry_bytes(Command::Barrier) < uniform / 2);
     }
 }

@@ -117,7 +117,7 @@ impl<C: RaftCommand> EntryWriter<C> {
             let result = Err(refusal);
             return self.respond(FinishedEntry { keys, result });
         }
-        let encoded = Bytes::from(wire::compress_batch(encoded));
+        let encoded = Bytes::from(wire::finish_entry(&batch, encoded));
         self.counters.entries.fetch_add(1, Relaxed);
         self.batch_cache.put(encoded.clone(), batch);
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
