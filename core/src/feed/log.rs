@@ -152,9 +152,9 @@ impl FeedLog {
                 applied_at: Instant::now(),
                 changes: match applied {
                     Some(applied) if !applied.changes.is_empty() => {
-                        feed::encode_changes(&applied.changes)
+                        feed::encode_changes(&applied.changes).into()
                     }
-                    _ => Vec::new(),
+                    _ => Box::default(),
                 },
                 notices: applied.map_or_else(Vec::new, |applied| applied.notices.clone()),
             });

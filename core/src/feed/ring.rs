@@ -27,8 +27,9 @@ pub(crate) struct FeedPosition {
 pub(crate) struct RingEntry {
     pub(crate) position: FeedPosition,
     pub(crate) applied_at: Instant,
-    /// The encoded view changes; empty if there are none.
-    pub(crate) changes: Vec<u8>,
+    /// The encoded view changes; empty if there are none. A vector's spare capacity would escape
+    /// the ring's limit.
+    pub(crate) changes: Box<[u8]>,
     pub(crate) notices: Vec<(NodeId, Notice)>,
 }
 
@@ -239,7 +240,7 @@ mod tests {
         RingEntry {
             position: position(revision),
             applied_at: Instant::now(),
-            changes: changes.to_vec(),
+            changes: changes.into(),
             notices,
         }
     }

@@ -16,6 +16,11 @@ use crate::topic::filter::TopicFilter;
 
 /// The oldest readers are forgotten beyond this size, which is about 100,000 of them.
 const MAX_BYTES: usize = 16 << 20;
+/// Leaders count a backlog within seconds, so only a burst of deletions needs `MAX_BYTES`. Readers
+/// that were deleted this long ago are forgotten beyond `MIN_BYTES`.
+const MAX_AGE_MS: u64 = 600_000;
+/// This much is kept at any age, for a shard that has had no leader for a long time.
+const MIN_BYTES: usize = 1 << 20;
 /// The estimated memory of a reader or a filter, excluding its text.
 const OVERHEAD_BYTES: usize = 64;
 
@@ -24,6 +29,8 @@ pub struct EndedReader {
     pub reader: ReaderId,
     /// The entry that deleted it.
     pub revision: Revision,
+    /// The time of that entry.
+    pub(super) deleted_at: Timestamp,
     /// It was owed no later message.
     pub time: Timestamp,
     pub(super) cursors: CompactCursors,
@@ -55,12 +62,17 @@ impl EndedReader {
 
 impl EndedReaders {
     pub(super) fn push(&mut self, reader: EndedReader) {
+        let now = reader.deleted_at;
         self.bytes += reader.bytes();
         self.readers.push_back(Arc::new(reader));
-        while self.bytes > MAX_BYTES
-            && let Some(oldest) = self.readers.pop_front()
-        {
+        while let Some(oldest) = self.readers.front() {
+            let is_old = now.millis_since(oldest.deleted_at) > MAX_AGE_MS;
+            let limit = if is_old { MIN_BYTES } else { MAX_BYTES };
+            if self.bytes <= limit {
+                break;
+            }
             self.bytes -= oldest.bytes();
+            self.readers.pop_front();
         }
     }
 
@@ -68,5 +80,37 @@ impl EndedReaders {
     pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = &EndedReader> {
         let newest_first = self.readers.iter().rev().map(Arc::as_ref);
         newest_first.take_while(move |ended| ended.revision > revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const READER_BYTES: usize = 1024;
+
+    fn delete(ended: &mut EndedReaders, count: usize, time_ms: u64) {
+        let name = "g".repeat(READER_BYTES - OVERHEAD_BYTES);
+        let group = TopicFilter::new(name.as_str()).unwrap();
+        for _ in 0..count {
+            ended.push(EndedReader {
+                reader: ReaderId::Group(group.clone()),
+                revision: Revision::new(1),
+                deleted_at: Timestamp::new(time_ms),
+                time: Timestamp::new(0),
+                cursors: CompactCursors::default(),
+                filters: Box::default(),
+            });
+        }
+    }
+
+    #[test]
+    fn burst_of_ended_readers_is_kept_only_while_it_is_recent() {
+        let mut ended = EndedReaders::default();
+        delete(&mut ended, MAX_BYTES / READER_BYTES, 1);
+        delete(&mut ended, 1, MAX_AGE_MS + 1);
+        assert_eq!(ended.readers.len(), MAX_BYTES / READER_BYTES);
+        delete(&mut ended, 1, MAX_AGE_MS + 2);
+        assert_eq!(ended.readers.len(), MIN_BYTES / READER_BYTES);
     }
 }

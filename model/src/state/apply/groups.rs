@@ -159,6 +159,7 @@ fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
         tx.core.ended_readers.push(EndedReader {
             reader: ReaderId::Group(filter.clone()),
             revision: tx.revision,
+            deleted_at: tx.time,
             time: tx.time,
             cursors: group.cursors,
             filters: Box::new([(filter.unshared(), group.since)]),
