@@ -19,7 +19,7 @@ const MAX_BYTES: usize = 16 << 20;
 /// Leaders count a backlog within seconds, so only a burst of deletions needs `MAX_BYTES`. Readers
 /// that were deleted this long ago are forgotten beyond `MIN_BYTES`.
 const MAX_AGE_MS: u64 = 600_000;
-/// This much is kept at any age, for a shard that has had no leader for a long time.
+/// Up to this size, readers are kept at any age, for a shard that has long had no leader.
 const MIN_BYTES: usize = 1 << 20;
 /// The estimated memory of a reader or a filter, excluding its text.
 const OVERHEAD_BYTES: usize = 64;
@@ -27,12 +27,12 @@ const OVERHEAD_BYTES: usize = 64;
 #[derive(Debug)]
 pub struct EndedReader {
     pub reader: ReaderId,
-    /// The entry that deleted it.
+    /// The revision of the entry that deleted the reader.
     pub revision: Revision,
-    /// The time of that entry.
+    /// The time of the entry that deleted the reader.
     pub(super) deleted_at: Timestamp,
-    /// It was owed no later message.
-    pub time: Timestamp,
+    /// The reader was owed no message that was published after this time.
+    pub owed_until: Timestamp,
     pub(super) cursors: CompactCursors,
     /// The reader's filters, each with the revision at which it subscribed.
     pub(super) filters: Box<[(TopicFilter, Revision)]>,
@@ -46,7 +46,7 @@ pub(super) struct EndedReaders {
 }
 
 impl EndedReader {
-    /// Its filters, with its last positions in `shard`.
+    /// The reader's filters, with its last positions in `shard`.
     pub fn positions(&self, shard: u8) -> impl Iterator<Item = (TopicFilter, ReadPosition)> {
         let next = self.cursors.next(shard);
         let filters = self.filters.iter().cloned();
@@ -76,7 +76,7 @@ impl EndedReaders {
         }
     }
 
-    /// Those that were deleted after `revision`, newest first.
+    /// The readers that were deleted after `revision`, newest first.
     pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = &EndedReader> {
         let newest_first = self.readers.iter().rev().map(Arc::as_ref);
         newest_first.take_while(move |ended| ended.revision > revision)
@@ -97,7 +97,7 @@ mod tests {
                 reader: ReaderId::Group(group.clone()),
                 revision: Revision::new(1),
                 deleted_at: Timestamp::new(time_ms),
-                time: Timestamp::new(0),
+                owed_until: Timestamp::new(0),
                 cursors: CompactCursors::default(),
                 filters: Box::default(),
             });

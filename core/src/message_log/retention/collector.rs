@@ -432,7 +432,7 @@ impl Step {
             // Nobody counts the expired messages once no consumer needs them, so they count here.
             let period = Period {
                 expiry: Expiry::default(),
-                until: ended.time,
+                until: ended.owed_until,
             };
             let backlogs = backlog::measure(&self.index, &[subscriptions], period, 1)?;
             let messages = backlogs.iter().flatten().map(|span| span.size.messages);

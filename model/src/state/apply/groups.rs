@@ -160,7 +160,7 @@ fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
             reader: ReaderId::Group(filter.clone()),
             revision: tx.revision,
             deleted_at: tx.time,
-            time: tx.time,
+            owed_until: tx.time,
             cursors: group.cursors,
             filters: Box::new([(filter.unshared(), group.since)]),
         });

@@ -521,7 +521,7 @@ fn record_lost_backlog(tx: &mut Transaction<'_>, client: &Client) {
         reader: ReaderId::Session(client.id.clone()),
         revision: tx.revision,
         deleted_at: tx.time,
-        time: expires.min(tx.time),
+        owed_until: expires.min(tx.time),
         cursors: session.cursors.clone(),
         filters: tx.core.client_table().logged_filters(&client.id).collect(),
     };

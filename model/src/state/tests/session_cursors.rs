@@ -115,7 +115,7 @@ fn unloading_a_session_does_not_extend_its_life() {
     cluster.run(Command::ExpireSessions);
     let after = cluster.state.sessions_snapshot();
     let ended = after.ended_after(Revision::default());
-    assert!(ended.map(|ended| ended.time).eq([expires]));
+    assert!(ended.map(|ended| ended.owed_until).eq([expires]));
     assert_eq!(after.readers(&filter("t/+"), 0).count(), 0);
 }
 
