@@ -134,11 +134,12 @@ impl Broker {
 }
 
 /// The MQTT listener needs JetStream. Port -1 puts the unused NATS listener on any free port.
+/// Each QoS 1 subscription is a consumer, of which NATS allows only 1,000 by default.
 fn nats_configuration(first_port: u16, dir: &Path, process: u16) -> String {
     format!(
         "server_name: n{process}\n\
          listen: \"127.0.0.1:-1\"\n\
-         jetstream {{ store_dir: \"{}/data{process}\" }}\n\
+         jetstream {{ store_dir: \"{}/data{process}\", limits {{ default_max_consumers: -1 }} }}\n\
          mqtt {{ listen: \"127.0.0.1:{}\" }}\n",
         dir.display(),
         first_port + process
