@@ -15,7 +15,6 @@ const BAR_HEIGHT: f64 = 12.0;
 const GROUP_GAP: f64 = 14.0;
 const TOP_MARGIN: f64 = 34.0;
 const BOTTOM_MARGIN: f64 = 22.0;
-const COLORS: [&str; 5] = ["#9a9a9a", "#d9822b", "#2b7fd9", "#3f9b57", "#9b59b6"];
 
 /// Draws one bar per row and broker. Each result is divided by the row's baseline, usually the
 /// first broker's median. A bar ends at the median of these ratios, and a thin line spans the
@@ -35,7 +34,7 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
     );
     for (broker_index, broker) in comparison.brokers.iter().enumerate() {
         let x = left + 110.0 * broker_index as f64;
-        let color = color(broker_index);
+        let color = color(broker);
         // Writing to a `String` cannot fail.
         let _ = writeln!(
             svg,
@@ -56,9 +55,9 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
             row.metric.unit,
             x = left - 8.0
         );
-        for broker_index in 0..broker_count {
+        for (broker_index, broker) in comparison.brokers.iter().enumerate() {
             let bar_y = y + BAR_HEIGHT * broker_index as f64;
-            svg += &render_bar(row, broker_index, bar_y, axis);
+            svg += &render_bar(row, broker_index, color(broker), bar_y, axis);
         }
     }
     svg += &axis.grid_lines(height);
@@ -66,7 +65,7 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
     svg
 }
 
-fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
+fn render_bar(row: &Row, broker_index: usize, color: &str, y: f64, axis: Axis) -> String {
     let left = axis.left;
     let Some(Summary { median, min, max }) = row.relative_summary(broker_index) else {
         let x = left + 4.0;
@@ -75,12 +74,11 @@ fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
     };
     let line_end = axis.x(max.max(median));
     format!(
-        "<rect x=\"{left}\" y=\"{y}\" width=\"{:.1}\" height=\"{}\" fill=\"{}\"/>\
+        "<rect x=\"{left}\" y=\"{y}\" width=\"{:.1}\" height=\"{}\" fill=\"{color}\"/>\
          <line x1=\"{:.1}\" y1=\"{mid}\" x2=\"{:.1}\" y2=\"{mid}\" stroke=\"#222\"/>\
          <text x=\"{:.1}\" y=\"{}\">{}</text>\n",
         axis.x(median) - left,
         BAR_HEIGHT - 2.0,
-        color(broker_index),
         axis.x(min),
         axis.x(max),
         line_end + 4.0,
@@ -90,8 +88,15 @@ fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
     )
 }
 
-fn color(broker_index: usize) -> &'static str {
-    COLORS[broker_index % COLORS.len()]
+/// A broker has the same color in every chart.
+fn color(broker: &str) -> &'static str {
+    match broker {
+        "Quorate" => "#2b7fd9",
+        "Quorate baseline" => "#9b59b6",
+        "NATS" => "#d9822b",
+        "rumqttd" => "#3f9b57",
+        _ => "#9a9a9a",
+    }
 }
 
 /// Returns a left margin that fits the longest scenario label.
