@@ -6,6 +6,7 @@
 //! identity.damaged  an unreadable identity file; a core deletes it once it has joined again
 //! raft-ID/       the Raft log and snapshots that the node wrote under node ID `ID`
 //!   messages/    the stored messages of persistent MQTT sessions (the message log)
+//! clock-skew     how far a core's wall clock is ahead of the others, if it ever has been
 //! discovery-off  exists if an operator has disabled the automatic search for other nodes
 //! admin.sock     the admin API socket
 //! ```
@@ -17,13 +18,15 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::{DiskError, NodeIdentity};
 use quorate_model::ids::NodeId;
-use quorate_model::protocol::frame::FrameError;
+use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_replicant::ReplicantIdentity;
 use rustix::fs::{CWD, Mode, RenameFlags, renameat_with};
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
 const DAMAGED_IDENTITY_FILE: &str = "identity.damaged";
+const CLOCK_SKEW_FILE: &str = "clock-skew";
+const CLOCK_SKEW_FORMAT: Format = Format::new(*b"QSKW", 1);
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
 /// Identifies the content of `auth.file` that this core applied last.
 pub(crate) const APPLIED_ACCESS_FILE: &str = "applied-access-file";
@@ -174,18 +177,37 @@ impl DataDir {
         Err(new_disk_error("read", &self.identity_file(), cause))
     }
 
-    /// Replaces the identity file atomically: a crash leaves either the old or the new contents.
     pub(crate) fn save_identity(&self, identity: &[u8]) -> Result<(), DiskError> {
-        let file = self.identity_file();
-        let temp_path = self.path.join("identity.next");
+        self.replace_file(&self.identity_file(), identity)
+    }
+
+    pub(crate) fn load_clock_skew(&self) -> Result<u64, DiskError> {
+        let file = self.path.join(CLOCK_SKEW_FILE);
+        let bytes = match fs::read(&file) {
+            Ok(bytes) => bytes,
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(0),
+            Err(cause) => return Err(new_disk_error("read", &file, cause)),
+        };
+        let skew_ms = frame::decode(CLOCK_SKEW_FORMAT, &bytes);
+        skew_ms.map_err(|cause| new_disk_error("read", &file, cause))
+    }
+
+    pub(crate) fn save_clock_skew(&self, skew_ms: u64) -> Result<(), DiskError> {
+        let bytes = frame::encode(CLOCK_SKEW_FORMAT, &skew_ms);
+        self.replace_file(&self.path.join(CLOCK_SKEW_FILE), &bytes)
+    }
+
+    /// Replaces a file of this directory atomically: a crash leaves the old or the new contents.
+    fn replace_file(&self, file: &Path, contents: &[u8]) -> Result<(), DiskError> {
+        let temp_path = file.with_extension("next");
         let write = || -> io::Result<()> {
             let mut temp_file = private_file_options().truncate(true).open(&temp_path)?;
-            temp_file.write_all(identity)?;
+            temp_file.write_all(contents)?;
             temp_file.sync_all()?;
-            fs::rename(&temp_path, &file)?;
+            fs::rename(&temp_path, file)?;
             File::open(&self.path)?.sync_all()
         };
-        write().map_err(|cause| new_disk_error("write", &file, cause))
+        write().map_err(|cause| new_disk_error("write", file, cause))
     }
 
     pub(crate) fn is_discovery_enabled(&self) -> bool {
@@ -311,7 +333,6 @@ mod tests {
     use quorate_core::MembershipState;
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
-    use quorate_model::protocol::frame::{self, Format};
 
     use super::*;
 
@@ -341,6 +362,22 @@ mod tests {
         assert_eq!(mode(&path.join("identity")), 0o600);
         drop(dir);
         DataDir::open(&path).unwrap();
+    }
+
+    #[test]
+    fn clock_skew_keeps_its_format_and_damage_is_detected() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp_dir.path()).unwrap();
+        assert_eq!(dir.load_clock_skew(), Ok(0));
+        dir.save_clock_skew(7_000).unwrap();
+        assert_eq!(dir.load_clock_skew(), Ok(7_000));
+
+        let file = dir.path().join("clock-skew");
+        let mut bytes = frame::encode_raw(Format::new(*b"QSKW", 1), &7_000_u64.to_le_bytes());
+        assert_eq!(fs::read(&file).unwrap(), bytes);
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(&file, bytes).unwrap();
+        assert!(dir.load_clock_skew().is_err());
     }
 
     /// In /proc, `mkdir` fails with `NotFound`, which must not cause endless recursion.

@@ -52,6 +52,14 @@ impl Platform for OsPlatform {
         self.dir.save_identity(&identity.encode())
     }
 
+    fn load_clock_skew(&self) -> Result<u64, DiskError> {
+        self.dir.load_clock_skew()
+    }
+
+    fn save_clock_skew(&self, skew_ms: u64) -> Result<(), DiskError> {
+        self.dir.save_clock_skew(skew_ms)
+    }
+
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         Ok(Arc::new(SledEngine::open(&self.dir.store_path(node))?))
     }

@@ -63,6 +63,7 @@ pub fn restore_backup(
         node,
         kind: RebuildKind::Restore,
         time: now,
+        skew_ms: 0,
         cluster_time: None,
         audit: AuditRecord {
             actor: SOCKET_ACTOR.to_owned(),

@@ -48,6 +48,7 @@ use crate::message_log::retention::{accountant, disk_space};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
 use crate::peers::client::{DeferredTransport, Peers};
+use crate::peers::clock_skew::SkewRecord;
 use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
 use crate::raft::wire::message::{PeerResponse, Refusal};
@@ -143,10 +144,17 @@ impl ActiveMember {
         // A node that is forming or joining a cluster may still have the time of another.
         let knows_time =
             membership.stage == MemberStage::Member && context.cluster_clock.is_synchronized();
+        let skew = SkewRecord::load(Arc::clone(&context.platform));
+        let previous_skew_ms = match membership.stage {
+            // A founder's skew was measured in another cluster.
+            MemberStage::Forming(_) => 0,
+            _ => skew.saved_ms(),
+        };
         let time = ClusterTime::new(
             context.cluster_clock.clone(),
             knows_time,
             Arc::clone(&context.wall_clock),
+            previous_skew_ms,
         );
         let time = Arc::new(time);
         let core = Core::start(
@@ -252,7 +260,7 @@ impl ActiveMember {
             platform: Arc::clone(platform),
         });
         tasks.spawn(Arc::clone(&reconciler).run(ReconciledGroup::Metadata, peer_sync.subscribe()));
-        tasks.spawn(Arc::clone(&time).run(peers.clone()));
+        tasks.spawn(Arc::clone(&time).run(peers.clone(), skew));
         tasks.spawn(awaited_cores::run(
             Arc::clone(context),
             peers.clone(),

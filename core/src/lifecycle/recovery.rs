@@ -27,6 +27,7 @@ use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{FaultPoint, run_blocking};
+use crate::peers::clock_skew::SkewRecord;
 
 /// A core counts as lost after this many unanswered requests.
 const PROBE_ATTEMPTS: usize = 4;
@@ -255,12 +256,14 @@ impl Recovery {
             }
         }
         let clock = &self.context.cluster_clock;
+        let skew = SkewRecord::load(Arc::clone(&self.context.platform));
         let rebuild = Rebuild {
             node: active.node(),
             kind: RebuildKind::Recover {
                 survivors: frozen.survivors.into_keys().collect(),
             },
             time: self.context.wall_clock.now(),
+            skew_ms: skew.saved_ms(),
             cluster_time: clock.is_synchronized().then(|| clock.now()),
             audit,
         };

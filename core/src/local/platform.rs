@@ -22,6 +22,13 @@ pub trait Platform: Send + Sync + 'static {
     /// Writes the identity durably and atomically: a crash leaves either the old or the new one.
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError>;
 
+    /// How many milliseconds the wall clock was ahead of those of most cores, or zero if that has
+    /// never been saved.
+    fn load_clock_skew(&self) -> Result<u64, DiskError>;
+
+    /// Writes the clock skew durably and atomically.
+    fn save_clock_skew(&self, skew_ms: u64) -> Result<(), DiskError>;
+
     /// Opens the store of `node` for the cluster state, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use quorate_model::cluster::clock::millis_between;
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::protocol::control::{ClockReport, ControlRequest, ControlResponse};
@@ -23,6 +23,7 @@ use crate::clock::TimeSource;
 use crate::config::millis;
 use crate::metrics::Role;
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
+use crate::peers::clock_skew::SkewRecord;
 
 /// Also the longest time for which a step of the wall clocks goes unrecorded.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +39,8 @@ const MAX_ROUND_TRIP: Duration = Duration::from_millis(OFFSET_TOLERANCE_MS / 2);
 pub(crate) struct ClusterTime {
     clock: ClusterClock,
     wall_clock: Arc<dyn TimeSource>,
+    /// How far `wall_clock` was ahead of those of most cores before this incarnation started.
+    previous_skew_ms: u64,
     /// Whether `clock` has the time of this cluster.
     is_known: watch::Sender<bool>,
 }
@@ -55,10 +58,12 @@ impl ClusterTime {
         clock: ClusterClock,
         is_known: bool,
         wall_clock: Arc<dyn TimeSource>,
+        previous_skew_ms: u64,
     ) -> Self {
         Self {
             clock,
             wall_clock,
+            previous_skew_ms,
             is_known: watch::Sender::new(is_known),
         }
     }
@@ -68,26 +73,48 @@ impl ClusterTime {
         is_known.then(|| self.clock.now())
     }
 
+    /// A report without the cluster time may be used to measure an outage, so the previous skew is
+    /// subtracted from its wall time.
     pub(crate) fn report(&self) -> ClockReport {
+        let cluster_time = self.get();
+        let mut wall_time = self.wall_clock.now();
+        if cluster_time.is_none() {
+            wall_time = wall_time.minus_millis(self.previous_skew_ms);
+        }
         ClockReport {
-            wall_time: self.wall_clock.now(),
-            cluster_time: self.get(),
+            wall_time,
+            cluster_time,
         }
     }
 
     /// Learns the time, and then keeps it. Never returns.
-    pub(crate) async fn run(self: Arc<Self>, peers: Peers) {
+    pub(crate) async fn run(self: Arc<Self>, peers: Peers, skew: SkewRecord) {
         let mut backoff = STARTUP_BACKOFF;
         while self.get().is_none() && !self.learn(&peers).await {
             backoff.wait().await;
         }
         self.is_known.send_replace(true);
+        // Separate loops, because one can wait for an unreachable peer and the other for the disk.
+        join(self.keep_time(&peers), self.record_skew(&peers, skew)).await;
+    }
+
+    async fn record_skew(&self, peers: &Peers, mut skew: SkewRecord) {
+        let core = peers.core();
+        loop {
+            core.sleep_aligned(SYNC_INTERVAL).await;
+            let offset = core.read_local(|state| state.view().clock_offset());
+            let expected = offset.to_wall(self.clock.now());
+            skew.update(self.wall_clock.now(), expected).await;
+        }
+    }
+
+    async fn keep_time(&self, peers: &Peers) {
         loop {
             let metrics = peers.core().metrics();
             if metrics.role == Role::Leader {
-                self.lead(&peers).await;
+                self.lead(peers).await;
             } else if let Some(leader) = metrics.leader
-                && let Some(sample) = fetch(&peers, leader).await
+                && let Some(sample) = fetch(peers, leader).await
                 && let Some(time) = sample.report.cluster_time
             {
                 self.clock.observe(time, sample.requested_at);
@@ -139,6 +166,8 @@ impl ClusterTime {
         let core = peers.core();
         let mut samples = fetch_from_voters(peers).await;
         samples.retain(|sample| sample.received_at - sample.requested_at <= MAX_ROUND_TRIP);
+        // A starting core subtracts its previous skew, even if its clock has been corrected since.
+        samples.retain(|sample| sample.report.cluster_time.is_some());
         let (state_time, offset) =
             core.read_local(|state| (state.time(), state.view().clock_offset()));
         if self.clock.now() < state_time {
@@ -168,7 +197,7 @@ impl ClusterTime {
         expected: Option<Timestamp>,
     ) -> Option<Timestamp> {
         let mut times: Vec<Timestamp> = samples.iter().map(Sample::wall_time).collect();
-        times.push(self.wall_clock.now());
+        times.push(self.report().wall_time);
         majority_time(times, peers.core().metrics().voters.len(), expected)
     }
 }

@@ -76,6 +76,7 @@ pub enum ControlResponse {
 /// A core's clocks, read at one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClockReport {
+    /// Without `cluster_time`, the core has subtracted how far this clock was known to be ahead.
     pub wall_time: Timestamp,
     /// `None` if the core has not learnt the cluster time since it started.
     pub cluster_time: Option<Timestamp>,

@@ -34,6 +34,8 @@ pub struct Rebuild {
     pub kind: RebuildKind,
     /// The wall clock of the node.
     pub time: Timestamp,
+    /// How far `time` is known to be ahead of the wall clocks of most cores.
+    pub skew_ms: u64,
     /// `None` if the node has not kept the cluster time, which is then derived from `time`.
     pub cluster_time: Option<Timestamp>,
     pub audit: AuditRecord,
@@ -111,7 +113,8 @@ impl ClusterState {
         let layout = self.view.log_layout();
         let layout = layout.ok_or_else(|| inconsistent("it has no message log"))?;
         let layout = layout.moved_to(plan.node);
-        let resumed_at = self.view.clock_offset().resume_at(plan.time);
+        let wall_time = plan.time.minus_millis(plan.skew_ms);
+        let resumed_at = self.view.clock_offset().resume_at(wall_time);
         let now = plan.cluster_time.unwrap_or(resumed_at);
         let age_ms = now.millis_since(self.progress.time);
         let revision = plan.first_revision(self.progress.revision, age_ms);

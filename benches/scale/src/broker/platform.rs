@@ -43,6 +43,14 @@ impl Platform for ScratchPlatform {
         Ok(())
     }
 
+    fn load_clock_skew(&self) -> Result<u64, DiskError> {
+        Ok(0)
+    }
+
+    fn save_clock_skew(&self, _: u64) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         Ok(Arc::new(SledEngine::open(&self.store_path(node))?))
     }

@@ -3,9 +3,11 @@
 //!
 //! A node certificate is valid for 90 days and is renewed after 60.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::admin::AuditRecord;
 use quorate_model::ids::Timestamp;
 use quorate_model::state::command::Command;
 
@@ -127,6 +129,10 @@ async fn cluster_time_does_not_follow_a_wall_clock_that_is_set() {
     assert!(time_of_next_entry(&member).await < in_one_hour);
 
     // The step must not pass for an outage either.
+    wait_until("the offset has replaced the skew", || {
+        machine.stored_skew_ms() < 3_600_000
+    })
+    .await;
     drop(core);
     let member = restart(member, &machine).await;
     assert!(time_of_next_entry(&member).await < in_one_hour);
@@ -160,6 +166,75 @@ async fn first_entry_after_outage_includes_the_downtime() {
     let core = member.core().unwrap();
     let in_two_days = SystemClock.now().plus_millis(2 * 24 * 3_600_000);
     assert!(core.read_local(|state| state.time()) > in_two_days);
+    member.shutdown().await;
+}
+
+/// Two voters resume from the earlier clock. Both clocks are ahead, but only one has moved while
+/// the cores were down.
+#[tokio::test(flavor = "multi_thread")]
+async fn clock_that_was_already_ahead_does_not_lengthen_an_outage() {
+    const OUTAGE_DAYS: i64 = 1;
+    const ERROR_DAYS: i64 = 2;
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    seed.advance_days(ERROR_DAYS);
+    wait_until("the skew is recorded", || seed.stored_skew_ms() > 3_600_000).await;
+
+    stop_all([node, member]).await;
+    seed.advance_days(OUTAGE_DAYS);
+    joiner.advance_days(OUTAGE_DAYS + ERROR_DAYS);
+    let member = seed.start().await;
+    let node = joiner.start().await;
+    wait_until("both nodes are up", || node.is_up() && member.is_up()).await;
+    let resumed_at = time_of_next_entry(&member).await;
+    let outage_hours = resumed_at.millis_since(SystemClock.now()) / 3_600_000;
+    assert!((23..=24).contains(&outage_hours), "{outage_hours} hours");
+    stop_all([node, member]).await;
+}
+
+/// A survivor that has restarted without a quorum has only its own clock to resume from.
+#[tokio::test(flavor = "multi_thread")]
+async fn clock_that_was_already_ahead_does_not_advance_a_recovery() {
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    seed.advance_days(2);
+    wait_until("the skew is recorded", || seed.stored_skew_ms() > 3_600_000).await;
+    stop_all([node, member]).await;
+
+    let member = seed.start().await;
+    let log_opened = async {
+        while member.plan_recovery().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let log_opened = tokio::time::timeout(WAIT_TIMEOUT, log_opened).await;
+    log_opened.expect("the survivor should open its message log");
+    let lost = BTreeSet::from([joiner.name()]);
+    let audit = AuditRecord {
+        actor: String::from("operator"),
+        address: None,
+        node: seed.name().to_string(),
+        action: String::from("cluster.recover"),
+        target: String::new(),
+    };
+    member.recover(lost, audit).await.unwrap();
+    wait_until("the survivor is up", || member.is_up()).await;
+    let in_one_hour = SystemClock.now().plus_millis(3_600_000);
+    assert!(time_of_next_entry(&member).await < in_one_hour);
+    member.shutdown().await;
+}
+
+#[tokio::test]
+async fn new_cluster_ignores_and_replaces_the_skew_from_an_earlier_one() {
+    let machine = TestMachine::new("founder");
+    machine.set_stored_skew_ms(24 * 3_600_000);
+    let member = start_single_node(&machine).await;
+    let one_hour_ago = SystemClock.now().minus_millis(3_600_000);
+    assert!(time_of_next_entry(&member).await > one_hour_ago);
+    wait_until("the skew is replaced", || {
+        machine.stored_skew_ms() < 3_600_000
+    })
+    .await;
     member.shutdown().await;
 }
 

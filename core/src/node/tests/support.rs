@@ -113,6 +113,7 @@ struct Disk {
     failed_write: Option<NodeIdentity>,
     /// Whether to fail the write of the identity that a node receives on admission.
     fails_join_write: bool,
+    clock_skew_ms: u64,
     /// The Raft store of the cluster state, for each node ID that the machine has had.
     stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
@@ -215,6 +216,14 @@ impl TestMachine {
 
     pub(super) fn stored_membership(&self) -> Membership {
         self.stored_identity().membership().unwrap().clone()
+    }
+
+    pub(super) fn set_stored_skew_ms(&self, skew_ms: u64) {
+        self.disk.lock().clock_skew_ms = skew_ms;
+    }
+
+    pub(super) fn stored_skew_ms(&self) -> u64 {
+        self.disk.lock().clock_skew_ms
     }
 
     pub(super) fn stored_identity(&self) -> NodeIdentity {
@@ -364,6 +373,15 @@ impl Platform for TestPlatform {
         Ok(())
     }
 
+    fn load_clock_skew(&self) -> Result<u64, DiskError> {
+        Ok(self.0.stored_skew_ms())
+    }
+
+    fn save_clock_skew(&self, skew_ms: u64) -> Result<(), DiskError> {
+        self.0.set_stored_skew_ms(skew_ms);
+        Ok(())
+    }
+
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let mut disk = self.0.disk.lock();
         Ok(disk.stores.entry(node).or_default().clone())
@@ -396,6 +414,22 @@ impl Platform for TestPlatform {
 
     fn has_store(&self, node: NodeId) -> bool {
         self.0.disk.lock().stores.contains_key(&node)
+    }
+
+    fn swap_stores(&self, node: NodeId, other: NodeId) -> Result<(), DiskError> {
+        let swap = |owner| match owner {
+            _ if owner == node => other,
+            _ if owner == other => node,
+            _ => owner,
+        };
+        let mut disk = self.0.disk.lock();
+        for (owner, store) in std::mem::take(&mut disk.stores) {
+            disk.stores.insert(swap(owner), store);
+        }
+        for ((owner, shard), store) in std::mem::take(&mut disk.shards) {
+            disk.shards.insert((swap(owner), shard), store);
+        }
+        Ok(())
     }
 
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {

@@ -38,6 +38,7 @@ fn rebuild_from(source: ClusterState, kind: RebuildKind, time: u64) -> ClusterSt
         node: NodeId::new(1),
         kind,
         time: Timestamp::new(time),
+        skew_ms: 0,
         cluster_time: None,
         audit: AuditRecord {
             actor: "admin.sock".to_owned(),

@@ -257,6 +257,16 @@ impl<S: Scenario> Platform for SimPlatform<S> {
         Ok(())
     }
 
+    fn load_clock_skew(&self) -> Result<u64, DiskError> {
+        Ok(self.0.machine.storage.load_clock_skew())
+    }
+
+    fn save_clock_skew(&self, skew_ms: u64) -> Result<(), DiskError> {
+        self.0.check_alive("write")?;
+        self.0.machine.storage.save_clock_skew(skew_ms);
+        Ok(())
+    }
+
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let disk = self.0.machine.storage.open_store(node);
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))

@@ -1,7 +1,7 @@
-//! The persistent storage of one machine: the node identity file and one disk per Raft store.
+//! The persistent storage of one machine: its identity, its clock skew and one disk per Raft store.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quorate_checkers::rng::Rng;
@@ -14,6 +14,7 @@ use crate::engine::runtime::lock;
 pub struct MachineStorage {
     /// The encoded node identity. Writes are atomic and immediately durable.
     identity: Mutex<Option<Vec<u8>>>,
+    clock_skew_ms: AtomicU64,
     /// Keyed by node ID and store number: 0 is the metadata group, 1 and up are message log shards.
     stores: Mutex<BTreeMap<(NodeId, u8), Arc<SimDisk>>>,
     is_failing: AtomicBool,
@@ -26,6 +27,14 @@ impl MachineStorage {
 
     pub fn save_identity(&self, bytes: Vec<u8>) {
         lock(&self.identity).replace(bytes);
+    }
+
+    pub fn load_clock_skew(&self) -> u64 {
+        self.clock_skew_ms.load(Ordering::Relaxed)
+    }
+
+    pub fn save_clock_skew(&self, skew_ms: u64) {
+        self.clock_skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
     pub fn open_store(&self, node: NodeId) -> Arc<SimDisk> {
@@ -59,6 +68,7 @@ impl MachineStorage {
 
     pub fn wipe(&self) {
         lock(&self.identity).take();
+        self.save_clock_skew(0);
         self.discard_stores_except(None);
     }
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use quorate_faults::scale;
+use quorate_sim::engine::fault::{Fault, FaultKind};
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 use quorate_sim::scenarios::full_cluster::{core_load, puback_latency};
 
-use crate::{assert_coverage, assert_deterministic, assert_seeds_pass};
+use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
 
 /// A quick run ends each plan early, because the CI scripts run many whole ones.
 fn plan(seed: u64) -> FullClusterPlan {
@@ -50,6 +51,32 @@ fn seeds_of_past_failures_pass() {
         seed,
         ..FullClusterPlan::new(662_039)
     });
+}
+
+/// One core's clock is six hours ahead before all cores are killed, and another's jumps by four
+/// hours while they are down. Messages expire after half an hour.
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
+fn recorded_skew_and_a_jump_during_an_outage_expire_nothing() {
+    let jump = |node, from_ms, by_ms| Fault {
+        from_ms,
+        to_ms: from_ms + 1,
+        kind: FaultKind::ClockJump { node, by_ms },
+    };
+    let outage = Fault {
+        from_ms: 5_586,
+        to_ms: 8_164,
+        kind: FaultKind::Kill(vec![1, 2, 3]),
+    };
+    let plan = FullClusterPlan {
+        faults: vec![
+            jump(2, 2_412, 22_442_626),
+            outage,
+            jump(3, 7_412, 14_085_417),
+        ],
+        ..FullClusterPlan::new(311_058_646)
+    };
+    assert_passes(&plan);
 }
 
 #[test]

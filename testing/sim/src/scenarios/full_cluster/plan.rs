@@ -23,6 +23,10 @@ const MAX_FAULT_MS: u64 = 9_000;
 /// Maximum wall clock jump in either direction. Certificate validation needs any two nodes to agree
 /// to within a day.
 const MAX_CLOCK_JUMP_MS: u64 = 11 * 3_600_000;
+/// The longest time between two comparisons of a core's wall clock, and for saving the result.
+const SKEW_RECORD_MS: u64 = 1_300;
+/// Time for restarted cores to elect a leader and to resume cluster time.
+const RESUME_MS: u64 = 3_000;
 const SESSION_EXPIRY_S: u32 = 60;
 /// Session expiry for clients that go offline. They stay offline for up to twice this time, so
 /// their sessions sometimes expire.
@@ -647,12 +651,22 @@ impl FullClusterPlan {
         }
     }
 
-    /// Schedules at most one wall clock jump per machine.
+    /// Schedules at most one wall clock jump per machine. Only one core jumps forwards without
+    /// the chance to record it: if two of three do, their clocks and disks are the same as after a
+    /// long outage, in which messages must expire. Further such jumps go backwards instead.
     fn plan_clock_jumps(&mut self, rng: &mut Rng) {
+        let mut has_unrecorded_jump = false;
         for node in self.machines() {
             if rng.percent(15) {
                 let from_ms = rng.between(500, self.load_ms - 1_000);
-                let by_ms = rng.between(0, 2 * MAX_CLOCK_JUMP_MS) as i64 - MAX_CLOCK_JUMP_MS as i64;
+                let mut by_ms =
+                    rng.between(0, 2 * MAX_CLOCK_JUMP_MS) as i64 - MAX_CLOCK_JUMP_MS as i64;
+                if by_ms > 0 && node <= self.cores && self.may_miss_clock_jump(node, from_ms) {
+                    if has_unrecorded_jump {
+                        by_ms = -by_ms;
+                    }
+                    has_unrecorded_jump = true;
+                }
                 self.faults.push(Fault {
                     from_ms,
                     to_ms: from_ms + 1,
@@ -660,6 +674,17 @@ impl FullClusterPlan {
                 });
             }
         }
+    }
+
+    /// Whether `core` is about to crash at `at_ms`, is down, or may not have the cluster time yet.
+    fn may_miss_clock_jump(&self, core: u64, at_ms: u64) -> bool {
+        self.faults.iter().any(|fault| {
+            let (FaultKind::Kill(nodes) | FaultKind::PowerLoss(nodes)) = &fault.kind else {
+                return false;
+            };
+            let period = fault.from_ms.saturating_sub(SKEW_RECORD_MS)..fault.to_ms + RESUME_MS;
+            nodes.contains(&core) && period.contains(&at_ms)
+        })
     }
 }
 
@@ -717,6 +742,27 @@ impl fmt::Display for FullClusterPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn most_cores_can_jump_forwards_but_only_one_unrecorded() {
+        let mut plans_with_majority = 0;
+        for seed in (0..2_000).chain([311_058_646]) {
+            let plan = FullClusterPlan::new(seed);
+            let mut forward = 0;
+            let mut unrecorded = 0;
+            for fault in &plan.faults {
+                if let FaultKind::ClockJump { node, by_ms: 1.. } = fault.kind
+                    && node <= plan.cores
+                {
+                    forward += 1;
+                    unrecorded += u64::from(plan.may_miss_clock_jump(node, fault.from_ms));
+                }
+            }
+            assert!(unrecorded <= 1, "seed {seed}");
+            plans_with_majority += u64::from(2 * forward > plan.cores);
+        }
+        assert!(plans_with_majority >= 15, "{plans_with_majority}");
+    }
 
     #[test]
     fn each_row_of_the_availability_table_is_often_the_only_fault() {
