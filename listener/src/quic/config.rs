@@ -1,10 +1,14 @@
 //! QUIC transport parameters and resource limits of an MQTT listener.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{IdleTimeout, ServerConfig, TransportConfig, VarInt};
+use quinn::{
+    ConnectionId, ConnectionIdGenerator, EndpointConfig, IdleTimeout, ServerConfig,
+    TransportConfig, VarInt,
+};
 
 /// Concurrent streams per client: one control stream, and the rest data streams.
 const MAX_STREAMS: u32 = 64;
@@ -22,6 +26,36 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(IDLE_TIMEOUT_MS as u
 const MAX_INCOMING: usize = 1024;
 const INCOMING_BUFFER_BYTES: u64 = 16 * 1024;
 const TOTAL_INCOMING_BUFFER_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Generates connection IDs of 64 pseudorandom bits, where quinn's default has 24. quinn does not
+/// check that the ID in a Retry is unused, and a client whose ID is in use gets no response.
+#[derive(Default)]
+struct ConnectionIds {
+    key: RandomState,
+    count: u64,
+}
+
+impl ConnectionIdGenerator for ConnectionIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        self.count += 1;
+        let id = self.key.hash_one(self.count);
+        ConnectionId::new(&id.to_le_bytes())
+    }
+
+    fn cid_len(&self) -> usize {
+        size_of::<u64>()
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+pub(super) fn endpoint_config() -> EndpointConfig {
+    let mut config = EndpointConfig::default();
+    config.cid_generator(|| Box::<ConnectionIds>::default());
+    config
+}
 
 pub(super) fn server_config(
     tls: &Arc<rustls::ServerConfig>,
@@ -48,4 +82,19 @@ pub(super) fn server_config(
         .incoming_buffer_size(INCOMING_BUFFER_BYTES)
         .incoming_buffer_size_total(TOTAL_INCOMING_BUFFER_BYTES);
     Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// With 24 random bits, about 75 of these would repeat.
+    #[test]
+    fn connection_ids_do_not_repeat() {
+        let mut generator = ConnectionIds::default();
+        let ids: BTreeSet<_> = (0..50_000).map(|_| generator.generate_cid()).collect();
+        assert_eq!(ids.len(), 50_000);
+    }
 }

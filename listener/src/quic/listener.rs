@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quinn::{Endpoint, EndpointConfig, Incoming, TokioRuntime, VarInt};
+use quinn::{Endpoint, Incoming, TokioRuntime, VarInt};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::accept::{AcceptState, ConnectionPermit, serve};
 use super::bridge::propagate_panic;
-use super::config::server_config;
+use super::config::{endpoint_config, server_config};
 use super::host::{QuicHost, QuicRefusal};
 use crate::token_bucket::TokenBucket;
 
@@ -56,7 +56,7 @@ impl QuicListener {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let endpoint = {
             let _runtime_guard = runtime.enter();
-            let config = EndpointConfig::default();
+            let config = endpoint_config();
             Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?
         };
         let (commands, receiver) = watch::channel(ListenerCommand::Serve);
