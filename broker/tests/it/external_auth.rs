@@ -339,7 +339,7 @@ fn hanging_backend_denies_after_its_own_timeout() {
 }
 
 /// The backend takes one request at a time, which shows the order in which logins are served.
-/// `auth/src/workers.rs` has the same test for the threads that check stored passwords.
+/// `broker/auth/src/workers.rs` has the same test for the threads that check stored passwords.
 #[test]
 fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
     let backend = ManualBackend::start();

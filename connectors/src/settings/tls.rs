@@ -23,7 +23,7 @@ pub(crate) fn client_config(settings: &Settings) -> Result<ClientConfig, Invalid
         }
         None => Arc::clone(&SYSTEM_ROOTS),
     };
-    let builder = ClientConfig::builder_with_provider(quorate_crypto::provider())
+    let builder = ClientConfig::builder_with_provider(quorate_outbound::provider())
         .with_safe_default_protocol_versions()
         .map_err(InvalidSetting::new)?
         .with_root_certificates(roots);
@@ -60,7 +60,7 @@ fn parse_certificates(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
 
 /// Makes the connection encrypted, but not authenticated.
 pub(crate) fn accept_any_certificate(config: &mut ClientConfig) {
-    let algorithms = quorate_crypto::provider().signature_verification_algorithms;
+    let algorithms = quorate_outbound::provider().signature_verification_algorithms;
     config
         .dangerous()
         .set_certificate_verifier(Arc::new(AnyCertificate(algorithms)));

@@ -20,7 +20,7 @@ pub(super) fn issue(layout: &Layout, work_dir: &WorkDir) -> anyhow::Result<Arc<C
     work_dir.write_private(KEY_FILE, &issued.signing_key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
     roots.add(issued.cert.der().clone())?;
-    let config = ClientConfig::builder_with_provider(quorate_crypto::provider())
+    let config = ClientConfig::builder_with_provider(quorate_outbound::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -89,7 +89,7 @@ fn load_files(cert: &Path, key: &Path) -> Result<Loaded, TlsError> {
     let chain = read_certificates(cert)?;
     let private_key = PrivateKeyDer::from_pem_file(key);
     let private_key = private_key.map_err(|error| pem_error(error, key, "private key"))?;
-    let config = ServerConfig::builder_with_provider(quorate_crypto::provider())
+    let config = ServerConfig::builder_with_provider(quorate_outbound::provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain.clone(), private_key)?;
@@ -108,7 +108,7 @@ pub(crate) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsE
         }
         None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
     }
-    let config = ClientConfig::builder_with_provider(quorate_crypto::provider())
+    let config = ClientConfig::builder_with_provider(quorate_outbound::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

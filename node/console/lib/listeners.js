@@ -57,7 +57,7 @@ export function externalAuthenticators(auth) {
   return [hasJwtKey && 'jwt', auth['http.url'] && 'http'].filter(Boolean);
 }
 
-/** Mirrors `Chain::new` in `auth/src/chain.rs`. */
+/** Mirrors `Chain::new` in `broker/auth/src/chain.rs`. */
 function chain(settings, auth, users) {
   const { verify = 'none', authenticators: named = [] } = settings;
   const certificate = verify === 'none' ? [] : ['certificate'];

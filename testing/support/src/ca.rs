@@ -134,7 +134,7 @@ impl TestCa {
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
-        let builder = ClientConfig::builder_with_provider(quorate_crypto::provider())
+        let builder = ClientConfig::builder_with_provider(quorate_outbound::provider())
             .with_protocol_versions(versions)
             .unwrap()
             .with_root_certificates(roots);

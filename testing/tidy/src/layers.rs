@@ -9,7 +9,7 @@ use crate::{FILES, WORKSPACE, assert_none, relative};
 pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("model", ""),
     ("sync", ""),
-    ("crypto", ""),
+    ("outbound", ""),
     ("mqtt", "model"),
     ("client", "model mqtt"),
     ("rules", "model"),
@@ -55,7 +55,7 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 /// Any crate that is not pure may use these.
-const FOR_ALL: &str = "crypto";
+const FOR_ALL: &str = "outbound";
 
 /// Any crate may have these as dev-dependencies.
 const FOR_TESTS: &str = "checkers faults test-support";

@@ -114,7 +114,7 @@ impl Credentials {
         &self,
         time: Arc<dyn TimeProvider>,
     ) -> Result<Arc<QuicServerConfig>, CredentialsError> {
-        let provider = quorate_crypto::provider();
+        let provider = quorate_outbound::provider();
         let roots = Arc::new(self.roots()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
@@ -177,7 +177,7 @@ fn client_builder(
     roots: Roots,
     time: Arc<dyn TimeProvider>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, CredentialsError> {
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let algorithms = provider.signature_verification_algorithms;
     Ok(ClientConfig::builder_with_details(provider, time)
         .with_protocol_versions(&[&TLS13])

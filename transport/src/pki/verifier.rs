@@ -79,7 +79,7 @@ pub(crate) fn verify_node_chain(
     let Some((leaf, intermediates)) = chain.split_first() else {
         return Err(Error::NoCertificatesPresented.into());
     };
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let algorithms = provider.signature_verification_algorithms.all;
     let parsed = ParsedCertificate::try_from(leaf)?;
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)?;

@@ -100,7 +100,7 @@ async fn resolution_error_names_the_address() {
 async fn node_of_an_earlier_build_is_refused_before_any_message() {
     let own = rcgen::generate_simple_self_signed([String::from("old")]).unwrap();
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let mut tls = rustls::ServerConfig::builder_with_provider(quorate_crypto::provider())
+    let mut tls = rustls::ServerConfig::builder_with_provider(quorate_outbound::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()

@@ -20,7 +20,7 @@ pub(super) fn tls_config(
         Some(ca) => read_certificates(ca)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
-    let builder = ClientConfig::builder_with_provider(quorate_crypto::provider())
+    let builder = ClientConfig::builder_with_provider(quorate_outbound::provider())
         .with_safe_default_protocol_versions()
         .map_err(unusable)?
         .with_root_certificates(roots);

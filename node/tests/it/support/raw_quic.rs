@@ -197,7 +197,7 @@ impl Lcg {
 
 fn insecure_tls_builder()
 -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
-    rustls::ClientConfig::builder_with_provider(quorate_crypto::provider())
+    rustls::ClientConfig::builder_with_provider(quorate_outbound::provider())
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
@@ -234,12 +234,12 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = quorate_crypto::provider().signature_verification_algorithms;
+        let algorithms = quorate_outbound::provider().signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = quorate_crypto::provider().signature_verification_algorithms;
+        let algorithms = quorate_outbound::provider().signature_verification_algorithms;
         algorithms.supported_schemes()
     }
 }

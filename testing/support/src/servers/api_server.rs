@@ -128,7 +128,7 @@ pub fn endpoint_slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
 fn tls_acceptor(cert: &Path, key: &Path) -> TlsAcceptor {
     let chain = CertificateDer::pem_file_iter(cert).unwrap();
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

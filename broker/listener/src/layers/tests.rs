@@ -149,7 +149,7 @@ fn tls_pair(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnectio
     roots.add(certificate.clone()).unwrap();
     let roots = Arc::new(roots);
     let private_key = || PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))

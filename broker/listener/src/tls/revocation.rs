@@ -148,7 +148,7 @@ fn check_signature(
     if candidates.is_empty() {
         return Err(CrlError::UnknownIssuer(issuer.to_string()));
     }
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let message: &[u8] = list.tbs_cert_list.as_ref();
     let signature: &[u8] = &list.signature_value.data;
     for ca in candidates {

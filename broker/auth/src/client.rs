@@ -40,7 +40,7 @@ impl HttpClient {
         } else {
             RootCertStore::empty()
         };
-        let provider = quorate_crypto::provider();
+        let provider = quorate_outbound::provider();
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| SetupError::new(ca_key, error))?

@@ -154,7 +154,7 @@ impl Server {
                     .map_err(|error| file_error(ca, error))?;
             }
         }
-        let provider = quorate_crypto::provider();
+        let provider = quorate_outbound::provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| self.tls_error(error))?

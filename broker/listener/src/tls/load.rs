@@ -55,7 +55,7 @@ pub(super) fn load(
     let mut expiries = Vec::new();
     expiries.extend(Expiry::earliest(&chain).map(|expiry| ("cert", expiry)));
     expiries.extend(Expiry::earliest(&cas).map(|expiry| ("client_ca", expiry)));
-    let provider = quorate_crypto::provider();
+    let provider = quorate_outbound::provider();
     let versions = match config.min_version {
         TlsVersion::V1_2 => TLS_1_2_AND_1_3,
         TlsVersion::V1_3 => TLS_1_3_ONLY,
@@ -229,6 +229,6 @@ mod tests {
         let field = certificate.windows(5).position(|bytes| bytes == VERSION_3);
         certificate[field.unwrap() + 4] = 0;
         let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
-        certified_key(vec![certificate.into()], key, &quorate_crypto::provider()).unwrap();
+        certified_key(vec![certificate.into()], key, &quorate_outbound::provider()).unwrap();
     }
 }
