@@ -1,11 +1,8 @@
 //! Command line of the `jepsen` fault-injection harness: parses arguments, runs the chosen
 //! subcommand and maps its verdict to an exit code.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::File;
+use std::ffi::OsString;
 use std::io;
-use std::os::fd::AsFd;
-use std::os::unix::process::CommandExt;
 use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,17 +14,16 @@ use quorate_checkers::indexed::IndexedHistory;
 use rustix::process::{
     Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
 };
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use thiserror::Error;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::binary::{Binary, Release};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, EXEC_NODE, exec_node};
 use crate::console;
 use crate::mutants;
-use crate::nemesis::{self, FaultKind};
-use crate::plan::{Plan, Settings};
+use crate::plan::fault::FaultKind;
+use crate::plan::{Plan, Settings, overrides, schedule, workload};
 use crate::recorder::Recorder;
 use crate::report;
 use crate::results::{self, ResultsDir};
@@ -35,18 +31,7 @@ use crate::run;
 use crate::summary;
 use crate::tier;
 use crate::verdict::{Validity, Verdict, read_history};
-use crate::workload;
 
-/// The internal subcommand that starts a node: `jepsen exec-node BINARY ARGUMENT...`.
-pub(crate) const EXEC_NODE: &str = "exec-node";
-/// Environment variable with the path of the network namespace that a node must enter.
-pub(crate) const NAMESPACE_ENV: &str = "JEPSEN_NAMESPACE";
-/// The environment variable with a lower limit on the open files of the node.
-pub(crate) const OPEN_FILES_ENV: &str = "JEPSEN_OPEN_FILES";
-
-/// Data segment limit of each node process, in bytes. It leaves room for what the default limits
-/// let an abusive client store.
-const NODE_MEMORY_LIMIT: u64 = 4 << 30;
 /// File descriptors for everything but the clients: relays, admin requests, logs and abusers.
 const RESERVED_FDS: u64 = 512;
 
@@ -69,6 +54,11 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a workload against a cluster while injecting faults, then check the history
+    #[command(
+        mut_arg("workload", |arg| arg.value_parser(workload::value_parser())),
+        mut_arg("nemesis", |arg| arg.value_parser(schedule::value_parser())),
+        mut_arg("abuse", |arg| arg.value_parser(schedule::abuse_parser()))
+    )]
     Run {
         #[command(flatten)]
         settings: Settings,
@@ -130,7 +120,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let [_, subcommand, binary, rest @ ..] = arguments.as_slice()
         && subcommand == EXEC_NODE
     {
-        return exec_node(binary, rest);
+        let Err(error) = exec_node(binary, rest);
+        console::print_err(format_args!("error: {error:#}"));
+        return ExitCode::from(EXIT_HARNESS_ERROR);
     }
     let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
@@ -155,48 +147,6 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Replaces this process with a node. The node inherits a memory limit, its network namespace, and
-/// a parent-death signal that kills it when the harness exits, even if the node is paused.
-fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
-    let limit = Rlimit {
-        current: Some(NODE_MEMORY_LIMIT),
-        maximum: Some(NODE_MEMORY_LIMIT),
-    };
-    let mut setup = set_parent_process_death_signal(Some(Signal::KILL))
-        .and_then(|()| setrlimit(Resource::Data, limit))
-        .map_err(io::Error::from);
-    if let Some(count) = std::env::var(OPEN_FILES_ENV)
-        .ok()
-        .and_then(|text| text.parse().ok())
-    {
-        let limit = Rlimit {
-            current: Some(count),
-            maximum: Some(count),
-        };
-        setup = setup.and_then(|()| Ok(setrlimit(Resource::Nofile, limit)?));
-    }
-    if let Some(namespace) = std::env::var_os(NAMESPACE_ENV) {
-        setup = setup
-            .and_then(|()| File::open(namespace))
-            .and_then(|namespace| {
-                let kind = Some(LinkNameSpaceType::Network);
-                Ok(move_into_link_name_space(namespace.as_fd(), kind)?)
-            });
-    }
-    if let Err(error) = setup {
-        console::print_err(format_args!(
-            "error: cannot set up the node process: {error}"
-        ));
-        return ExitCode::from(EXIT_HARNESS_ERROR);
-    }
-    let error = std::process::Command::new(binary)
-        .arg0("quorate")
-        .args(arguments)
-        .exec();
-    console::print_err(format_args!("error: cannot execute the node: {error}"));
-    ExitCode::from(EXIT_HARNESS_ERROR)
-}
-
 /// Opens or builds the `quorate` binary, then enters the tier (isolation level) and records the
 /// one in effect in `settings`. Entering may re-execute the harness in new Linux namespaces. Cargo
 /// has no network access there, so the new process is always given `--binary`.
@@ -205,7 +155,7 @@ fn prepare(
     settings: &mut Settings,
     arguments: &[OsString],
 ) -> anyhow::Result<Binary> {
-    settings.check_overrides()?;
+    overrides::check(settings)?;
     let mut binary = Binary::open_or_build(arg.path.as_deref(), settings.mutant.is_some())?;
     if let Some(path) = &arg.old_binary {
         binary.upgrade_from(path)?;
@@ -314,7 +264,7 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity
     if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }
-    nemesis::check_settings(&plan.settings, &plan.faults)?;
+    schedule::check_settings(&plan.settings, &plan.faults)?;
     ensure!(
         binary.initial_release() == Release::Old
             || !plan.has_fault(|kind| matches!(kind, FaultKind::Switch { .. })),
@@ -430,7 +380,7 @@ fn analyse(results: &ResultsDir) -> anyhow::Result<Validity> {
     let history = IndexedHistory::from_entries(&entries);
     let plan = results::read_json::<Plan>(&results.plan())?.with_scripts();
     let verdict = Verdict::analyse(&plan, &history);
-    let configuration = plan.settings.describe_configuration();
+    let configuration = overrides::describe_configuration(&plan.settings);
     console::print_out(format_args!("configuration: {configuration}"));
     if history.phase(Phase::Aborted).is_some() && verdict.validity == Validity::Unknown {
         console::print_out("Unknown: the run was aborted before it finished.");

@@ -14,10 +14,10 @@
 //! their logs.
 //!
 //! - `cli`, `console`, `summary`: command line and terminal output.
-//! - `plan`, `workload`, `nemesis`: generate the client scripts and the faults.
+//! - `plan`: generates the client scripts and the faults.
 //! - `binary`, `tier`, `cluster`: the executable under test and the environment it runs in.
-//! - `run`, `client`, `operator`, `objects`, `webhook`, `monitor`, `recorder`: execute a plan and
-//!   record its history.
+//! - `run`, `client`, `nemesis`, `operator`, `objects`, `webhook`, `monitor`, `recorder`: execute a
+//!   plan and record its history.
 //! - `verdict`, `report`, `results`: analyse a history and store the outcome.
 //! - `mutants`: self-test that checks that deliberately injected bugs are detected.
 
@@ -40,4 +40,3 @@ mod summary;
 mod tier;
 mod verdict;
 mod webhook;
-mod workload;

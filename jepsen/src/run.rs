@@ -20,13 +20,13 @@ use crate::client::{self, Client, MqttEndpoint};
 use crate::cluster::{Cluster, Node};
 use crate::console;
 use crate::monitor::Monitor;
-use crate::nemesis::{ActiveFault, PlannedFault};
+use crate::nemesis::ActiveFault;
 use crate::objects;
 use crate::operator::{ABUSER, Operator, SUPERUSER};
-use crate::plan::{Op, Plan};
+use crate::plan::fault::PlannedFault;
+use crate::plan::{Op, Plan, workload};
 use crate::recorder::Recorder;
 use crate::webhook::Webhook;
-use crate::workload;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Twice the time that the checkers allow for recovery, so that the report can show how late a slow

@@ -12,9 +12,8 @@ use quorate_checkers::objects::Kind;
 use quorate_checkers::properties::{self, CheckResult, Stall, Tolerance, Violation};
 use serde::{Deserialize, Serialize};
 
-use crate::nemesis::FaultKind;
-use crate::plan::{Op, Plan};
-use crate::workload;
+use crate::plan::fault::FaultKind;
+use crate::plan::{Op, Plan, workload};
 
 /// A run is inconclusive if less than this percentage of its planned operations succeeded.
 const MIN_SUCCESS_PERCENT: usize = 50;

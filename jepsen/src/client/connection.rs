@@ -1,20 +1,17 @@
 //! One MQTT connection of a test client. Records each request in the history, then passes it to a
 //! driver task: rumqttc for clean MQTT 5 sessions, or the hand-written `raw` driver for the others.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_checkers::history::{Action, Message, Response};
 use rumqttc::v5::AsyncClient;
-use rumqttc::v5::mqttbytes::QoS;
-use rumqttc::v5::mqttbytes::v5::LastWill;
-use rustls::ClientConfig;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::driver::{ConnectOptions, ConnectionState, Request, StateReporter, to_qos};
 use super::raw::{self, SessionState};
 use super::tracker::{PendingRequest, RequestTracker};
 use super::{payload, rumqttc_driver};
@@ -22,34 +19,6 @@ use crate::recorder::Recorder;
 
 /// Publishes are skipped while this many requests are unacknowledged.
 const MAX_PENDING_REQUESTS: usize = 200;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ConnectionState {
-    Connecting,
-    Connected { session_present: bool },
-    Closed,
-}
-
-/// The node to connect to and the contents of the CONNECT packet.
-pub(super) struct ConnectOptions {
-    pub(super) client_id: String,
-    /// `None` for an anonymous client.
-    pub(super) user: Option<String>,
-    pub(super) node: String,
-    pub(super) address: SocketAddr,
-    /// `None` for plain TCP.
-    pub(super) tls: Option<Arc<ClientConfig>>,
-    pub(super) is_mqtt3: bool,
-    /// Whether the client subscribes to a stream or queue. rumqttc cannot reject a message.
-    pub(super) uses_object: bool,
-    pub(super) keep_alive_s: u16,
-    pub(super) will: Option<Message>,
-    /// Client-side state of a persistent session; `None` for a clean session.
-    pub(super) session: Option<Arc<Mutex<SessionState>>>,
-    /// How long to wait for CONNACK. A node that is cut off from the cluster accepts no clients, so
-    /// the client gives up and tries another.
-    pub(super) connect_timeout: Duration,
-}
 
 pub(super) struct Connection {
     /// The requests that await an acknowledgement. Shared with the driver, which completes them.
@@ -64,45 +33,35 @@ pub(super) struct Connection {
 /// The channel to the driver task.
 enum RequestSender {
     Rumqttc(AsyncClient),
-    Raw(mpsc::Sender<raw::Request>),
-}
-
-pub(super) fn to_qos(level: u8) -> QoS {
-    match level {
-        0 => QoS::AtMostOnce,
-        1 => QoS::AtLeastOnce,
-        _ => QoS::ExactlyOnce,
-    }
-}
-
-pub(super) fn to_last_will(will: &Message) -> LastWill {
-    let payload = payload::encode(&will.id, will.padding);
-    let qos = to_qos(will.qos);
-    LastWill::new(will.topic.as_str(), payload, qos, will.retain, None)
+    Raw(mpsc::Sender<Request>),
 }
 
 impl Connection {
-    /// Connects and waits for CONNACK. Returns `None` if the attempt fails or times out.
-    pub(super) async fn open(recorder: &Recorder, options: ConnectOptions) -> Option<Self> {
+    /// Connects and waits for CONNACK. Returns `None` if the attempt fails or times out. `session`
+    /// is `None` for a clean session.
+    pub(super) async fn open(
+        recorder: &Recorder,
+        options: ConnectOptions,
+        session: Option<Arc<Mutex<SessionState>>>,
+    ) -> Option<Self> {
         let connection_id = recorder.next_connection();
         let operation = recorder.invoke(Action::Connect {
             connection: connection_id,
             client: options.client_id.clone(),
             user: options.user.clone(),
             node: options.node.clone(),
-            is_persistent: options.session.is_some(),
+            is_persistent: session.is_some(),
             will: options.will.clone(),
         });
         let tracker = RequestTracker::new(recorder.clone(), connection_id);
         let tracker = Arc::new(Mutex::new(tracker));
         let (state_tx, state_rx) = watch::channel(ConnectionState::Connecting);
-        let reporter = raw::StateReporter {
+        let reporter = StateReporter {
             connect_operation: operation,
             tracker: Arc::clone(&tracker),
             state: state_tx,
         };
         // The `raw` driver needs session state even if that lasts for only one connection.
-        let session = options.session.clone();
         let needs_raw = options.is_mqtt3 || options.uses_object;
         let session = session.or_else(|| needs_raw.then(Arc::default));
         let connect_timeout = options.connect_timeout;
@@ -177,7 +136,7 @@ impl Connection {
             message: message.clone(),
         });
         let qos = message.qos;
-        let request = raw::Request::Publish { operation, message };
+        let request = Request::Publish { operation, message };
         let pending = PendingRequest::Publish { operation, qos };
         self.submit(&mut tracker, pending, request);
     }
@@ -191,7 +150,7 @@ impl Connection {
         });
         let pending = PendingRequest::Subscribe { operation };
         let filter = filter.to_owned();
-        let request = raw::Request::Subscribe { filter, qos };
+        let request = Request::Subscribe { filter, qos };
         self.submit(&mut tracker, pending, request);
     }
 
@@ -203,7 +162,7 @@ impl Connection {
         });
         let pending = PendingRequest::Unsubscribe { operation };
         let filter = filter.to_owned();
-        self.submit(&mut tracker, pending, raw::Request::Unsubscribe { filter });
+        self.submit(&mut tracker, pending, Request::Unsubscribe { filter });
     }
 
     /// Reads the retained message of `topic` by subscribing to it, unless a read of that topic is
@@ -221,32 +180,32 @@ impl Connection {
         let filter = topic.to_owned();
         let topic = topic.to_owned();
         let pending = PendingRequest::ReadRetained { topic };
-        let request = raw::Request::Subscribe { filter, qos: 1 };
+        let request = Request::Subscribe { filter, qos: 1 };
         self.submit(&mut tracker, pending, request);
     }
 
     /// Passes a request to the driver, or records it as failed if the driver's queue is full or
     /// closed. The tracker stays locked so that its queue has the same order as the driver's.
-    fn submit(&self, tracker: &mut RequestTracker, pending: PendingRequest, request: raw::Request) {
+    fn submit(&self, tracker: &mut RequestTracker, pending: PendingRequest, request: Request) {
         tracker.enqueue(pending);
         if !self.try_send(request) {
             tracker.reject_last();
         }
     }
 
-    fn try_send(&self, request: raw::Request) -> bool {
+    fn try_send(&self, request: Request) -> bool {
         let client = match &self.sender {
             RequestSender::Raw(requests) => return requests.try_send(request).is_ok(),
             RequestSender::Rumqttc(client) => client,
         };
         let result = match request {
-            raw::Request::Publish { message, .. } => {
+            Request::Publish { message, .. } => {
                 let payload = payload::encode(&message.id, message.padding);
                 client.try_publish(message.topic, to_qos(message.qos), message.retain, payload)
             }
-            raw::Request::Subscribe { filter, qos } => client.try_subscribe(filter, to_qos(qos)),
-            raw::Request::Unsubscribe { filter } => client.try_unsubscribe(filter),
-            raw::Request::Disconnect => client.try_disconnect(),
+            Request::Subscribe { filter, qos } => client.try_subscribe(filter, to_qos(qos)),
+            Request::Unsubscribe { filter } => client.try_unsubscribe(filter),
+            Request::Disconnect => client.try_disconnect(),
         };
         result.is_ok()
     }
@@ -264,7 +223,7 @@ impl Connection {
             };
             let operation = tracker.recorder.invoke(action);
             tracker.recorder.ok(operation, Response::Done);
-            self.try_send(raw::Request::Disconnect)
+            self.try_send(Request::Disconnect)
         };
         if is_queued {
             // The node closes the connection once it has read the DISCONNECT.

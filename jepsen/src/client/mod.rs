@@ -6,6 +6,7 @@
 //! detect a node that applies it late.
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
+//! - `driver`: what a connection exchanges with either driver.
 //! - `rumqttc_driver`: the driver for clean MQTT 5 sessions, built on rumqttc's event loop.
 //! - `raw`: the hand-written driver for persistent sessions, streams, queues and MQTT 3.1.1.
 //! - `v3`: the MQTT 3.1.1 encoding of that driver's packets.
@@ -13,6 +14,7 @@
 //! - `payload`: checksummed message payloads.
 
 mod connection;
+mod driver;
 pub(crate) mod payload;
 mod raw;
 mod rumqttc_driver;
@@ -30,13 +32,12 @@ use rustls::ClientConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::connection::{ConnectOptions, Connection, ConnectionState};
+use self::connection::Connection;
+pub(crate) use self::driver::PASSWORD;
+use self::driver::{ConnectOptions, ConnectionState};
 use self::raw::SessionState;
 use crate::plan::{Op, Script, Step, default_keep_alive_s};
 use crate::recorder::Recorder;
-
-/// The password of every user.
-pub(crate) const PASSWORD: &str = "password-of-the-harness";
 
 /// Steps overdue by more than this are skipped, so that a client does not send a burst after a
 /// stall. Also the interval between probes on superseded connections.
@@ -254,10 +255,9 @@ impl Client {
             uses_object: self.script.uses_object(),
             keep_alive_s: self.script.keep_alive_s,
             will,
-            session: self.session.clone(),
             connect_timeout: Duration::from_millis(self.script.connect_timeout_ms),
         };
-        self.connection = Connection::open(&self.recorder, options).await;
+        self.connection = Connection::open(&self.recorder, options, self.session.clone()).await;
         let Some(connection) = &self.connection else {
             // The node may have accepted the CONNECT and started a new session without
             // subscriptions. Subscribe again, and try the next node unless the client is pinned.
@@ -400,10 +400,9 @@ pub(crate) async fn read_retained(
         uses_object: false,
         keep_alive_s: default_keep_alive_s(),
         will: None,
-        session: None,
         connect_timeout: RETAINED_READ_TIMEOUT,
     };
-    let Some(connection) = Connection::open(recorder, options).await else {
+    let Some(connection) = Connection::open(recorder, options, None).await else {
         return;
     };
     for topic in topics {

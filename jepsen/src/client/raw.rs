@@ -26,14 +26,14 @@ use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 use tokio_rustls::TlsConnector;
 
-use super::connection::{ConnectOptions, ConnectionState, to_last_will, to_qos};
-use super::tracker::{PendingRequest, RequestTracker, is_accepted, source};
-use super::{PASSWORD, payload, v3};
+use super::driver::{ConnectOptions, PASSWORD, Request, StateReporter, to_last_will, to_qos};
+use super::tracker::{PendingRequest, is_accepted, source};
+use super::{payload, v3};
 
 /// The connection is considered dead if nothing is received for this many ping intervals.
 const IDLE_PINGS: u32 = 3;
@@ -41,53 +41,6 @@ const SESSION_EXPIRY_S: u32 = 3_600;
 /// Shorter than most clock skews, so that a message which expires by a wrong clock counts as lost.
 const MESSAGE_EXPIRY_S: u32 = 3_600;
 const REQUEST_QUEUE_CAPACITY: usize = 500;
-
-/// A request from the client to its driver task.
-pub(super) enum Request {
-    /// `operation` is the ID of the publish in the history.
-    Publish {
-        operation: u64,
-        message: Message,
-    },
-    Subscribe {
-        filter: String,
-        qos: u8,
-    },
-    Unsubscribe {
-        filter: String,
-    },
-    Disconnect,
-}
-
-/// Reports a connection's state changes to the history and to the client.
-pub(super) struct StateReporter {
-    /// The ID of the connect operation in the history.
-    pub(super) connect_operation: u64,
-    pub(super) tracker: Arc<Mutex<RequestTracker>>,
-    pub(super) state: watch::Sender<ConnectionState>,
-}
-
-impl StateReporter {
-    pub(super) fn connected(&self, session_present: bool) {
-        let tracker = self.tracker.lock();
-        let response = Response::Connected { session_present };
-        tracker.recorder.ok(self.connect_operation, response);
-        self.state
-            .send_replace(ConnectionState::Connected { session_present });
-    }
-
-    pub(super) fn closed(&self, reason: &str) {
-        let mut tracker = self.tracker.lock();
-        // Closed before the CONNACK, so the outcome of the connect is unknown. Setting `is_closed`
-        // stops `close` from also recording a lost connection.
-        if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
-            tracker.is_closed = true;
-            tracker.recorder.info(self.connect_operation, reason);
-        }
-        tracker.close(reason);
-        self.state.send_replace(ConnectionState::Closed);
-    }
-}
 
 /// Client-side session state, kept across connections.
 #[derive(Clone, Default)]
@@ -477,7 +430,10 @@ mod tests {
     use quorate_checkers::history::Entry;
 
     use super::*;
+    use crate::client::driver::ConnectionState;
+    use crate::client::tracker::RequestTracker;
     use crate::recorder::Recorder;
+    use tokio::sync::watch;
 
     fn driver(recorder: &Recorder, connection: u32, session: &SessionState) -> Driver {
         let tracker = RequestTracker::new(recorder.clone(), connection);

@@ -8,9 +8,7 @@ use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use rumqttc::{Outgoing, TlsConfiguration, Transport};
 use tokio::task::JoinHandle;
 
-use super::PASSWORD;
-use super::connection::{ConnectOptions, to_last_will};
-use super::raw::StateReporter;
+use super::driver::{ConnectOptions, PASSWORD, StateReporter, to_last_will};
 use super::tracker::PendingRequest;
 
 const REQUEST_QUEUE_CAPACITY: usize = 500;

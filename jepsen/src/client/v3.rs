@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use rumqttc::mqttbytes::{Error as CodecError, QoS, v4};
 use rumqttc::v5::mqttbytes::v5;
 
-use super::connection::to_qos;
+use super::driver::to_qos;
 
 pub(super) fn write(packet: &v5::Packet, output: &mut BytesMut) -> io::Result<()> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::layout::{Layout, Role};
 use super::tls;
-use crate::plan::Settings;
+use crate::plan::{Settings, overrides};
 
 pub(super) const COOKIE_FILE: &str = "cookie";
 pub(super) const REPLICANT_SECRET_FILE: &str = "replicant-secret";
@@ -63,7 +63,7 @@ pub(super) fn keys(node: usize, layout: &Layout, run: &Settings, work_dir: &Path
             keys.extend(tls::listener_settings(node, layout, work_dir));
         }
     }
-    keys.extend(run.all_overrides());
+    keys.extend(overrides::all(run));
     keys
 }
 
@@ -98,6 +98,6 @@ mod tests {
             assert_eq!(keys.pop().as_deref(), Some("mqtt.max_inflight=1"));
             assert!(keys.iter().all(|key| key.starts_with("log.")), "{keys:?}");
         }
-        assert!(run.describe_configuration().contains("max_inflight=1"));
+        assert!(overrides::describe_configuration(&run).contains("max_inflight=1"));
     }
 }

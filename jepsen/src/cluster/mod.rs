@@ -2,6 +2,7 @@
 //! their index in `Cluster::nodes`.
 //!
 //! - `config`, `tls`: the configuration of a node, and the certificate of its TLS listener.
+//! - `exec`: confines a process before it becomes a node.
 //! - `layout`: node names and addresses.
 //! - `machine`: each node's fault-injecting disk and clock.
 //! - `membership`: forms the cluster, and adds and removes nodes.
@@ -11,6 +12,7 @@
 //! - `work_dir`: the temporary directory for node data.
 
 mod config;
+mod exec;
 mod layout;
 mod machine;
 mod membership;
@@ -31,15 +33,16 @@ use futures::future::join_all;
 use quorate_admin::api::{ClusterStatus, NodeState};
 use rustls::ClientConfig;
 
+pub(crate) use self::exec::{EXEC_NODE, exec_node};
 pub(crate) use self::layout::Role;
 use self::layout::{Layout, NetworkMode};
-pub(crate) use self::network::{Link, LinkFaults, Network, PacketCounts};
+pub(crate) use self::network::{Link, Network, PacketCounts};
 pub(crate) use self::node::Node;
 use self::work_dir::WorkDir;
 use crate::binary::Binary;
 use crate::client::MqttEndpoint;
-use crate::nemesis::FaultKind;
 use crate::plan::Plan;
+use crate::plan::fault::{FaultKind, LinkFaults};
 use crate::recorder::Recorder;
 use crate::tier::Tier;
 

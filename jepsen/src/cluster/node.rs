@@ -17,11 +17,10 @@ use time::format_description::well_known::Rfc3339;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::config;
 use super::layout::{Layout, Role};
 use super::machine::Machine;
+use super::{config, exec};
 use crate::binary::{Binary, Release};
-use crate::cli;
 use crate::plan::Settings;
 use crate::recorder::Recorder;
 
@@ -132,16 +131,16 @@ impl Node {
         let mut command = clean_command("/proc/self/exe");
         command
             .arg0("jepsen")
-            .arg(cli::EXEC_NODE)
+            .arg(exec::EXEC_NODE)
             .arg(self.binary());
         if let Some(mutant) = &self.mutant {
             command.env("QUORATE_MUTANT", mutant);
         }
         if let Some(limit) = self.open_file_limit {
-            command.env(cli::OPEN_FILES_ENV, limit.to_string());
+            command.env(exec::OPEN_FILES_ENV, limit.to_string());
         }
         if let Some(namespace) = &self.namespace {
-            command.env(cli::NAMESPACE_ENV, namespace);
+            command.env(exec::NAMESPACE_ENV, namespace);
         }
         let child = command
             .args(&self.arguments)

@@ -11,10 +11,11 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::impact::{self, Members};
-use super::{DiskFault, FaultKind, PlannedFault, Target, links};
+use super::links;
 use crate::binary::Release;
 use crate::client::PASSWORD;
-use crate::cluster::{Cluster, LinkFaults, Node, PacketCounts, Role};
+use crate::cluster::{Cluster, Node, PacketCounts, Role};
+use crate::plan::fault::{DiskFault, FaultKind, LinkFaults, PlannedFault, Target};
 use crate::recorder::Recorder;
 
 /// A fault that disables the leader for longer than this must result in a new leader.

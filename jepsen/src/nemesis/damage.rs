@@ -5,52 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use quorate_checkers::rng::Rng;
-use serde::{Deserialize, Serialize};
+
+use crate::plan::fault::{Damage, FileKind};
 
 const FLIPS: usize = 8;
 
-/// `seed` selects one file of the kind, and the place in it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Damage {
-    FlipBits {
-        file: FileKind,
-        seed: u64,
-    },
-    Truncate {
-        file: FileKind,
-        seed: u64,
-    },
-    /// Deletes the whole directory.
-    Wipe,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum FileKind {
-    /// The node's name, membership and keys: the only data that a replicant stores.
-    Identity,
-    /// sled's main file, with the Raft log of the cluster state.
-    Database,
-    /// sled's record of its own settings.
-    DatabaseConfig,
-    /// Raft snapshots of the cluster state, sled's snapshots of its page table and its blobs.
-    Snapshot,
-    Watermark,
-    /// A part of the message log.
-    Segment,
-}
-
 impl FileKind {
-    pub(super) const ALL: [Self; 6] = [
-        Self::Identity,
-        Self::Database,
-        Self::DatabaseConfig,
-        Self::Snapshot,
-        Self::Watermark,
-        Self::Segment,
-    ];
-
     /// `path` is relative to the data directory. Files outside the current store, such as a damaged
     /// store that the node has set aside, have no kind.
     fn of(path: &Path) -> Option<Self> {

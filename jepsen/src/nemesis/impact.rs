@@ -3,7 +3,7 @@
 
 use quorate_checkers::history::FaultEffect;
 
-use super::{DiskFault, FaultKind};
+use crate::plan::fault::{DiskFault, FaultKind};
 
 /// The cluster's members, as node indices.
 pub(super) struct Members {

@@ -1,8 +1,8 @@
 //! Translates a network fault, such as a partition, into faults on the directed links between
 //! nodes.
 
-use super::FaultKind;
-use crate::cluster::{Link, LinkFaults};
+use crate::cluster::Link;
+use crate::plan::fault::{FaultKind, LinkFaults};
 
 const BLOCKED: LinkFaults = LinkFaults {
     is_blocked: true,
@@ -44,7 +44,7 @@ pub(super) fn faulty_links(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::Target;
+    use crate::plan::fault::Target;
 
     #[test]
     fn partitions_block_the_expected_links() {

@@ -5,7 +5,9 @@ use quorate_checkers::history::{Access, Right};
 use quorate_checkers::objects::ObjectFilter;
 use quorate_checkers::rng::Rng;
 
-use super::{Op, PlannedRight, Script, Settings, Step, Subscription, default_keep_alive_s};
+use super::right::PlannedRight;
+use super::script::{Op, Script, Step, Subscription, default_keep_alive_s};
+use super::settings::Settings;
 
 /// No steps are scheduled at the very start of the load, while all clients connect.
 const WARM_UP_MS: u64 = 500;

@@ -3,168 +3,31 @@
 //!
 //! The *workload* decides what the clients do, and the *nemesis* which faults are injected.
 //!
-//! - `script`: the operations of one client.
-//! - `right`: the grant and revocation of one right.
-//! - `builder`: the API with which workloads generate scripts.
+//! - `settings`, `overrides`: the flags of the run, and the configuration keys that follow from them.
+//! - `script`, `right`: the operations of one client; the grant and revocation of one right.
+//! - `workload`, `builder`: generate the scripts and rights.
+//! - `fault`, `schedule`: the kinds of fault; generates the faults of a run.
 
 mod builder;
+pub(crate) mod fault;
+pub(crate) mod overrides;
 mod right;
+pub(crate) mod schedule;
 mod script;
+mod settings;
+pub(crate) mod workload;
 
 use anyhow::ensure;
-use clap::Args;
 use quorate_abuse::Abuse;
 use quorate_checkers::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::builder::ScriptBuilder;
+use self::builder::ScriptBuilder;
+use self::fault::{DiskFault, FaultKind, PlannedFault, Target};
 pub(crate) use self::right::PlannedRight;
-pub(crate) use self::script::{Op, Script, Step, Subscription, default_keep_alive_s};
-use crate::nemesis::{self, DiskFault, FaultKind, PlannedFault, Target};
+pub(crate) use self::script::{Op, Script, Step, default_keep_alive_s};
+pub(crate) use self::settings::Settings;
 use crate::tier::Tier;
-use crate::workload;
-
-/// The only keys that every run sets besides addresses, paths, credentials, roles and discovery.
-/// It reads the logs, in which `quorate_views` reports hashes of the replicated state.
-const LOG_OVERRIDES: [&str; 2] = ["log.format=json", "log.level=info,quorate_views=trace"];
-const LOG_LIMIT_KEY: &str = "sessions.max_log_bytes";
-const DEFAULT_FLEET_SIZE: u32 = 10_000;
-
-#[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
-pub(crate) struct Settings {
-    /// Workload that the clients run
-    #[arg(long, default_value = "all", value_parser = workload::value_parser())]
-    pub(crate) workload: String,
-    /// Faults to inject during the load
-    #[arg(long, default_value = "all", value_parser = nemesis::value_parser())]
-    pub(crate) nemesis: String,
-    /// The only abuse that the abuse nemesis runs [default: any]
-    #[arg(long, value_parser = nemesis::abuse_parser())]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) abuse: Option<String>,
-    /// Let half of the clients use MQTT 3.1.1 instead of 5.0
-    #[arg(long)]
-    #[serde(default)]
-    pub(crate) mqtt3: bool,
-    /// Let half of the clients connect over TLS
-    #[arg(long)]
-    #[serde(default)]
-    pub(crate) tls: bool,
-    /// Give the cores both roles, so that they serve clients too
-    #[arg(long)]
-    #[serde(default)]
-    pub(crate) both_roles: bool,
-    /// For long series of runs: let the seed turn on --mqtt3, --tls and --both-roles, and replace
-    /// the workload `all` by `mixed`; the nemesis `all` then includes `abuse`
-    #[arg(long)]
-    #[serde(default)]
-    pub(crate) random: bool,
-    /// Override a configuration key on all nodes; can be repeated
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_override)]
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) overrides: Vec<String>,
-    /// Number of core nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
-    pub(crate) cores: u32,
-    /// Number of replicant nodes, which serve the clients
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=20))]
-    pub(crate) replicants: u32,
-    /// Total number of clients; each workload gets at least six
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(2..=1000))]
-    pub(crate) clients: u32,
-    /// Number of persistent sessions in the fleet workload
-    #[arg(long, default_value_t = DEFAULT_FLEET_SIZE)]
-    #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000))]
-    #[serde(default = "default_fleet_size")]
-    pub(crate) fleet_size: u32,
-    /// Total client operations per second
-    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=20_000))]
-    pub(crate) rate: u32,
-    /// Duration of the load in seconds, excluding recovery and final checks
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=86_400))]
-    pub(crate) time: u64,
-    /// Seed from which the plan is generated; random if omitted
-    #[arg(long, default_value_t = random_seed())]
-    pub(crate) seed: u64,
-    /// Isolation level, which determines the available faults; see `jepsen doctor`
-    #[arg(long, default_value = "auto")]
-    pub(crate) tier: Tier,
-    /// Mutant (deliberately injected bug) to enable on all nodes; see testing/mutants
-    #[arg(long, alias = "plant", hide = true)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) mutant: Option<String>,
-}
-
-const fn default_fleet_size() -> u32 {
-    DEFAULT_FLEET_SIZE
-}
-
-fn parse_override(text: &str) -> Result<String, &'static str> {
-    if text.contains('=') {
-        Ok(text.to_owned())
-    } else {
-        Err("expected KEY=VALUE")
-    }
-}
-
-impl Settings {
-    /// The number of nodes that serve clients. Scripts number the replicants first.
-    pub(crate) const fn serving_nodes(&self) -> u32 {
-        if self.both_roles {
-            self.replicants + self.cores
-        } else {
-            self.replicants
-        }
-    }
-
-    /// Every departure of the nodes from the default configuration, as `KEY=VALUE`.
-    pub(crate) fn all_overrides(&self) -> Vec<String> {
-        let mut overrides = LOG_OVERRIDES.map(str::to_owned).to_vec();
-        if let Some(bytes) = workload::log_limit(self) {
-            overrides.push(format!("{LOG_LIMIT_KEY}={bytes}"));
-        }
-        overrides.extend_from_slice(&self.overrides);
-        overrides
-    }
-
-    /// Rejects an override of the limit that the checkers take from the workload.
-    pub(crate) fn check_overrides(&self) -> anyhow::Result<()> {
-        let mut overrides = self.overrides.iter();
-        let sets_log_limit = overrides.any(|text| text.starts_with(LOG_LIMIT_KEY));
-        ensure!(
-            !sets_log_limit || workload::log_limit(self).is_none(),
-            "this workload sets {LOG_LIMIT_KEY} itself; remove the override"
-        );
-        Ok(())
-    }
-
-    /// Describes the nodes' configuration and the optional features of the run.
-    pub(crate) fn describe_configuration(&self) -> String {
-        let mut text = format!("default, except {}", self.all_overrides().join(" "));
-        for (is_enabled, feature) in [
-            (self.mqtt3, "; MQTT 3.1.1 clients"),
-            (self.tls, "; TLS clients"),
-            (self.both_roles, "; cores with both roles"),
-        ] {
-            if is_enabled {
-                text += feature;
-            }
-        }
-        text
-    }
-
-    /// Makes the choices that `--random` leaves to the seed.
-    fn draw_options(&mut self) {
-        let mut rng = Rng::derive(self.seed, &[4]);
-        for option in [&mut self.mqtt3, &mut self.tls, &mut self.both_roles] {
-            *option |= rng.percent(50);
-        }
-        // Unlike `all`, `mixed` tests a cluster without users or rules.
-        if rng.percent(50) && self.workload == workload::ALL {
-            workload::MIXED.clone_into(&mut self.workload);
-        }
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -202,10 +65,10 @@ impl Plan {
 
     pub(crate) fn new(mut settings: Settings) -> Self {
         if settings.random {
-            settings.draw_options();
+            draw_options(&mut settings);
         }
         // The label `2` selects a random stream of its own, independent of the client scripts.
-        let faults = nemesis::generate_faults(&settings, &mut Rng::derive(settings.seed, &[2]));
+        let faults = schedule::generate_faults(&settings, &mut Rng::derive(settings.seed, &[2]));
         let plan = Self {
             settings,
             scripts: Vec::new(),
@@ -224,7 +87,7 @@ impl Plan {
             "invalid plan: the faults are not sorted by start_ms"
         );
         for episode in self.episodes() {
-            nemesis::check_episode(episode, settings)?;
+            schedule::check_episode(episode, settings)?;
         }
         for fault in &self.faults {
             let start_ms = fault.start_ms;
@@ -274,19 +137,28 @@ impl Plan {
     }
 }
 
-/// Returns a seed of at most nine digits, so that it is easy to retype.
-fn random_seed() -> u64 {
-    let now = std::time::SystemTime::now();
-    let since_epoch = now.duration_since(std::time::UNIX_EPOCH);
-    let nanos = since_epoch.map_or(0, |since_epoch| since_epoch.as_nanos() as u64);
-    Rng::new(nanos ^ u64::from(std::process::id())).below(1_000_000_000)
+/// Makes the choices that `--random` leaves to the seed.
+fn draw_options(settings: &mut Settings) {
+    let mut rng = Rng::derive(settings.seed, &[4]);
+    for option in [
+        &mut settings.mqtt3,
+        &mut settings.tls,
+        &mut settings.both_roles,
+    ] {
+        *option |= rng.percent(50);
+    }
+    // Unlike `all`, `mixed` tests a cluster without users or rules.
+    if rng.percent(50) && settings.workload == workload::ALL {
+        workload::MIXED.clone_into(&mut settings.workload);
+    }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use std::path::Path;
 
-    use super::{DEFAULT_FLEET_SIZE, Plan, Settings, Tier};
+    use super::settings::DEFAULT_FLEET_SIZE;
+    use super::{Plan, Settings, Tier};
     use crate::results::read_json;
 
     pub(crate) fn settings(workload: &str, nemesis: &str, seed: u64) -> Settings {

@@ -12,9 +12,8 @@ use super::metrics::{Metrics, percentile};
 use super::text::{Escaped, format_seconds};
 use super::{counterexample, style};
 use crate::binary::BinaryInfo;
-use crate::plan::Plan;
+use crate::plan::{Plan, overrides, workload};
 use crate::verdict::{Validity, Verdict};
-use crate::workload;
 
 const MAX_VIOLATIONS_PER_PROPERTY: usize = 20;
 
@@ -78,7 +77,7 @@ impl Page<'_> {
             Escaped(self.binary.path.display()),
             Escaped(&self.binary.version)
         )?;
-        let configuration = Escaped(settings.describe_configuration());
+        let configuration = Escaped(overrides::describe_configuration(settings));
         write!(html, "<p class='faint'>Configuration: {configuration}.</p>")?;
         self.write_reason(html)?;
         self.write_properties(html)?;

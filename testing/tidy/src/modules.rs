@@ -1,5 +1,5 @@
-//! The top-level modules of a production crate import in one direction, and so do the parts of each
-//! of the broker's subjects.
+//! The top-level modules of a production crate or the harness import in one direction, and so do
+//! the parts of each subject of the broker and the harness.
 //!
 //! Test-only code and comments are exempt. The patterns rely on rustfmt's layout.
 
@@ -140,7 +140,7 @@ fn modules_import_in_one_direction() {
     let mut violations = Vec::new();
     for package in &WORKSPACE.packages {
         let name = short_name(&package.name);
-        if PRODUCTION.iter().any(|layer| layer.0 == name) {
+        if PRODUCTION.iter().any(|layer| layer.0 == name) || name == "jepsen" {
             let root = relative(&package.manifest_path).replace("Cargo.toml", "src/lib.rs");
             violations.extend(cycles(&import_graph(&FILES, &root, "crate::")));
         }
@@ -149,8 +149,8 @@ fn modules_import_in_one_direction() {
 }
 
 #[test]
-fn parts_of_a_broker_subject_import_in_one_direction() {
-    let subject_root = Regex::new(r"^broker/src/(\w+)/mod\.rs$").unwrap();
+fn parts_of_a_subject_import_in_one_direction() {
+    let subject_root = Regex::new(r"^(?:broker|jepsen)/src/(\w+)/mod\.rs$").unwrap();
     let mut violations = Vec::new();
     for found in FILES.keys().filter_map(|path| subject_root.captures(path)) {
         let root_path = format!("crate::{}::", &found[1]);

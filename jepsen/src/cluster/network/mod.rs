@@ -6,22 +6,10 @@
 mod namespaces;
 mod relays;
 
-use serde::{Deserialize, Serialize};
-
 use self::namespaces::Namespaces;
 use self::relays::Relays;
 use super::layout::{Layout, NetworkMode};
-
-/// The faults applied to packets on one link. The default is a healthy link.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LinkFaults {
-    pub(crate) is_blocked: bool,
-    pub(crate) loss_permille: u64,
-    pub(crate) duplicate_permille: u64,
-    pub(crate) delay_ms: u64,
-    /// Maximum extra delay, drawn separately for each packet, which causes reordering.
-    pub(crate) jitter_ms: u64,
-}
+use crate::plan::fault::LinkFaults;
 
 /// Packet totals over all links since the start of the run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -16,8 +16,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use super::{Link, LinkFaults, PacketCounts};
+use super::{Link, PacketCounts};
 use crate::cluster::layout::Layout;
+use crate::plan::fault::LinkFaults;
 
 pub(crate) struct Namespaces {
     node_ips: Vec<IpAddr>,

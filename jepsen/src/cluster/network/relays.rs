@@ -23,8 +23,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{LinkFaults, PacketCounts};
+use super::PacketCounts;
 use crate::cluster::layout::Layout;
+use crate::plan::fault::LinkFaults;
 
 const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 

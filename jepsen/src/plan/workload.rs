@@ -9,7 +9,9 @@ use quorate_checkers::history::Access;
 use quorate_checkers::objects::Object;
 use quorate_checkers::rng::Rng;
 
-use crate::plan::{Op, Script, ScriptBuilder, Settings, Step, Subscription};
+use super::builder::ScriptBuilder;
+use super::script::{Op, Script, Step, Subscription};
+use super::settings::Settings;
 
 struct Workload {
     name: &'static str,
@@ -873,8 +875,8 @@ fn add_workers(builder: &mut ScriptBuilder<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
     use crate::plan::tests::settings;
+    use crate::plan::{Plan, overrides};
 
     #[test]
     fn mixed_workload_has_no_rights() {
@@ -951,7 +953,7 @@ mod tests {
         let scripts = plan.scripts.iter();
         let sizes = scripts.map(|script| script.steps.len() as u64 * u64::from(script.padding));
         assert!(sizes.sum::<u64>() > 5 * BACKLOG_LOG_BYTES / 2);
-        let configuration = plan.settings.describe_configuration();
+        let configuration = overrides::describe_configuration(&plan.settings);
         assert!(configuration.contains("sessions.max_log_bytes=64000000"));
     }
 

@@ -4,27 +4,26 @@
 //! fault, or two faults of which the second starts and ends during the first.
 
 use anyhow::ensure;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_abuse::ABUSES;
 use quorate_checkers::rng::Rng;
 
-use super::damage::{Damage, FileKind};
-use super::{DiskFault, FaultKind, PlannedFault, Target};
+use super::fault::{Damage, DiskFault, FaultKind, FileKind, LinkFaults, PlannedFault, Target};
+use super::settings::Settings;
+use super::workload;
 use crate::binary::Release;
-use crate::cluster::LinkFaults;
-use crate::plan::Settings;
 use crate::tier::Tier;
-use crate::workload;
 
-pub(super) const NONE: &str = "none";
-pub(super) const ALL: &str = "all";
+const NONE: &str = "none";
+const ALL: &str = "all";
 const ABUSE: &str = "abuse";
-pub(super) const UPGRADE: &str = "upgrade";
+const UPGRADE: &str = "upgrade";
 const RESTORE: &str = "restore";
 
 /// A value of `--nemesis` and the generator for its faults.
-pub(super) struct Nemesis {
-    pub(super) name: &'static str,
-    pub(super) help: &'static str,
+struct Nemesis {
+    name: &'static str,
+    help: &'static str,
     generate: Generator,
 }
 
@@ -33,7 +32,7 @@ enum Generator {
     Overlapping(fn(&Settings, &mut Rng) -> [FaultKind; 2]),
 }
 
-pub(super) const NEMESES: &[Nemesis] = &[
+const NEMESES: &[Nemesis] = &[
     Nemesis {
         name: "partition",
         help: "partition the nodes into two groups",
@@ -127,6 +126,30 @@ const MIN_CORES_TO_CORRUPT: u32 = 3;
 
 /// The duration of one step of an upgrade, and the gap before the next step.
 const SWITCH_MS: (u64, u64) = (500, 4_000);
+
+/// The parser for `--nemesis`, with help for each value.
+pub(crate) fn value_parser() -> PossibleValuesParser {
+    let names = NEMESES.iter().map(|kind| (kind.name, kind.help));
+    let special = [
+        (
+            ALL,
+            "kill the leader and a replicant, then inject any fault but abuse, restore and upgrade",
+        ),
+        (
+            UPGRADE,
+            "upgrade from --old-binary, roll back, upgrade and finalize, with faults in between",
+        ),
+        (NONE, "no faults"),
+    ];
+    let values = names.chain(special);
+    let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
+    values.collect::<Vec<_>>().into()
+}
+
+/// The parser for `--abuse`.
+pub(crate) fn abuse_parser() -> PossibleValuesParser {
+    PossibleValuesParser::new(ABUSES.iter().map(|abuse| abuse.name))
+}
 
 /// Rejects a nemesis that cannot work with the other settings.
 pub(crate) fn check_settings(settings: &Settings, faults: &[PlannedFault]) -> anyhow::Result<()> {
