@@ -1,7 +1,7 @@
 //! The MQTT broker of one Quorate node: client connections, sessions and message routing.
 //!
 //! Start one with [`Broker::start`] and a [`BrokerConfig`]. The crate does no consensus itself. It
-//! reaches the cluster state and the message log through the [`ControlPlane`] trait, and forwards
+//! reaches the cluster state and the message log by [`ControlPlane`] and [`LogDriver`], and forwards
 //! messages to other nodes through [`Peers`]. [`SteppedBroker`] runs the same code without threads,
 //! for the simulator. TLS, WebSocket, QUIC and the PROXY protocol are in [`quorate_listener`].
 //!
@@ -40,9 +40,9 @@ mod util;
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use internode::control_plane::{
-    AssignmentCallback, CatchUpCallback, Committed, ControlPlane, MAX_VISIBILITY_WAIT,
-    ObjectCallback, ProposalCallback, ReadCallback, Unavailable, WriteCallback,
+    Committed, ControlPlane, MAX_VISIBILITY_WAIT, ProposalCallback, Unavailable,
 };
+pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{

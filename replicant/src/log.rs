@@ -1,28 +1,26 @@
-//! Appends to and reads from the message log, through the cores that store each shard.
+//! How a replicant reaches the cores that store the message log.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quorate_model::ids::NodeId;
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
+use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogLayout, LogRead,
-    LogReply, LogRequest, ShardCommand, ShardReply, TailMessages, Urgency,
+    LogLayout, LogReply, LogRequest, ShardCommand, ShardReply, Urgency,
 };
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::timing::Timing;
 use quorate_transport::{
-    LogCores, PushedReplies, Service, ShardClient, Transport, replicas_in, subscribe_to_log,
+    LogCores, LogError, LogFuture, LogRole, PushedReplies, Service, ShardClient, Transport,
+    replicas_in, subscribe_to_log,
 };
 
 use crate::identity_store::IdentityStore;
 use crate::readiness::Stage;
 use crate::status::Status;
-use crate::upstream::{ProposeError, Upstream};
+use crate::upstream::Upstream;
 use crate::view::View;
 
-pub(crate) struct MessageLog {
+pub(crate) struct ReplicantLog {
     identity: Arc<IdentityStore>,
     view: Arc<View>,
     upstream: Arc<Upstream>,
@@ -30,7 +28,7 @@ pub(crate) struct MessageLog {
     client: ShardClient,
 }
 
-impl MessageLog {
+impl ReplicantLog {
     pub(crate) fn new(
         identity: Arc<IdentityStore>,
         view: Arc<View>,
@@ -47,71 +45,52 @@ impl MessageLog {
         }
     }
 
-    pub(crate) async fn read(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
-        self.check_synced()?;
-        self.client.read(self, read).await
-    }
-
-    pub(crate) async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
-        self.check_synced()?;
-        self.client.catch_up(self, read).await
-    }
-
-    pub(crate) async fn fetch_group(
-        &self,
-        fetch: GroupFetch,
-    ) -> Result<Vec<Assignment>, FeedRefusal> {
-        self.check_synced()?;
-        let origin = self.identity.origin();
-        self.client
-            .fetch_group(self, GroupFetchRequest { origin, fetch })
-            .await
-    }
-
-    pub(crate) async fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> Result<ObjectResponse, FeedRefusal> {
-        let shard = self
-            .view
-            .read(|view| view.log_layout().map(LogLayout::object_shard));
-        let no_view = || FeedRefusal::unavailable("this node has not loaded the cluster state");
-        let shard = shard.flatten().ok_or_else(no_view)?;
-        self.client.request_objects(self, shard, request).await
-    }
-
-    fn transport(&self) -> Result<Transport, FeedRefusal> {
-        let upstream = self.upstream.current();
-        let (_, transport) =
-            upstream.ok_or_else(|| FeedRefusal::unavailable("this node is not in a cluster"))?;
+    fn transport(&self) -> Result<Transport, LogError> {
+        let (_, transport) = self.upstream.current().ok_or(LogError::NotInCluster)?;
         Ok(transport)
     }
+}
 
-    /// A read before this node has registered its routes would skip the messages that it needs.
-    fn check_synced(&self) -> Result<(), FeedRefusal> {
+impl LogRole for ReplicantLog {
+    fn client(&self) -> &ShardClient {
+        &self.client
+    }
+
+    fn origin(&self) -> Origin {
+        self.identity.origin()
+    }
+
+    fn object_shard(&self) -> Option<u8> {
+        self.view
+            .read(|view| view.log_layout().map(LogLayout::object_shard))
+            .flatten()
+    }
+
+    fn check_registered(&self) -> Result<(), LogError> {
         match self.status.stage() {
             Stage::Synced => Ok(()),
-            _ => Err(FeedRefusal::unavailable(
+            _ => Err(LogError::unavailable(
                 "this node has not registered its clients and routes yet",
             )),
         }
     }
 
-    pub(crate) async fn write(
-        &self,
+    fn commit(
+        self: Arc<Self>,
         shard: u8,
         commands: Vec<ShardCommand>,
         urgency: Urgency,
-    ) -> Result<Vec<ShardReply>, ProposeError> {
-        let write = self
-            .client
-            .write(self, || self.identity.origin(), shard, commands, urgency);
-        let outcome = write.await.map_err(ProposeError::Refused)?;
-        outcome.map_err(ProposeError::Rejected)
+    ) -> LogFuture<Vec<ShardReply>> {
+        Box::pin(async move {
+            let origin = || self.identity.origin();
+            self.client
+                .write(&*self, origin, shard, commands, urgency)
+                .await
+        })
     }
 }
 
-impl LogCores for MessageLog {
+impl LogCores for ReplicantLog {
     fn replicas(&self, shard: u8) -> Vec<NodeId> {
         self.view
             .read(|view| replicas_in(view, shard))
@@ -127,12 +106,12 @@ impl LogCores for MessageLog {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+    ) -> BoxFuture<'a, Result<LogReply, LogError>> {
         Box::pin(async move {
             let transport = self.transport()?;
             let call = transport.call(to, Service::Log, request.encode().into(), timeout);
-            let reply = call.await.map_err(FeedRefusal::unavailable)?;
-            LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
+            let reply = call.await.map_err(LogError::unavailable)?;
+            LogReply::decode(&reply).map_err(LogError::unavailable)
         })
     }
 
@@ -141,7 +120,7 @@ impl LogCores for MessageLog {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), LogError>> {
         Box::pin(async move { subscribe_to_log(&self.transport()?, to, request, timeout).await })
     }
 }

@@ -8,18 +8,14 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
-use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
-    TailMessages, Urgency,
-};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{ClusterClock, LeaseHolder, PeerDirectory, RefusalLog, Serve, Transport};
+use quorate_transport::{
+    ClusterClock, LeaseHolder, LogRole, MessageLog, PeerDirectory, RefusalLog, Serve, Transport,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -28,7 +24,7 @@ use crate::identity_store::IdentityStore;
 use crate::join::{JoinError, Joiner};
 use crate::lease_host::ReplicantLeaseHost;
 use crate::lifecycle::Lifecycle;
-use crate::log::MessageLog;
+use crate::log::ReplicantLog;
 use crate::platform::Platform;
 use crate::proposer::Proposer;
 use crate::readiness::{Readiness, Stage, StageEvent};
@@ -55,7 +51,7 @@ pub struct Replicant {
     upstream: Arc<Upstream>,
     status: Arc<Status>,
     proposer: Arc<Proposer>,
-    log: Arc<MessageLog>,
+    log: Arc<ReplicantLog>,
     joiner: Arc<Joiner>,
     registration: Arc<Registration>,
     services: Arc<Services>,
@@ -95,7 +91,7 @@ impl Replicant {
             upstream.clone(),
         ));
         let node = Self {
-            log: Arc::new(MessageLog::new(
+            log: Arc::new(ReplicantLog::new(
                 identity.clone(),
                 view.clone(),
                 upstream.clone(),
@@ -183,39 +179,9 @@ impl Replicant {
         self.proposer.propose(commands).await
     }
 
-    /// Commits the commands to a shard, in order and exactly once, retrying without a time limit.
-    /// If the future is dropped, the outcome is unknown.
-    pub async fn write_log(
-        &self,
-        shard: u8,
-        commands: Vec<ShardCommand>,
-        urgency: Urgency,
-    ) -> Result<Vec<ShardReply>, ProposeError> {
-        self.log.write(shard, commands, urgency).await
-    }
-
-    /// Waits for a shard's next messages for this node's clients. Makes one attempt; the caller
-    /// retries.
-    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
-        self.log.read(read).await
-    }
-
-    /// Reads the messages that some of this node's sessions have missed.
-    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
-        self.log.catch_up(read).await
-    }
-
-    /// Fetches messages for this node's members of a shared subscription.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, FeedRefusal> {
-        self.log.fetch_group(fetch).await
-    }
-
-    /// Reads streams, queues or the delayed messages.
-    pub async fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> Result<ObjectResponse, FeedRefusal> {
-        self.log.request_objects(request).await
+    pub fn message_log(&self) -> MessageLog {
+        let role: Arc<dyn LogRole> = self.log.clone();
+        MessageLog::new(move || Some(Arc::clone(&role)))
     }
 
     /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the

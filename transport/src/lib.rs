@@ -22,7 +22,7 @@
 //! - `endpoint`: the `Transport` handle, which dials and accepts connections.
 //! - `forward`: the interface through which the broker receives forwarded messages.
 //! - `lease`: renewing a lease, and supporting one.
-//! - `shard_client`: chooses the core for each request to the message log, and retries it.
+//! - `message_log`: the handle to the message log, which chooses the core for each request.
 
 pub mod admission;
 mod cluster_clock;
@@ -32,11 +32,11 @@ mod endpoint;
 mod environment;
 mod forward;
 mod lease;
+mod message_log;
 mod pki;
 mod protocol;
 mod refusal_log;
 mod rpc;
-mod shard_client;
 mod tasks;
 
 pub use admission::connection::{JoinConnection, JoinConnectionError};
@@ -53,6 +53,11 @@ pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
 pub use lease::{Fitness, LeaseHolder, LeaseHost, SupportedLease, Supporter, Tally, UptimeSample};
+pub use message_log::error::LogError;
+pub use message_log::handle::{LogFuture, LogRole, MessageLog};
+pub use message_log::shard_client::{
+    LogCores, PushedReplies, ShardClient, replicas_in, subscribe_to_log,
+};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };
@@ -67,5 +72,4 @@ pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
 pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender, SendMeter};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
 pub use rpc::subscription::{ServedSubscription, Subscription};
-pub use shard_client::{LogCores, PushedReplies, ShardClient, replicas_in, subscribe_to_log};
 pub use tasks::TaskGroup;

@@ -15,10 +15,11 @@ use quorate_model::message_log::{
 };
 use quorate_model::session::Cursor;
 use quorate_model::version;
-
 use quorate_mqtt::time::MonotonicTime;
+use quorate_transport::LogError;
 
-use crate::internode::control_plane::{ControlPlane, Unavailable};
+use crate::internode::control_plane::ControlPlane;
+use crate::internode::log_driver::{LogCall, LogDriver};
 use crate::internode::message_log::{
     FetchOutcome, LogWaiter, LogWaiters, LogWriter, Tail, record_id_outcomes,
 };
@@ -41,6 +42,7 @@ pub(crate) struct LogClient {
     /// The same for its consumers of queues.
     leased_object_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
+    driver: Arc<dyn LogDriver>,
     mailboxes: Arc<Mailboxes>,
     clock: Clock,
 }
@@ -76,6 +78,7 @@ impl LogClient {
             leased_bytes: Arc::default(),
             leased_object_bytes: Arc::default(),
             control: Arc::clone(control),
+            driver: Arc::clone(control).log_driver(),
             mailboxes: Arc::clone(mailboxes),
             clock,
         }
@@ -194,8 +197,12 @@ impl LogClient {
                 let received_at = batch.ids_received_at;
                 let mut commands = batch.into_commands();
                 commands.extend(received_at.and_then(|time| self.received_at_command(time)));
-                self.control
-                    .write_log(shard_index, commands, urgency, Box::new(done));
+                self.driver.submit(LogCall::Write {
+                    shard: shard_index,
+                    commands,
+                    urgency,
+                    done: Box::new(done),
+                });
             }
         }
         retry_at
@@ -221,7 +228,7 @@ impl LogClient {
         shard: u8,
         mut bytes: usize,
         mut waiters: LogWaiters,
-        outcome: Result<Vec<ShardReply>, Unavailable>,
+        outcome: Result<Vec<ShardReply>, LogError>,
     ) {
         let is_rejected = |reply: &ShardReply| matches!(reply, ShardReply::MalformedMessage { .. });
         let is_written = match &outcome {
@@ -318,13 +325,14 @@ impl LogClient {
     fn send_tail_fetch(self: &Arc<Self>, request: LogRead) {
         let client = Arc::clone(self);
         let done = move |response| client.on_tail_response(request, response);
-        self.control.read_log(request, Box::new(done));
+        self.driver
+            .submit(LogCall::ReadTail(request, Box::new(done)));
     }
 
     fn on_tail_response(
         self: &Arc<Self>,
         request: LogRead,
-        response: Result<TailMessages, Unavailable>,
+        response: Result<TailMessages, LogError>,
     ) {
         let log_shard = &self.shards()[usize::from(request.shard)];
         if response.is_ok() {
@@ -364,10 +372,11 @@ impl LogClient {
         to_event: impl FnOnce(Option<ObjectResponse>) -> ReactorEvent + Send + 'static,
     ) {
         let mailboxes = Arc::clone(&self.mailboxes);
-        let done = move |response: Result<ObjectResponse, Unavailable>| {
+        let done = move |response: Result<ObjectResponse, LogError>| {
             mailboxes[reactor.index()].push(to_event(response.ok()));
         };
-        self.control.request_objects(request, Box::new(done));
+        self.driver
+            .submit(LogCall::Objects(request, Box::new(done)));
     }
 
     /// Sends a report or a poll for a reactor's groups. The response arrives in its mailbox.
@@ -377,7 +386,7 @@ impl LogClient {
         let shard = request.shard;
         let session = request.session;
         let is_poll = request.report.is_none();
-        let done = move |response: Result<Vec<Assignment>, Unavailable>| {
+        let done = move |response: Result<Vec<Assignment>, LogError>| {
             mailboxes[reactor].push(ReactorEvent::GroupResponse(Box::new(GroupResponse {
                 shard,
                 session,
@@ -385,7 +394,8 @@ impl LogClient {
                 assignments: response.ok(),
             })));
         };
-        self.control.fetch_for_group(request, Box::new(done));
+        self.driver
+            .submit(LogCall::FetchGroup(request, Box::new(done)));
     }
 
     /// Sends a read for sessions that lag behind. The response arrives in the reactor's mailbox.
@@ -393,7 +403,7 @@ impl LogClient {
         let client = Arc::clone(self);
         let shard = read.shard;
         let depth = read.depth;
-        let done = move |response: Result<CatchUpBatch, Unavailable>| {
+        let done = move |response: Result<CatchUpBatch, LogError>| {
             let response = response.ok().map(Box::new);
             client.mailboxes[reactor.index()].push(ReactorEvent::CatchUp {
                 depth,
@@ -401,6 +411,6 @@ impl LogClient {
                 response,
             });
         };
-        self.control.catch_up(read, Box::new(done));
+        self.driver.submit(LogCall::CatchUp(read, Box::new(done)));
     }
 }

@@ -1,24 +1,20 @@
-//! The broker's interface to the cluster: proposing commands, reading the replicated state and
-//! accessing the message log. Both cores and replicants implement it.
+//! The broker's interface to the cluster: proposing commands and reading the replicated state.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{Revision, Timestamp};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
-use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
-    TailMessages, Urgency,
-};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
+use super::log_driver::LogDriver;
+
 /// The longest wait of [`ControlPlane::when_visible`]. The broker then asks again.
 pub const MAX_VISIBILITY_WAIT: Duration = Duration::from_millis(250);
 
-/// Access to the replicated cluster state and the message log. The log methods fail by default,
-/// which suits an implementation without a message log.
+/// Access to the replicated cluster state, on a core or a replicant.
 pub trait ControlPlane: Send + Sync + 'static {
     /// Commits and applies `commands` in order, after everything the same caller proposed before,
     /// then calls `done` from any thread. `done` is called exactly once per call, in call order,
@@ -43,61 +39,9 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// [`MAX_VISIBILITY_WAIT`] has passed.
     fn when_visible(&self, revision: Revision, done: Box<dyn FnOnce() + Send>);
 
-    /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
-    /// one call per shard may be in flight. Must not be called until the view shows that the log
-    /// has been created.
-    fn write_log(
-        &self,
-        _shard: u8,
-        _commands: Vec<ShardCommand>,
-        _urgency: Urgency,
-        done: WriteCallback,
-    ) {
-        done(Err(no_log_error()));
-    }
-
-    /// Waits for new messages in a shard of the message log, then calls `done` from any thread.
-    fn read_log(&self, _read: LogRead, done: ReadCallback) {
-        done(Err(no_log_error()));
-    }
-
-    /// Reads the messages that sessions have missed in a shard, then calls `done` from any thread.
-    fn catch_up(&self, _read: CatchUpRead, done: CatchUpCallback) {
-        done(Err(no_log_error()));
-    }
-
-    /// Reads or searches a stream, then calls `done` from any thread.
-    fn request_objects(&self, _request: ObjectRequest, done: ObjectCallback) {
-        done(Err(no_log_error()));
-    }
-
-    /// Sends a report or a poll for the shared subscriptions of one reactor to a shard's leader,
-    /// then calls `done` from any thread.
-    fn fetch_for_group(&self, _fetch: GroupFetch, done: AssignmentCallback) {
-        done(Err(no_log_error()));
-    }
+    /// The driver for this cluster's message log. The broker takes it once, when it starts.
+    fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver>;
 }
-
-fn no_log_error() -> Unavailable {
-    Unavailable {
-        reason: String::from("the message log is not available"),
-    }
-}
-
-/// Receives the result of [`ControlPlane::write_log`]: one reply per command, in the same order.
-pub type WriteCallback = Box<dyn FnOnce(Result<Vec<ShardReply>, Unavailable>) + Send>;
-
-/// Receives the result of [`ControlPlane::read_log`].
-pub type ReadCallback = Box<dyn FnOnce(Result<TailMessages, Unavailable>) + Send>;
-
-/// Receives the result of [`ControlPlane::catch_up`].
-pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + Send>;
-
-/// Receives the result of [`ControlPlane::fetch_for_group`]: the assignments, oldest first.
-pub type AssignmentCallback = Box<dyn FnOnce(Result<Vec<Assignment>, Unavailable>) + Send>;
-
-/// Receives the result of [`ControlPlane::request_objects`].
-pub type ObjectCallback = Box<dyn FnOnce(Result<ObjectResponse, Unavailable>) + Send>;
 
 /// Receives the outcome of a proposal.
 pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;

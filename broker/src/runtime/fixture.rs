@@ -21,6 +21,7 @@ use quorate_mqtt::version::Version;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::internode::control_plane::{ControlPlane, ProposalCallback};
+use crate::internode::log_driver::{LogCall, LogDriver};
 use crate::shared::Shared;
 use crate::state::connection::{Connections, Identity};
 use crate::state::mailbox::Mailbox;
@@ -49,6 +50,16 @@ impl ControlPlane for NoCluster {
 
     fn when_visible(&self, _: Revision, done: Box<dyn FnOnce() + Send>) {
         done();
+    }
+
+    fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver> {
+        self
+    }
+}
+
+impl LogDriver for NoCluster {
+    fn submit(&self, _: LogCall) {
+        panic!("unexpected request to the message log");
     }
 }
 

@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback};
+use quorate_broker::{Broker, Committed, ControlPlane, LogCall, LogDriver, ProposalCallback};
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
@@ -51,6 +51,16 @@ impl ControlPlane for FaultyControlPlane {
 
     fn when_visible(&self, _: Revision, done: Box<dyn FnOnce() + Send>) {
         done();
+    }
+
+    fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver> {
+        self
+    }
+}
+
+impl LogDriver for FaultyControlPlane {
+    fn submit(&self, _: LogCall) {
+        panic!("unexpected request to the message log");
     }
 }
 

@@ -12,21 +12,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp};
-use quorate_model::message_log::objects::{
-    ObjectCommand, ObjectRequest, ObjectResponse, PendingAction,
-};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
+use quorate_model::message_log::objects::{ObjectCommand, ObjectRequest, PendingAction};
 use quorate_model::message_log::{
-    Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
-    LogReply, LogRequest, LogResponse, MessageBatch, ShardBacklogs, ShardCommand, ShardReply,
-    ShardSize, ShardSurvey, SurveyQuery, TailMessages, Urgency,
+    BacklogQuery, CatchUpRead, GroupFetchRequest, LogRead, LogReply, LogRequest, LogResponse,
+    MessageBatch, ShardBacklogs, ShardCommand, ShardReply, ShardSize, ShardSurvey, SurveyQuery,
+    TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{OwnersSnapshot, SessionsSnapshot};
 use quorate_transport::{
-    KnownPeer, LogCores, PushedReplies, Service, ShardClient, replicas_in, subscribe_to_log,
+    KnownPeer, LogCores, LogError, LogFuture, LogRole, PushedReplies, Service, ShardClient,
+    replicas_in, subscribe_to_log,
 };
 
 use crate::health::Health;
@@ -39,7 +38,6 @@ use crate::message_log::survey::Survey;
 use crate::message_log::tail::{self, MAX_WAIT};
 use crate::message_log::{Shard, backlog, catch_up};
 use crate::peers::client::Peers;
-use crate::raft::propose::proposer::ProposeError;
 use crate::state::members::is_live;
 
 /// A catch-up read skips its remaining sessions once it has this many filters.
@@ -392,7 +390,7 @@ impl LogServer {
         shard: u8,
         commands: Vec<ShardCommand>,
         urgency: Urgency,
-    ) -> Result<Vec<ShardReply>, ProposeError> {
+    ) -> Result<Vec<ShardReply>, LogError> {
         let group = self.peers.core().replica().group();
         let write = async {
             // `ShardClient::write` holds a per-shard lock, which the leader's garbage collector
@@ -408,41 +406,8 @@ impl LogServer {
                 .write(self, origin, shard, commands, urgency)
                 .await
         };
-        match group.stop.run_until_cancelled(write).await {
-            Some(Ok(outcome)) => outcome.map_err(ProposeError::Rejected),
-            Some(Err(FeedRefusal::TooLarge { bytes, limit })) => Err(ProposeError::TooLarge {
-                bytes: bytes as usize,
-                limit: limit as usize,
-            }),
-            // Otherwise a core is refused only once this incarnation has been replaced.
-            Some(Err(_)) | None => Err(ProposeError::Stopped),
-        }
-    }
-
-    pub(crate) async fn read(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
-        self.client.read(self, read).await
-    }
-
-    pub(crate) async fn fetch_group(
-        &self,
-        fetch: GroupFetch,
-    ) -> Result<Vec<Assignment>, FeedRefusal> {
-        let origin = self.peers.core().replica().group().origin();
-        self.client
-            .fetch_group(self, GroupFetchRequest { origin, fetch })
-            .await
-    }
-
-    pub(crate) async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
-        self.client.catch_up(self, read).await
-    }
-
-    pub(crate) async fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> Result<ObjectResponse, FeedRefusal> {
-        let shard = object_shard(self.peers.core()).ok_or_else(no_shard)?;
-        self.client.request_objects(self, shard, request).await
+        let result = group.stop.run_until_cancelled(write).await;
+        result.unwrap_or(Err(LogError::NotInCluster))
     }
 
     /// Returns the number of messages that `action` has applied to.
@@ -451,8 +416,8 @@ impl LogServer {
         object: ObjectId,
         action: PendingAction,
         mut range: Range<Offset>,
-    ) -> Result<u64, ProposeError> {
-        let shard = object_shard(self.peers.core()).ok_or(ProposeError::Stopped)?;
+    ) -> Result<u64, LogError> {
+        let shard = object_shard(self.peers.core()).ok_or(LogError::NotInCluster)?;
         let mut total = 0;
         while !range.is_empty() {
             let command = Box::new(ObjectCommand::Resolve(action, range.clone()));
@@ -467,15 +432,15 @@ impl LogServer {
         Ok(total)
     }
 
-    pub(crate) async fn size(&self, shard: u8) -> Result<ShardSize, FeedRefusal> {
+    pub(crate) async fn size(&self, shard: u8) -> Result<ShardSize, LogError> {
         self.client.size(self, shard).await
     }
 
-    pub(crate) async fn survey(&self, query: SurveyQuery) -> Result<ShardSurvey, FeedRefusal> {
+    pub(crate) async fn survey(&self, query: SurveyQuery) -> Result<ShardSurvey, LogError> {
         self.client.survey(self, query).await
     }
 
-    pub(crate) async fn backlogs(&self, query: BacklogQuery) -> Result<ShardBacklogs, FeedRefusal> {
+    pub(crate) async fn backlogs(&self, query: BacklogQuery) -> Result<ShardBacklogs, LogError> {
         self.client.backlogs(self, query).await
     }
 
@@ -484,8 +449,37 @@ impl LogServer {
         &self,
         shard: u8,
         from: Offset,
-    ) -> Result<MessageBatch, FeedRefusal> {
-        tail::read_all(&self.shard(shard)?, self.peers.core(), from).await
+    ) -> Result<MessageBatch, LogError> {
+        let shard = self.shard(shard)?;
+        Ok(tail::read_all(&shard, self.peers.core(), from).await?)
+    }
+}
+
+impl LogRole for LogServer {
+    fn client(&self) -> &ShardClient {
+        &self.client
+    }
+
+    fn origin(&self) -> Origin {
+        self.peers.core().replica().group().origin()
+    }
+
+    fn object_shard(&self) -> Option<u8> {
+        object_shard(self.peers.core())
+    }
+
+    /// A core may read whenever it is a member.
+    fn check_registered(&self) -> Result<(), LogError> {
+        Ok(())
+    }
+
+    fn commit(
+        self: Arc<Self>,
+        shard: u8,
+        commands: Vec<ShardCommand>,
+        urgency: Urgency,
+    ) -> LogFuture<Vec<ShardReply>> {
+        Box::pin(async move { self.write(shard, commands, urgency).await })
     }
 }
 
@@ -505,7 +499,7 @@ impl LogCores for LogServer {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+    ) -> BoxFuture<'a, Result<LogReply, LogError>> {
         Box::pin(async move {
             if to == self.peers.core().node() {
                 return Ok(self.reply(None, request).await);
@@ -514,8 +508,8 @@ impl LogCores for LogServer {
                 self.peers
                     .transport()
                     .call(to, Service::Log, request.encode().into(), timeout);
-            let reply = call.await.map_err(FeedRefusal::unavailable)?;
-            LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
+            let reply = call.await.map_err(LogError::unavailable)?;
+            LogReply::decode(&reply).map_err(LogError::unavailable)
         })
     }
 
@@ -525,7 +519,7 @@ impl LogCores for LogServer {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), LogError>> {
         Box::pin(async move {
             match self.peers.transport().get() {
                 Some(transport) if to != self.peers.core().node() => {
@@ -549,8 +543,4 @@ const fn may_replicant_propose(command: &ShardCommand) -> bool {
             | ShardCommand::LookUpId { .. }
             | ShardCommand::ReceivedAt { .. }
     )
-}
-
-pub(crate) fn no_shard() -> FeedRefusal {
-    FeedRefusal::unavailable("this node is not in a cluster, or the shard does not exist")
 }

@@ -14,20 +14,14 @@ use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp, TokenId};
-use quorate_model::message_log::objects::{
-    ObjectRequest, ObjectResponse, ObjectTables, PendingAction,
-};
-use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply, TailMessages, Urgency,
-};
+use quorate_model::message_log::MessageBatch;
+use quorate_model::message_log::objects::{ObjectTables, PendingAction};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionBacklog;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{ClusterClock, JoinToken, Serve, Transport};
+use quorate_transport::{ClusterClock, JoinToken, LogError, LogRole, MessageLog, Serve, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -56,9 +50,7 @@ use crate::membership::operation::{
 use crate::message_log::Shard;
 use crate::message_log::retention::drops::DropCause;
 use crate::message_log::retention::total_backlog::{self, ShardBacklog};
-use crate::message_log::server::no_shard;
 use crate::metrics::{RaftLatencies, ShardMetrics};
-use crate::raft::propose::proposer::ProposeError;
 use crate::sessions::list::measure_backlogs;
 use crate::state::core::Core;
 use crate::state::members;
@@ -504,42 +496,13 @@ impl CoreNode {
             .is_some_and(|active| active.shards.are_open(active.core()))
     }
 
-    /// Commits the commands to a shard, in order and exactly once. Retries without a time limit.
-    pub async fn write_log(
-        &self,
-        shard: u8,
-        commands: Vec<ShardCommand>,
-        urgency: Urgency,
-    ) -> Result<Vec<ShardReply>, ProposeError> {
-        let active = self.active().ok_or(ProposeError::Stopped)?;
-        active.log_server.write(shard, commands, urgency).await
-    }
-
-    /// Reads the messages of a shard for this node's clients.
-    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
-        let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.read(read).await
-    }
-
-    /// Reads the messages that some of this node's sessions have missed.
-    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
-        let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.catch_up(read).await
-    }
-
-    /// Fetches messages for this node's members of a shared subscription.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, FeedRefusal> {
-        let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.fetch_group(fetch).await
-    }
-
-    /// Reads streams, queues or the delayed messages.
-    pub async fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> Result<ObjectResponse, FeedRefusal> {
-        let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.request_objects(request).await
+    pub fn message_log(&self) -> MessageLog {
+        let lifecycle = Arc::clone(&self.lifecycle);
+        MessageLog::new(move || {
+            let active = lifecycle.active_member()?;
+            let role: Arc<dyn LogRole> = active.log_server.clone();
+            Some(role)
+        })
     }
 
     /// Retries, purges or cancels the object's messages in `range`, and returns their number. Retries
@@ -549,8 +512,8 @@ impl CoreNode {
         object: ObjectId,
         action: PendingAction,
         range: Range<Offset>,
-    ) -> Result<u64, ProposeError> {
-        let active = self.active().ok_or(ProposeError::Stopped)?;
+    ) -> Result<u64, LogError> {
+        let active = self.active().ok_or(LogError::NotInCluster)?;
         active
             .log_server
             .resolve_pending(object, action, range)
@@ -571,8 +534,8 @@ impl CoreNode {
         &self,
         shard: u8,
         from: Offset,
-    ) -> Result<MessageBatch, FeedRefusal> {
-        let active = self.active().ok_or_else(no_shard)?;
+    ) -> Result<MessageBatch, LogError> {
+        let active = self.active().ok_or(LogError::NotInCluster)?;
         active.log_server.read_unfiltered(shard, from).await
     }
 

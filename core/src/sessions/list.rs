@@ -9,10 +9,10 @@ use futures::future::join_all;
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{BacklogQuery, BacklogSize, LogLayout, SurveyQuery};
 use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionReport;
+use quorate_transport::LogError;
 
 use crate::message_log::server::LogServer;
 use crate::peers::client::unavailable;
@@ -176,7 +176,7 @@ pub(crate) async fn measure_backlogs(
     (0..readers.len()).map(total).collect()
 }
 
-async fn within_timeout<T>(query: impl Future<Output = Result<T, FeedRefusal>>) -> Option<T> {
+async fn within_timeout<T>(query: impl Future<Output = Result<T, LogError>>) -> Option<T> {
     tokio::time::timeout(MEASURE_TIMEOUT, query)
         .await
         .ok()?

@@ -11,18 +11,13 @@ use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
-use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
-    TailMessages, Urgency,
-};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_replicant::Replicant;
-use quorate_transport::{ClusterClock, Serve, Transport};
+use quorate_transport::{ClusterClock, MessageLog, Serve, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The most nodes that `diagnose` asks for their status. This many are enough to tell an isolated
@@ -92,53 +87,10 @@ impl ClusterHandle {
         replies.map(committed)
     }
 
-    pub async fn write_log(
-        &self,
-        shard: u8,
-        commands: Vec<ShardCommand>,
-        urgency: Urgency,
-    ) -> Result<Vec<ShardReply>, Unavailable> {
+    pub fn message_log(&self) -> MessageLog {
         match self {
-            Self::Core(node) => node
-                .write_log(shard, commands, urgency)
-                .await
-                .map_err(unavailable),
-            Self::Replicant(node) => node
-                .write_log(shard, commands, urgency)
-                .await
-                .map_err(unavailable),
-        }
-    }
-
-    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, Unavailable> {
-        match self {
-            Self::Core(node) => node.read_log(read).await.map_err(unavailable),
-            Self::Replicant(node) => node.read_log(read).await.map_err(unavailable),
-        }
-    }
-
-    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, Unavailable> {
-        match self {
-            Self::Core(node) => node.catch_up(read).await.map_err(unavailable),
-            Self::Replicant(node) => node.catch_up(read).await.map_err(unavailable),
-        }
-    }
-
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Vec<Assignment>, Unavailable> {
-        match self {
-            Self::Core(node) => node.fetch_group(fetch).await.map_err(unavailable),
-            Self::Replicant(node) => node.fetch_group(fetch).await.map_err(unavailable),
-        }
-    }
-
-    /// Tries each replica of the object shard once.
-    pub async fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> Result<ObjectResponse, Unavailable> {
-        match self {
-            Self::Core(node) => node.request_objects(request).await.map_err(unavailable),
-            Self::Replicant(node) => node.request_objects(request).await.map_err(unavailable),
+            Self::Core(node) => node.message_log(),
+            Self::Replicant(node) => node.message_log(),
         }
     }
 

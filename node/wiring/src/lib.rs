@@ -11,11 +11,13 @@
 //!
 //! - `control_plane`: carries the broker's requests to the cluster.
 //! - `handle`: one interface over both roles.
+//! - `log_driver`: runs the broker's requests to the message log.
 //! - `observer`: carries cluster changes and the lease state to the broker, and disconnects the
 //!   clients of a node that stays cut off from the cluster.
 
 mod control_plane;
 mod handle;
+mod log_driver;
 mod observer;
 
 pub use control_plane::ClusterControlPlane;

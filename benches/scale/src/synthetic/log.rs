@@ -3,9 +3,8 @@
 use futures::future::join_all;
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{CatchUpRead, LogLayout, LogRead, ReadDepth};
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_replicant::Replicant;
-use quorate_transport::Backoff;
+use quorate_transport::{Backoff, LogError, MessageLog};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -15,6 +14,7 @@ use super::sessions::FollowUp;
 
 pub(super) struct LogReader {
     replicant: Replicant,
+    log: MessageLog,
     /// A core must have applied this revision to know which messages the tail needs.
     latest_claim: watch::Sender<Revision>,
     tails: JoinSet<()>,
@@ -23,6 +23,7 @@ pub(super) struct LogReader {
 impl LogReader {
     pub(super) fn new(replicant: Replicant) -> Self {
         Self {
+            log: replicant.message_log(),
             replicant,
             latest_claim: watch::Sender::new(Revision::default()),
             tails: JoinSet::new(),
@@ -39,11 +40,11 @@ impl LogReader {
                 from: LogRead::END,
                 min_revision: Revision::default(),
             };
-            let response = retry(|| self.replicant.read_log(read)).await;
+            let response = retry(|| self.log.read_tail(read)).await;
             let from = response.batch.next;
             ends.push(from);
             self.tails.spawn(follow_tail(
-                self.replicant.clone(),
+                self.log.clone(),
                 LogRead { from, ..read },
                 self.latest_claim.subscribe(),
                 events.clone(),
@@ -91,7 +92,7 @@ impl LogReader {
 
     /// The devices have no long backlogs, so one read of each depth is enough.
     async fn catch_up_shard(&self, mut read: CatchUpRead) {
-        let batch = retry(|| self.replicant.catch_up(read.clone())).await;
+        let batch = retry(|| self.log.catch_up(read.clone())).await;
         let sessions = std::mem::take(&mut read.sessions);
         for ((client, _), progress) in sessions.into_iter().zip(batch.sessions) {
             if progress.oldest_unread.is_some() {
@@ -100,13 +101,13 @@ impl LogReader {
         }
         if !read.sessions.is_empty() {
             read.depth = ReadDepth::All;
-            retry(|| self.replicant.catch_up(read.clone())).await;
+            retry(|| self.log.catch_up(read.clone())).await;
         }
     }
 }
 
 async fn follow_tail(
-    replicant: Replicant,
+    log: MessageLog,
     mut read: LogRead,
     latest_claim: watch::Receiver<Revision>,
     events: Sender<Event>,
@@ -114,7 +115,7 @@ async fn follow_tail(
     let shard = read.shard;
     loop {
         read.min_revision = *latest_claim.borrow();
-        let batch = retry(|| replicant.read_log(read)).await.batch;
+        let batch = retry(|| log.read_tail(read)).await.batch;
         read.from = read.from.max(batch.next);
         if events.send(Event::Tail { shard, batch }).await.is_err() {
             return;
@@ -124,7 +125,7 @@ async fn follow_tail(
 
 async fn retry<T, F>(read: impl Fn() -> F) -> T
 where
-    F: Future<Output = Result<T, FeedRefusal>>,
+    F: Future<Output = Result<T, LogError>>,
 {
     let mut backoff = Backoff::default();
     loop {

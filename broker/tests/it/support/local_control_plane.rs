@@ -12,8 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_broker::{
-    AssignmentCallback, CatchUpCallback, Committed, ControlPlane, Peers, ProposalCallback,
-    ReadCallback, Unavailable, WriteCallback,
+    Committed, ControlPlane, LogCall, LogDriver, Peers, ProposalCallback, Unavailable,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
@@ -23,7 +22,6 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand, Urgency};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -34,6 +32,7 @@ use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::state::reply::{Applied, Rejection, Reply};
 use quorate_model::state::view::ClusterView;
 use quorate_test_support::wait::poll_until;
+use quorate_transport::LogError;
 
 use super::local_log::LocalLog;
 use super::{TEST_TIMEOUT, wait_until};
@@ -384,26 +383,30 @@ impl ControlPlane for LocalControlPlane {
         });
     }
 
+    fn log_driver(self: Arc<Self>) -> Arc<dyn LogDriver> {
+        self
+    }
+}
+
+impl LogDriver for LocalControlPlane {
     /// Ignores the shard number, because there is only one shard.
-    fn write_log(&self, _: u8, commands: Vec<ShardCommand>, _: Urgency, done: WriteCallback) {
-        self.log.write(commands, done);
-    }
-
-    fn fetch_for_group(&self, request: GroupFetch, done: AssignmentCallback) {
-        let log = Arc::clone(&self.log);
-        // The broker fetches again after an empty result; the delay prevents a busy loop.
-        thread::spawn(move || {
-            thread::sleep(Duration::from_millis(5));
-            log.fetch_for_group(&request, done);
-        });
-    }
-
-    fn read_log(&self, read: LogRead, done: ReadCallback) {
-        self.log.read(read, done);
-    }
-
-    fn catch_up(&self, read: CatchUpRead, done: CatchUpCallback) {
-        let sessions = self.read(ClusterState::sessions_snapshot);
-        self.log.catch_up(read, sessions, done);
+    fn submit(&self, call: LogCall) {
+        match call {
+            LogCall::Write { commands, done, .. } => self.log.write(commands, done),
+            LogCall::ReadTail(read, done) => self.log.read(read, done),
+            LogCall::CatchUp(read, done) => {
+                let sessions = self.read(ClusterState::sessions_snapshot);
+                self.log.catch_up(read, sessions, done);
+            }
+            LogCall::FetchGroup(request, done) => {
+                let log = Arc::clone(&self.log);
+                // The broker fetches again after an empty result; the delay prevents a busy loop.
+                thread::spawn(move || {
+                    thread::sleep(Duration::from_millis(5));
+                    log.fetch_for_group(&request, done);
+                });
+            }
+            LogCall::Objects(_, done) => done(Err(LogError::unavailable("no object shard"))),
+        }
     }
 }

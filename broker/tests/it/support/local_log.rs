@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use quorate_broker::{
-    AssignmentCallback, CatchUpCallback, ReadCallback, Unavailable, WriteCallback,
-};
+use quorate_broker::LogCallback;
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     AddresseesBuf, Assignment, CatchUpBatch, CatchUpRead, FetchedMessage, GroupDelivery,
@@ -20,8 +18,11 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::SessionsSnapshot;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+use quorate_transport::LogError;
 
 use super::local_control_plane::single_request;
+
+type ReadCallback = LogCallback<TailMessages>;
 
 #[derive(Default)]
 pub(crate) struct LocalLog(Mutex<State>);
@@ -43,7 +44,7 @@ struct State {
     messages: Vec<StoredMessage>,
     /// Reads that wait for the next write.
     pending_reads: Vec<(LogRead, ReadCallback)>,
-    pending_catch_ups: Vec<(CatchUpRead, SessionsSnapshot, CatchUpCallback)>,
+    pending_catch_ups: Vec<(CatchUpRead, SessionsSnapshot, LogCallback<CatchUpBatch>)>,
     groups: BTreeMap<TopicFilter, Group>,
 }
 
@@ -116,7 +117,7 @@ impl LocalLog {
         super::wait_until(|| !self.0.lock().unwrap().pending_catch_ups.is_empty());
         let (read, _, done) = self.0.lock().unwrap().pending_catch_ups.remove(0);
         let reason = "read failed by the test".to_owned();
-        done(Err(Unavailable { reason }));
+        done(Err(LogError::Unavailable(reason)));
         read
     }
 
@@ -129,12 +130,12 @@ impl LocalLog {
         self.0.lock().unwrap().released_id_count
     }
 
-    pub(crate) fn write(&self, commands: Vec<ShardCommand>, done: WriteCallback) {
+    pub(crate) fn write(&self, commands: Vec<ShardCommand>, done: LogCallback<Vec<ShardReply>>) {
         let (replies, completed_reads) = self.0.lock().unwrap().write(commands);
         let is_lost = std::mem::take(&mut self.0.lock().unwrap().loses_next_reply);
         let reason = "reply dropped by the test".to_owned();
         done(if is_lost {
-            Err(Unavailable { reason })
+            Err(LogError::Unavailable(reason))
         } else {
             Ok(replies)
         });
@@ -151,7 +152,7 @@ impl LocalLog {
         &self,
         read: CatchUpRead,
         sessions: SessionsSnapshot,
-        done: CatchUpCallback,
+        done: LogCallback<CatchUpBatch>,
     ) {
         let mut state = self.0.lock().unwrap();
         if state.is_stalled {
@@ -164,7 +165,7 @@ impl LocalLog {
 
     /// Applies a report, or responds to a poll without waiting. Assumes that each group has existed
     /// since the log was empty. No cursor is ever committed.
-    pub(crate) fn fetch_for_group(&self, request: &GroupFetch, done: AssignmentCallback) {
+    pub(crate) fn fetch_for_group(&self, request: &GroupFetch, done: LogCallback<Vec<Assignment>>) {
         let mut state = self.0.lock().unwrap();
         let Some(report) = &request.report else {
             let assignment = state.assign(request.reactor);

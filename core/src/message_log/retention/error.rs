@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_model::protocol::feed::FeedRefusal;
+use quorate_transport::LogError;
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
 
@@ -21,7 +21,7 @@ pub(crate) enum RetentionError {
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error(transparent)]
-    Query(#[from] FeedRefusal),
+    Log(#[from] LogError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("a command was not committed in time")]

@@ -413,7 +413,8 @@ async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
         ended_sessions: Vec::new(),
     };
     let append = append(Revision::new(1), &["t"]);
-    core.write_log(0, vec![append, trim], Urgency::Immediate)
+    core.message_log()
+        .write(0, vec![append, trim], Urgency::Immediate)
         .await
         .unwrap();
     let read = LogRequest::Read(LogRead {

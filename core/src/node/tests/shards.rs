@@ -505,7 +505,8 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     while !must_wait(&writer) {
         let end = shard.end_offset();
         writer
-            .write_log(0, commands.clone(), Urgency::Immediate)
+            .message_log()
+            .write(0, commands.clone(), Urgency::Immediate)
             .await
             .unwrap();
         let is_applied = |node: &&Node| node.open_shards()[0].end_offset() > end;
@@ -548,7 +549,9 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
         let end = shard.end_offset();
         let term = shard.replica.metrics().term;
         let mut append =
-            Box::pin(writer.write_log(0, vec![append_command(&["late"])], Urgency::Immediate));
+            writer
+                .message_log()
+                .write(0, vec![append_command(&["late"])], Urgency::Immediate);
         let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
         if early.is_err() {
             break (end, append);
@@ -565,7 +568,8 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
         ended_sessions: Vec::new(),
     };
     trimmer
-        .write_log(0, vec![trim], Urgency::Immediate)
+        .message_log()
+        .write(0, vec![trim], Urgency::Immediate)
         .await
         .unwrap();
     append.await.unwrap();

@@ -32,11 +32,12 @@ pub(super) async fn read(
     request: ObjectRequest,
 ) -> Result<ObjectResponse, Problem> {
     let mut reason = String::from("no core responded");
+    let log = node.cluster.message_log();
     let attempts = async {
         loop {
-            match node.cluster.request_objects(request.clone()).await {
+            match log.request_objects(request.clone()).await {
                 Ok(response) => return response,
-                Err(error) => reason = error.reason,
+                Err(error) => reason = error.to_string(),
             }
             sleep(RETRY_DELAY).await;
         }

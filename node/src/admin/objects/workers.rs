@@ -64,7 +64,14 @@ impl Host for NodeHost {
         &self,
         request: ObjectRequest,
     ) -> BoxFuture<'_, Result<ObjectResponse, Unavailable>> {
-        Box::pin(async move { Ok(self.0.cluster.request_objects(request).await?) })
+        Box::pin(async move {
+            Ok(self
+                .0
+                .cluster
+                .message_log()
+                .request_objects(request)
+                .await?)
+        })
     }
 
     fn load_state(

@@ -225,7 +225,8 @@ async fn list(node: &CoreNode, object: ObjectId, selection: Selection) -> Option
             from,
             limit: 100,
         });
-        let Ok(ObjectResponse::List(listing)) = node.request_objects(request).await else {
+        let Ok(ObjectResponse::List(listing)) = node.message_log().request_objects(request).await
+        else {
             sleep(POLL_INTERVAL).await;
             continue;
         };

@@ -93,7 +93,8 @@ impl LogWorkload {
         lock(&world.state.log_checker).queue_retransmission(unacked);
         if self
             .node
-            .write_log(SHARD, commands, Urgency::Immediate)
+            .message_log()
+            .write(SHARD, commands, Urgency::Immediate)
             .await
             .is_ok()
             && self.process.is_live_member()
@@ -164,7 +165,8 @@ impl LogWorkload {
                 // covers it.
                 let _ = self
                     .node
-                    .write_log(SHARD, vec![trim], Urgency::Immediate)
+                    .message_log()
+                    .write(SHARD, vec![trim], Urgency::Immediate)
                     .await;
             }
         }

@@ -94,7 +94,7 @@ fn list(sim: &Script, object: ObjectId, selection: Selection) -> Listing {
         limit: 100,
     });
     let node = sim.node(1);
-    match sim.block_on(1, async move { node.request_objects(request).await }) {
+    match sim.block_on(1, node.message_log().request_objects(request)) {
         Ok(ObjectResponse::List(listing)) => listing,
         other => panic!("{other:?}"),
     }

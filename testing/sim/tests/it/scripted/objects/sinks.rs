@@ -11,7 +11,7 @@ use crate::scripted::qos1;
 
 fn request(sim: &Script, request: ObjectRequest) -> Option<ObjectResponse> {
     let node = sim.node(1);
-    sim.block_on(1, async move { node.request_objects(request).await })
+    sim.block_on(1, node.message_log().request_objects(request))
         .ok()
 }
 

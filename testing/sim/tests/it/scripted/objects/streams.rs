@@ -302,7 +302,9 @@ fn late_copy_from_an_ended_session_is_discarded_for_a_minute() {
             sim.sleep(delay_ms);
             let node = sim.node(1);
             let commands = vec![append.clone()];
-            let write = async move { node.write_log(shard, commands, Urgency::Immediate).await };
+            let write = node
+                .message_log()
+                .write(shard, commands, Urgency::Immediate);
             sim.block_on(1, write).unwrap();
             assert_eq!(stats(sim, stream).appended, stored);
         }

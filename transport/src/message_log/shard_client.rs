@@ -20,15 +20,15 @@ use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, LogRead, LogReply,
-    LogRequest, LogResponse, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand, ShardOutcome,
+    LogRequest, LogResponse, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand, ShardReply,
     ShardSize, ShardSurvey, SurveyQuery, TailMessages, Urgency,
 };
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use tokio::time::Instant;
 
+use super::error::LogError;
 use crate::connection::backoff::Backoff;
 use crate::endpoint::Transport;
 use crate::rpc::service::Service;
@@ -72,7 +72,7 @@ pub trait LogCores: Sync {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>>;
+    ) -> BoxFuture<'a, Result<LogReply, LogError>>;
 
     /// Like `call`, and also returns the replies that the core pushes after the first.
     fn subscribe<'a>(
@@ -80,7 +80,7 @@ pub trait LogCores: Sync {
         to: NodeId,
         request: &'a LogRequest,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>>;
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), LogError>>;
 }
 
 pub type PushedReplies = BoxStream<'static, LogReply>;
@@ -91,11 +91,11 @@ pub async fn subscribe_to_log(
     to: NodeId,
     request: &LogRequest,
     timeout: Duration,
-) -> Result<(LogReply, PushedReplies), FeedRefusal> {
+) -> Result<(LogReply, PushedReplies), LogError> {
     let sent_at = Instant::now();
     let subscribing = transport.subscribe(to, Service::Log, request.encode().into(), timeout);
-    let (first, subscription) = subscribing.await.map_err(FeedRefusal::unavailable)?;
-    let first = LogReply::decode(&first).map_err(FeedRefusal::unavailable)?;
+    let (first, subscription) = subscribing.await.map_err(LogError::unavailable)?;
+    let first = LogReply::decode(&first).map_err(LogError::unavailable)?;
     let receiver = ReplyReceiver {
         subscription,
         last_keep_alive: matches!(request, LogRequest::FetchGroup(_)).then_some(sent_at),
@@ -220,12 +220,12 @@ impl ShardClient {
     /// Concurrent writes to a shard queue. `origin` is called when this one's turn has come.
     pub async fn write(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         origin: impl FnOnce() -> Origin,
         shard: u8,
         commands: Vec<ShardCommand>,
         urgency: Urgency,
-    ) -> Result<ShardOutcome, FeedRefusal> {
+    ) -> Result<Vec<ShardReply>, LogError> {
         let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
         let mut sequencer = sequencer.lock().await;
         let request = LogRequest::Propose {
@@ -243,11 +243,11 @@ impl ShardClient {
                     let sample = started.elapsed().min(MAX_WRITE_HEDGE);
                     self.routes.lock().write_latency = (7 * latency + sample) / 8;
                     match wire::decode_outcome::<ShardCommand>(&outcome) {
-                        Ok(outcome) => return Ok(outcome),
+                        Ok(outcome) => return outcome.map_err(LogError::Rejected),
                         Err(error) => tracing::warn!(%error, "malformed write outcome; retrying"),
                     }
                 }
-                Err(refusal) if is_permanent(&refusal) => return Err(refusal),
+                Err(error @ LogError::Refused(_)) => return Err(error),
                 result => tracing::debug!(shard, ?result, "message log write failed; retrying"),
             }
             backoff.wait().await;
@@ -255,11 +255,11 @@ impl ShardClient {
     }
 
     /// Takes the response from the shard's subscription, if `read` continues the previous read.
-    pub async fn read(
+    pub(super) async fn read(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         read: LogRead,
-    ) -> Result<TailMessages, FeedRefusal> {
+    ) -> Result<TailMessages, LogError> {
         let request = LogRequest::Read(read);
         if read.from == LogRead::END {
             let response = self.call(cores, &request, Some(END_OFFSET_HEDGE), READ_TIMEOUT);
@@ -313,11 +313,11 @@ impl ShardClient {
         core: NodeId,
         mut replies: PushedReplies,
         timeout: Duration,
-    ) -> Result<Served<PushedReplies>, FeedRefusal> {
+    ) -> Result<Served<PushedReplies>, LogError> {
         let timeout = self.timing.with_latency(timeout);
         let Ok(reply) = tokio::time::timeout(timeout, replies.next()).await else {
             self.routes.lock().suspect(core, Instant::now());
-            return Err(FeedRefusal::unavailable("the core has fallen silent"));
+            return Err(LogError::unavailable("the core has fallen silent"));
         };
         Ok(Served {
             core,
@@ -332,21 +332,21 @@ impl ShardClient {
         shard: u8,
         core: NodeId,
         reply: Option<LogReply>,
-    ) -> Result<LogReply, FeedRefusal> {
-        let closed = || FeedRefusal::unavailable("the stream to the core has closed");
+    ) -> Result<LogReply, LogError> {
+        let closed = || LogError::unavailable("the stream to the core has closed");
         let reply = reply.ok_or_else(closed)?;
         self.routes.lock().on_reply(shard, core, reply.leader);
         if let LogResponse::Refused(refusal) = reply.response {
-            return Err(refusal);
+            return Err(refusal.into());
         }
         Ok(reply)
     }
 
-    pub async fn catch_up(
+    pub(super) async fn catch_up(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         read: CatchUpRead,
-    ) -> Result<CatchUpBatch, FeedRefusal> {
+    ) -> Result<CatchUpBatch, LogError> {
         let hedge = match read.depth {
             ReadDepth::Recent => RECENT_READ_HEDGE,
             ReadDepth::All => READ_HEDGE,
@@ -361,11 +361,11 @@ impl ShardClient {
 
     /// Makes one attempt, because a fetch changes what the shard's leader has assigned to the node.
     /// A poll returns all the assignments that have arrived, oldest first, and a report none.
-    pub async fn fetch_group(
+    pub(super) async fn fetch_group(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         request: GroupFetchRequest,
-    ) -> Result<Vec<Assignment>, FeedRefusal> {
+    ) -> Result<Vec<Assignment>, LogError> {
         if request.fetch.report.is_none() {
             return self.poll_group(cores, request).await;
         }
@@ -377,9 +377,9 @@ impl ShardClient {
 
     async fn poll_group(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         poll: GroupFetchRequest,
-    ) -> Result<Vec<Assignment>, FeedRefusal> {
+    ) -> Result<Vec<Assignment>, LogError> {
         let shard = poll.fetch.shard;
         let consumer = (shard, poll.fetch.reactor);
         let session = poll.fetch.session;
@@ -448,12 +448,12 @@ impl ShardClient {
         }
     }
 
-    pub async fn request_objects(
+    pub(super) async fn request_objects(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         shard: u8,
         request: ObjectRequest,
-    ) -> Result<ObjectResponse, FeedRefusal> {
+    ) -> Result<ObjectResponse, LogError> {
         let hedge = match request {
             ObjectRequest::Seek(..) | ObjectRequest::Stats(_) => RECENT_READ_HEDGE,
             ObjectRequest::Read(_)
@@ -470,7 +470,7 @@ impl ShardClient {
         }
     }
 
-    pub async fn size(&self, cores: &impl LogCores, shard: u8) -> Result<ShardSize, FeedRefusal> {
+    pub async fn size(&self, cores: &dyn LogCores, shard: u8) -> Result<ShardSize, LogError> {
         let request = LogRequest::Size { shard };
         let response = self.call(cores, &request, Some(END_OFFSET_HEDGE), READ_TIMEOUT);
         match response.await? {
@@ -481,9 +481,9 @@ impl ShardClient {
 
     pub async fn survey(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         query: SurveyQuery,
-    ) -> Result<ShardSurvey, FeedRefusal> {
+    ) -> Result<ShardSurvey, LogError> {
         let request = LogRequest::Survey(query);
         let response = self.call(cores, &request, Some(MEASURE_HEDGE), MEASURE_TIMEOUT);
         match response.await? {
@@ -494,9 +494,9 @@ impl ShardClient {
 
     pub async fn backlogs(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         query: BacklogQuery,
-    ) -> Result<ShardBacklogs, FeedRefusal> {
+    ) -> Result<ShardBacklogs, LogError> {
         let request = LogRequest::Backlogs(query);
         let response = self.call(cores, &request, Some(MEASURE_HEDGE), MEASURE_TIMEOUT);
         match response.await? {
@@ -507,11 +507,11 @@ impl ShardClient {
 
     async fn call(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         request: &LogRequest,
         hedge: Option<Duration>,
         timeout: Duration,
-    ) -> Result<LogResponse, FeedRefusal> {
+    ) -> Result<LogResponse, LogError> {
         let call = |core| {
             cores
                 .call(core, request, timeout)
@@ -522,13 +522,13 @@ impl ShardClient {
     }
 
     /// Tries each replica at most once, or only the first if `hedge` is `None`.
-    async fn try_replicas<T, F: Future<Output = Result<(LogReply, T), FeedRefusal>>>(
+    async fn try_replicas<T, F: Future<Output = Result<(LogReply, T), LogError>>>(
         &self,
-        cores: &impl LogCores,
+        cores: &dyn LogCores,
         request: &LogRequest,
         hedge: Option<Duration>,
         attempt: impl Fn(NodeId) -> F,
-    ) -> Result<Served<T>, FeedRefusal> {
+    ) -> Result<Served<T>, LogError> {
         let shard = request.shard();
         let hedge = hedge.map(|hedge| self.timing.with_latency(hedge));
         let mut replicas = cores.replicas(shard);
@@ -552,7 +552,7 @@ impl ShardClient {
             };
             let Ok(finished) = finished else { continue };
             let Some((core, result)) = finished else {
-                let no_replica = || FeedRefusal::unavailable("no core stores the shard yet");
+                let no_replica = || LogError::unavailable("no core stores the shard yet");
                 return Err(refusal.unwrap_or_else(no_replica));
             };
             let mut routes = self.routes.lock();
@@ -566,7 +566,8 @@ impl ShardClient {
                     _,
                 )) => {
                     routes.on_reply(shard, core, leader);
-                    if is_permanent(&refused) {
+                    let refused = LogError::from(refused);
+                    if matches!(refused, LogError::Refused(_)) {
                         return Err(refused);
                     }
                     refusal = Some(refused);
@@ -638,24 +639,15 @@ const fn may_read_disk(request: &LogRequest) -> bool {
     }
 }
 
-const fn is_permanent(refusal: &FeedRefusal) -> bool {
-    matches!(
-        refusal,
-        FeedRefusal::Malformed { .. }
-            | FeedRefusal::NotAllowed { .. }
-            | FeedRefusal::TooLarge { .. }
-    )
-}
-
-fn tail_messages(response: LogResponse) -> Result<TailMessages, FeedRefusal> {
+fn tail_messages(response: LogResponse) -> Result<TailMessages, LogError> {
     match response {
         LogResponse::Messages(messages) => Ok(messages),
         _ => Err(unexpected_response()),
     }
 }
 
-fn unexpected_response() -> FeedRefusal {
-    FeedRefusal::unavailable("unexpected response from the core")
+fn unexpected_response() -> LogError {
+    LogError::unavailable("unexpected response from the core")
 }
 
 #[cfg(test)]
@@ -693,7 +685,7 @@ mod tests {
             to: NodeId,
             _: &'a LogRequest,
             _: Duration,
-        ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+        ) -> BoxFuture<'a, Result<LogReply, LogError>> {
             self.called.lock().push(to.get());
             let reply = LogReply {
                 leader: self.leader.map(NodeId::new),
@@ -711,7 +703,7 @@ mod tests {
             to: NodeId,
             request: &'a LogRequest,
             timeout: Duration,
-        ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+        ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), LogError>> {
             Box::pin(async move {
                 let reply = self.call(to, request, timeout).await?;
                 let pushed = match self.pushes {
