@@ -1,9 +1,10 @@
 //! The MQTT broker of one Quorate node: client connections, sessions and message routing.
 //!
 //! Start one with [`Broker::start`] and a [`BrokerConfig`]. The crate does no consensus itself. It
-//! reaches the cluster state and the message log by [`ControlPlane`] and [`LogDriver`], and forwards
-//! messages to other nodes through [`Peers`]. [`SteppedBroker`] runs the same code without threads,
-//! for the simulator. TLS, WebSocket, QUIC and the PROXY protocol are in [`quorate_listener`].
+//! reaches the cluster state and the message log through [`ControlPlane`] and [`LogDriver`], and
+//! forwards messages to other nodes through [`Peers`]. [`SteppedBroker`] runs the same code without
+//! threads, for the simulator. TLS, WebSocket, QUIC and the PROXY protocol are in
+//! [`quorate_listener`].
 //!
 //! Clients are served by *reactors*: event-loop threads that each own a share of the connections
 //! and sessions. A reactor is made of *components*, which own their state. A component's *handler*

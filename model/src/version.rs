@@ -10,13 +10,17 @@
 //! See ADR 0065 for the rules that a format change must follow.
 
 /// The oldest version that this build supports.
-pub const OLDEST: u16 = 2;
+pub const OLDEST: u16 = 3;
 /// The newest version that this build supports, and the version of the clusters that it forms.
-pub const NEWEST: u16 = 3;
+pub const NEWEST: u16 = 4;
 
-/// Version 3 adds the alarm history: a command, and a table with its own chunks in snapshots. It
-/// also adds `ShardCommand::ReceivedAt`.
-pub const V3: u16 = 3;
+/// The upgrade to the previous release was not finalized, or this node's data is from before that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster state is at version {0}, but this build needs at least {OLDEST}; run the previous \
+     release on this node, and finalize that upgrade with `quorate cluster upgrade finalize`"
+)]
+pub struct TooOld(pub u16);
 
 /// The cluster has been upgraded beyond this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +30,8 @@ pub const V3: u16 = 3;
 )]
 pub struct Unsupported(pub u16);
 
+/// Checks that this build can read data of `cluster_version`. There is no lower limit, because the
+/// log, the last snapshot and the backups of a cluster can predate its last upgrade.
 pub const fn check(cluster_version: u16) -> Result<(), Unsupported> {
     if cluster_version <= NEWEST {
         Ok(())

@@ -58,6 +58,7 @@ impl Registration {
         // cluster waits until this node has applied the subscription, and fetching the view as a
         // snapshot can take a long time.
         self.view.wait_until(|| !self.view.needs_snapshot()).await;
+        self.wait_for_supported_version().await;
         loop {
             let registered_at = self.register(transport).await?;
             self.status.advance(StageEvent::MarkedUp);
@@ -71,6 +72,16 @@ impl Registration {
             self.status.lease().clear();
             self.status.update_readiness();
             self.start_next_incarnation(transport, expired)?;
+        }
+    }
+
+    /// A cluster that is too old is not fatal, because the view may be from a core that lags.
+    async fn wait_for_supported_version(&self) {
+        let protocols = self.settings.transport.protocols;
+        let check = || self.view.read(|view| protocols.check_cluster(view));
+        if let Some(Err(error)) = check() {
+            tracing::error!(%error, "cannot register with the cluster");
+            self.view.wait_until(|| check() == Some(Ok(()))).await;
         }
     }
 

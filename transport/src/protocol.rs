@@ -1,5 +1,6 @@
 //! The versions of the node-to-node protocol.
 
+use quorate_model::state::view::ClusterView;
 use quorate_model::version;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -42,6 +43,16 @@ impl ProtocolRange {
     /// The newest cluster version that a node with this range can take part in.
     pub fn max_cluster_version(self) -> u16 {
         self.max.min(version::NEWEST)
+    }
+
+    /// Checks that the cluster, if it has been formed, is not too old for a node with this range.
+    /// A common protocol does not show that: the other nodes may be upgraded, but not finalized.
+    pub fn check_cluster(self, view: &ClusterView) -> Result<(), version::TooOld> {
+        let oldest = self.min.min(version::OLDEST);
+        match view.cluster() {
+            Some(cluster) if cluster.version < oldest => Err(version::TooOld(cluster.version)),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the two ranges overlap.

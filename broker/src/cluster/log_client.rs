@@ -14,7 +14,6 @@ use quorate_model::message_log::{
     ShardCommand, ShardReply, TailMessages,
 };
 use quorate_model::session::Cursor;
-use quorate_model::version;
 use quorate_mqtt::time::MonotonicTime;
 use quorate_transport::LogError;
 
@@ -196,7 +195,7 @@ impl LogClient {
                 let urgency = batch.urgency();
                 let received_at = batch.ids_received_at;
                 let mut commands = batch.into_commands();
-                commands.extend(received_at.and_then(|time| self.received_at_command(time)));
+                commands.extend(received_at.map(|time| self.received_at_command(time)));
                 self.driver.submit(LogCall::Write {
                     shard: shard_index,
                     commands,
@@ -208,16 +207,12 @@ impl LogClient {
         retry_at
     }
 
-    /// Returns `None` while a core may be unable to decode the command.
-    fn received_at_command(&self, received_at: MonotonicTime) -> Option<ShardCommand> {
-        let mut is_supported = false;
-        self.control
-            .view(&mut |view| is_supported = view.cluster_version() >= version::V3);
+    fn received_at_command(&self, received_at: MonotonicTime) -> ShardCommand {
         // In this order, a pause between the two readings can only make the request seem older.
         let cluster_time = self.control.cluster_time();
         let age_ms = received_at.millis_until(self.clock.now());
         let time = cluster_time.minus_millis(age_ms);
-        is_supported.then_some(ShardCommand::ReceivedAt { time })
+        ShardCommand::ReceivedAt { time }
     }
 
     /// Handles a finished write: tells the reactors the outcome, resumes paused publishers and

@@ -607,28 +607,27 @@ async fn open_forward_stream(peer: &Node) -> OneWaySender {
     stream.await.unwrap()
 }
 
-/// The batch's publisher has subscribed at a revision that this node lacks, so a response from here
-/// would not find the route. Only a peer whose newest cluster version is 2 sends such a batch.
 #[tokio::test(flavor = "multi_thread")]
-async fn forwarded_batch_waits_for_the_revision_that_it_names() {
+async fn forwarded_batch_waits_for_the_offset_that_it_names() {
     let cluster = TestCluster::start();
-    let mut subscriber = cluster.subscriber("responder").await;
+    cluster.control_plane.enable_message_log();
+    let mut subscriber = cluster.subscriber("subscriber").await;
     let mut stream = open_forward_stream(&cluster.start_peer(2, 2)).await;
-    let revision = cluster.control_plane.watermark().next();
-    let mut request = batch_frame(2, "t", b"request");
-    // Insert the revision entry (tag 11) after the frame header.
-    let messages = request.split_off(10);
-    let request = [
-        request,
-        vec![11],
-        revision.get().to_le_bytes().to_vec(),
+    let end = cluster.control_plane.log.next_offset().next();
+    let mut header = batch_frame(2, "t", b"deferred");
+    // Insert the tail entry (tag 15) for shard 0 after the frame header.
+    let messages = header.split_off(10);
+    let deferred = [
+        header,
+        vec![15, 0],
+        end.get().to_le_bytes().to_vec(),
         messages,
     ]
     .concat();
     let frames = [
         opening_frame().into(),
         batch_frame(1, "t", b"earlier").into(),
-        request.into(),
+        deferred.into(),
         batch_frame(3, "t", b"later").into(),
     ];
     stream.send(&frames).await.unwrap();
@@ -636,8 +635,8 @@ async fn forwarded_batch_waits_for_the_revision_that_it_names() {
     let checks = tokio::task::spawn_blocking(move || {
         subscriber.expect_message("t", b"earlier");
         subscriber.expect_nothing_pending();
-        control_plane.commit(Command::Barrier);
-        subscriber.expect_message("t", b"request");
+        control_plane.append(&[("unrelated", b"will")]);
+        subscriber.expect_message("t", b"deferred");
         subscriber.expect_message("t", b"later");
     });
     checks.await.unwrap();

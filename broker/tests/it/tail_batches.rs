@@ -9,11 +9,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use quorate_broker::{ControlPlane, SteppedBroker};
+use quorate_broker::SteppedBroker;
 use quorate_model::ids::Timestamp;
-use quorate_model::message_log::{
-    Addressees, Author, LoggedFor, MessageWriter, Record, ShardCommand, StoredMessage,
-};
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
@@ -91,35 +88,6 @@ impl Fixture {
         client
     }
 
-    /// Appends the topics and payloads in one write, so that one read returns them all.
-    fn append(&self, messages: &[(&str, &[u8])]) {
-        let mut writer = MessageWriter::default();
-        for &(topic, payload) in messages {
-            let record = Record {
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                publisher: None,
-                expires: None,
-                author: Author::default(),
-                properties: &[],
-                payload,
-                delay: None,
-            };
-            writer.add(&StoredMessage {
-                id: None,
-                topic,
-                filters: LoggedFor::default(),
-                body: &record.to_bytes(),
-                addressees: Addressees::default(),
-            });
-        }
-        let append = ShardCommand::Append {
-            view_revision: self.control_plane.watermark(),
-            messages: writer.into_bytes(),
-        };
-        self.control_plane.log.write(vec![append], Box::new(|_| {}));
-    }
-
     /// Disconnects the client, and returns how many messages follow its committed cursor.
     fn disconnect(&self, client: Client, id: &str) -> u64 {
         client.disconnect();
@@ -139,7 +107,9 @@ fn tail_batch_that_spans_turns_keeps_its_order_and_the_cursors() {
         .map(|id| fixture.subscriber(&id.to_string(), "busy"))
         .collect();
     // These messages take every session to the tail.
-    fixture.append(&["quiet", "busy"].map(|topic| (topic, b"join".as_slice())));
+    fixture
+        .control_plane
+        .append(&["quiet", "busy"].map(|topic| (topic, b"join".as_slice())));
     quiet.expect_and_ack("quiet", b"join");
     for client in &mut busy {
         client.expect_and_ack("busy", b"join");
@@ -149,7 +119,7 @@ fn tail_batch_that_spans_turns_keeps_its_order_and_the_cursors() {
     let mut batch = vec![("quiet", b"first".as_slice())];
     batch.extend(payloads.iter().map(|payload| ("busy", payload.as_slice())));
     batch.push(("quiet", b"last".as_slice()));
-    fixture.append(&batch);
+    fixture.control_plane.append(&batch);
 
     // This client leaves between two parts of the batch. Its cursor must be at that point, so that
     // it neither gets the first message again nor misses the last.

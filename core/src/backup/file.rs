@@ -282,6 +282,12 @@ mod tests {
     }
 
     #[test]
+    fn backup_from_before_the_last_upgrade_is_read() {
+        let file = parts(version::OLDEST - 1).concat();
+        assert_eq!(count_records(&file).unwrap(), 2);
+    }
+
+    #[test]
     fn backup_of_a_newer_cluster_is_refused() {
         let file = parts(version::NEWEST + 1).concat();
         assert!(matches!(count_records(&file), Err(BackupError::TooNew)));

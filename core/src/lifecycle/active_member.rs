@@ -30,7 +30,9 @@ use crate::lease::host::CoreLeaseHost;
 use crate::lease::observer::LeaseObserver;
 use crate::lease::service::LeaseService;
 use crate::lifecycle::leader_logging;
-use crate::lifecycle::registration::{IncarnationStatus, register_and_monitor};
+use crate::lifecycle::registration::{
+    IncarnationStatus, check_cluster_version, register_and_monitor,
+};
 use crate::lifecycle::shard_host::{Damage, ShardHost};
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
@@ -166,6 +168,11 @@ impl ActiveMember {
             Arc::new(lease_observer),
         )
         .await?;
+        // The shards are not open yet, and no other node has heard from this one.
+        if let Err(error) = check_cluster_version(context, &core) {
+            core.shutdown().await;
+            return Err(error.into());
+        }
 
         let peers = Peers::new(core.clone(), deferred.clone());
         let shards = Arc::<Shards>::default();

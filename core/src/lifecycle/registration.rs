@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, RequestRejection};
+use quorate_model::version::TooOld;
 use quorate_transport::{Backoff, Refusal, Transport};
 use tokio::sync::watch;
 
@@ -54,6 +55,20 @@ pub(crate) async fn register_and_monitor(
     status.send_replace(final_status);
 }
 
+/// Fails if this core is a member of a cluster that is too old for it. A state from before its
+/// admission does not count: a new core replays the cluster's past, with its earlier versions.
+pub(crate) fn check_cluster_version(context: &NodeContext, core: &Core) -> Result<(), TooOld> {
+    if !has_applied_admission(core) {
+        return Ok(());
+    }
+    let protocols = context.settings.transport.protocols;
+    core.read_local(|state| protocols.check_cluster(state.view()))
+}
+
+fn has_applied_admission(core: &Core) -> bool {
+    core.read_local(|state| state.view().member(core.node()).is_some())
+}
+
 /// Waits until a core refuses this node's connection because it was removed or superseded.
 async fn wait_for_peer_refusal(transport: &Transport) -> IncarnationStatus {
     let mut refusal_rx = transport.watch_eviction();
@@ -80,8 +95,14 @@ async fn register_and_watch_state(
     // Catch up before proposing `MemberUp`: once a node that serves clients is up, every SUBACK in
     // the cluster waits for that node to apply the subscription. A linearizable read succeeds only
     // when this node has applied everything that was committed before the read.
-    while core.config().serves_clients && core.read(|_| ()).await.is_err() {
+    // A new core also catches up, to learn the cluster version before it can become a voter.
+    let must_catch_up = || core.config().serves_clients || !has_applied_admission(core);
+    while must_catch_up() && core.read(|_| ()).await.is_err() {
         backoff.wait().await;
+    }
+    if let Err(error) = check_cluster_version(context, core) {
+        context.fail(error);
+        return std::future::pending().await;
     }
     backoff.reset();
     loop {

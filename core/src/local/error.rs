@@ -6,6 +6,7 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::NodeId;
+use quorate_model::version::TooOld;
 use quorate_raft_store::StoreError;
 use quorate_transport::{CaError, CredentialsError, TransportError};
 
@@ -72,6 +73,8 @@ pub enum NodeError {
     IdentityLost,
     #[error("the restore of a backup into this data directory has not finished")]
     RestoreInterrupted,
+    #[error(transparent)]
+    ClusterTooOld(#[from] TooOld),
     #[error("{0}")]
     Failed(String),
 }

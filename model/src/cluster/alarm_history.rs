@@ -1,4 +1,4 @@
-//! The periods during which alarms were active. Only cores store them, from cluster version 3 on.
+//! The periods during which alarms were active. Only cores store them.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

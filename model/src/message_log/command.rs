@@ -44,7 +44,7 @@ pub enum ShardCommand {
     /// epoch, so that no former owner's append can change the answer.
     LookUpId { id: PublishId },
     /// Says when the origin accepted the oldest packet behind the QoS 2 IDs in this request. See
-    /// `MAX_PUBLISH_ID_AGE_MS`. Needs cluster version 3.
+    /// `MAX_PUBLISH_ID_AGE_MS`.
     ReceivedAt { time: Timestamp },
 }
 

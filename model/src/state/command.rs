@@ -35,7 +35,6 @@ use crate::session::will::{Will, WillId};
 use crate::session::{ReactorCursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
-use crate::version;
 
 /// One Raft entry. `time` is the leader's cluster time; replicas never read a clock.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -389,10 +388,8 @@ impl Command {
     /// The cluster version from which this command may be proposed. An older release could not even
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
-        match self {
-            Self::RecordAlarms { .. } => Some(version::V3),
-            _ => None,
-        }
+        // Version 4 has the same commands as version 3.
+        None
     }
 
     /// Whether the command only records how far consumers or sources have read.

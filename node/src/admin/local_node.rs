@@ -305,16 +305,6 @@ impl LocalNode {
         confirm(self, revision).await.map(drop)
     }
 
-    /// Fails until the upgrade to cluster version `required` has been finalized.
-    pub(super) fn require_version(&self, required: u16) -> Result<(), Problem> {
-        if self.view(ClusterView::cluster_version)? >= required {
-            return Ok(());
-        }
-        let error = format!("this operation needs cluster version {required}");
-        Err(Problem::new(Code::NotAllowed, error)
-            .with_hint("upgrade all nodes, then run `quorate cluster upgrade finalize`"))
-    }
-
     /// Audits an operation on this node. A replicant asks a core to write the entry.
     pub(super) async fn audit_own(&self, caller: &Caller, action: NodeAction) {
         self.audit(caller, action.name(), self.config.node.name.to_string())

@@ -360,6 +360,8 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
             "keep the data directory, which may be the only copy; if a part of it was moved or is \
              not mounted, put it back; otherwise see docs/guides/replace-a-core.md",
         ),
+        NodeError::ClusterTooOld(_) => problem(Code::Configuration)
+            .with_hint("nothing was deleted; releases cannot be skipped"),
         NodeError::RestoreInterrupted => {
             problem(Code::Configuration).with_hint("run `quorate backup restore` again")
         }

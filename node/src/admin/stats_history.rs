@@ -20,7 +20,6 @@ pub(super) struct Findings {
     /// The nodes that have recently dropped messages for lack of space.
     pub(super) overflowing: Vec<String>,
     /// The nodes whose clients waited too long for responses in the latest sample.
-    #[serde(default)]
     pub(super) slow: Vec<String>,
 }
 

@@ -78,7 +78,7 @@ fn join_with_incompatible_protocol_version_fails() {
     node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
     node.start_as_member();
     let output = node.join(&target.core_address(), &target.create_core_token());
-    let error = ["it speaks protocols 7 to 7, this build 3 to 3"];
+    let error = ["it speaks protocols 7 to 7, this build 4 to 4"];
     let hint = "run the same version on both nodes";
     assert_refused(&output, EXIT_UNAVAILABLE, &error, hint);
     assert_standalone(&node);

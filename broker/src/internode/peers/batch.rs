@@ -8,14 +8,13 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | (revision or tail)? | message*
+//! batch    1 | lane: 1 | seq: 8 | tail? | message*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //! members  3 | (group filter: 2+n | connected members: 4)*
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
-//! revision 11 | revision that the receiver's view must reach before delivery: 8
 //! tail     15 | shard: 1 | offset up to which the receiver must first deliver that shard: 8
 //! ```
 //!
@@ -28,7 +27,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_model::ids::{Incarnation, Offset, Revision};
+use quorate_model::ids::{Incarnation, Offset};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -45,8 +44,7 @@ pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
-// These are not valid as a message's flags, because there is no QoS 3.
-const TAG_REVISION: u8 = 0b1011;
+// This is not valid as a message's flags, because there is no QoS 3.
 const TAG_TAIL: u8 = 0b1111;
 
 const QOS_MASK: u8 = 0b0011;
@@ -81,11 +79,10 @@ pub(crate) enum Frame {
 
 /// What the receiver waits for before it delivers a batch, and the later ones of that peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Precondition {
-    /// Its view has reached this revision. Only nodes whose newest cluster version is 2 send this.
-    Revision(Revision),
-    /// It has delivered the messages of `shard` that precede `end`.
-    Tail { shard: u8, end: Offset },
+pub(crate) struct Precondition {
+    pub(crate) shard: u8,
+    /// The receiver has delivered the messages of `shard` that precede this offset.
+    pub(crate) end: Offset,
 }
 
 /// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
@@ -152,16 +149,8 @@ impl BatchWriter {
     pub(crate) fn after(precondition: Precondition) -> Self {
         let mut writer = Self::default();
         writer.reserve_header();
-        match precondition {
-            Precondition::Revision(revision) => {
-                writer.bytes.push(TAG_REVISION);
-                writer.bytes.extend(revision.get().to_le_bytes());
-            }
-            Precondition::Tail { shard, end } => {
-                writer.bytes.extend([TAG_TAIL, shard]);
-                writer.bytes.extend(end.get().to_le_bytes());
-            }
-        }
+        writer.bytes.extend([TAG_TAIL, precondition.shard]);
+        writer.bytes.extend(precondition.end.get().to_le_bytes());
         writer
     }
 
@@ -408,8 +397,7 @@ impl<'a> Reader<'a> {
 
     fn read_precondition(&mut self) -> Result<Precondition, BatchError> {
         match self.read_u8()? {
-            TAG_REVISION => Ok(Precondition::Revision(Revision::new(self.read_u64()?))),
-            TAG_TAIL => Ok(Precondition::Tail {
+            TAG_TAIL => Ok(Precondition {
                 shard: self.read_u8()?,
                 end: Offset::new(self.read_u64()?),
             }),

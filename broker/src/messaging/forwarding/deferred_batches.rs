@@ -2,8 +2,6 @@
 //!
 //! A will that goes through the log is followed by an empty batch that names its offset. A node
 //! defers that batch, and so its ack, until the tail has brought the will.
-//!
-//! A peer whose newest cluster version is 2 can also name a revision that the view must reach.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,7 +40,7 @@ impl DeferredBatches {
         None
     }
 
-    /// No event signals that the view has advanced, so a timer runs while any batch is deferred.
+    /// No event signals a deadline or a drain, so a timer runs while any batch is deferred.
     fn set_timer(&mut self, turn: &mut Turn) {
         if !self.has_timer {
             self.has_timer = true;
@@ -76,16 +74,8 @@ impl DeferredBatches {
 fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
     match split_precondition(&batch.messages).0 {
         None => true,
-        // The view may never catch up, and QoS 0 messages must still flow.
-        Some(Precondition::Revision(_)) if turn.is_fenced() => true,
-        Some(Precondition::Revision(revision)) => {
-            let mut is_ready = true;
-            let control = &shared.control;
-            control.view(&mut |view| is_ready = view.revision() >= revision);
-            is_ready
-        }
         // A draining node has no subscribers left, and its tail stops with its first reactor.
-        Some(Precondition::Tail { shard, end }) => {
+        Some(Precondition { shard, end }) => {
             turn.is_draining() || shared.log.poll_delivered(shard, end)
         }
     }

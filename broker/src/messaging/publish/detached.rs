@@ -121,7 +121,7 @@ impl PublishHandler<'_> {
                 handler!(self => ForwardHandler {
                     shared, turn, connections, sessions, delivery, forwarder
                 })
-                .send_barrier(node, Precondition::Tail { shard, end }, ack_ids);
+                .send_barrier(node, Precondition { shard, end }, ack_ids);
             }
         }
     }

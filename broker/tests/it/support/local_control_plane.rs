@@ -22,8 +22,12 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
+use quorate_model::message_log::{
+    Addressees, Author, LoggedFor, MessageWriter, Record, ShardCommand, StoredMessage,
+};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
+use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
@@ -85,6 +89,35 @@ impl LocalControlPlane {
             shards: 1,
             replication: 1,
         }]);
+    }
+
+    /// Appends the topics and payloads in one write, so that one read returns them all.
+    pub(crate) fn append(&self, messages: &[(&str, &[u8])]) {
+        let mut writer = MessageWriter::default();
+        for &(topic, payload) in messages {
+            let record = Record {
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                publisher: None,
+                expires: None,
+                author: Author::default(),
+                properties: &[],
+                payload,
+                delay: None,
+            };
+            writer.add(&StoredMessage {
+                id: None,
+                topic,
+                filters: LoggedFor::default(),
+                body: &record.to_bytes(),
+                addressees: Addressees::default(),
+            });
+        }
+        let append = ShardCommand::Append {
+            view_revision: self.watermark(),
+            messages: writer.into_bytes(),
+        };
+        self.log.write(vec![append], Box::new(|_| {}));
     }
 
     /// Commits a command that does not come from the broker, even while commits are paused.

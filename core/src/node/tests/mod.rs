@@ -17,3 +17,4 @@ mod replicant_secret;
 mod shards;
 mod slow_disk;
 mod support;
+mod upgrade;

@@ -32,7 +32,7 @@ use quorate_transport::admission::{
 };
 use quorate_transport::{
     CookieKey, Credentials, Environment, Hello, JoinToken, NoForwarding, NodeKey, PROTOCOLS,
-    PeerDirectory, Serve, Transport, TransportConfig, TransportParts,
+    PeerDirectory, ProtocolRange, Serve, Transport, TransportConfig, TransportParts,
 };
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
@@ -67,6 +67,7 @@ pub(super) struct TestMachine {
     clock: Arc<OffsetClock>,
     discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
     broker: Arc<StubBroker>,
+    protocols: Mutex<ProtocolRange>,
 }
 
 #[derive(Default)]
@@ -146,6 +147,7 @@ impl TestMachine {
             clock: Arc::default(),
             discovery: Mutex::default(),
             broker: Arc::default(),
+            protocols: Mutex::new(PROTOCOLS),
         })
     }
 
@@ -281,6 +283,14 @@ impl TestMachine {
         self.disk.lock().max_log_bytes = Some(ByteSize::new(bytes));
     }
 
+    /// From its next start on, the node supports cluster version `newest` and the one before.
+    pub(super) fn install_release(&self, newest: u16) {
+        *self.protocols.lock() = ProtocolRange {
+            min: newest - 1,
+            max: newest,
+        };
+    }
+
     pub(super) fn set_cluster_name(&self, name: &str) {
         *self.cluster_name.lock() = ClusterName::new(name).unwrap();
     }
@@ -324,7 +334,10 @@ impl TestMachine {
             shards: 2,
             shard_replicas: 3,
             timing: Timing::FAST,
-            transport: TransportConfig::default(),
+            transport: TransportConfig {
+                protocols: *self.protocols.lock(),
+                ..TransportConfig::default()
+            },
             environment: Environment {
                 time: self.clock.clone(),
                 ..Environment::system(7)

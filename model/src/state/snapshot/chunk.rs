@@ -97,7 +97,6 @@ pub(in crate::state) enum Chunk {
     ObjectStatuses(Vec<(ObjectId, ObjectStatus)>),
     LastObjectId(ObjectId),
     Connectors(Vec<(ObjectId, ConnectorState)>),
-    /// From cluster version 3 on.
     AlarmHistory(Vec<AlarmPeriod>),
 }
 

@@ -14,7 +14,6 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_model::version;
 use tokio::sync::mpsc;
 use utoipa_axum::routes;
 
@@ -35,7 +34,6 @@ pub(super) fn router() -> Router {
     responses((status = OK, body = AlarmHistory), Problem)
 )]
 async fn alarm_history(State(node): HandlerState) -> Result<Json<AlarmHistory>, Problem> {
-    node.require_version(version::V3)?;
     let copy = |state: &ClusterState| Vec::from_iter(state.alarm_history().cloned());
     let periods = node.read_with(Consistency::Stale, copy).await?;
     let offset = node.cluster.clock_offset();
@@ -75,7 +73,9 @@ pub(super) struct Observation {
 pub(super) async fn record(node: &LocalNode, mut observations: mpsc::Receiver<Observation>) {
     let mut recorder = Recorder::new(node.config.node.name.to_string());
     while let Some(observation) = observations.recv().await {
-        if node.require_version(version::V3).is_err() {
+        // The lack of a quorum before the cluster has formed is not an outage.
+        let is_formed = node.view(|view| view.cluster().is_some());
+        if !is_formed.unwrap_or(false) {
             continue;
         }
         recorder.observe(&observation);

@@ -83,7 +83,6 @@ pub(super) struct CoreReport {
     pub(super) backlog_alarms: Vec<Alarm>,
     pub(super) findings: Findings,
     /// By the number of each shard that this core leads.
-    #[serde(default)]
     pub(super) backlogs: BTreeMap<u8, Backlog>,
 }
 

@@ -95,7 +95,7 @@ fn version_cookie_and_name_mismatches_are_reported() {
         node.start();
     }
     let expected = [
-        "it speaks protocols 9 to 9, this build 2 to 3; upgrade the older one",
+        "it speaks protocols 9 to 9, this build 3 to 4; upgrade the older one",
         "it has a different node.cookie, or none",
     ];
     wait_for_discovery(&core, &expected);

@@ -100,7 +100,7 @@ fn replicant_with_incompatible_protocol_is_rejected() {
     });
     member.terminate();
     // Admission checks only the versions that the finalized cluster still accepts.
-    for (mut node, range) in [(member, "2 to 3"), (new_replicant("rep2"), "3 to 3")] {
+    for (mut node, range) in [(member, "3 to 4"), (new_replicant("rep2"), "4 to 4")] {
         let rejection_count = || core.metric("quorate_peer_rejections_total");
         let rejections_before = rejection_count();
         // Debug builds take their node-to-node protocol version from this variable.
