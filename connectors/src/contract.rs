@@ -21,7 +21,7 @@ use crate::settings::{
 pub(crate) const MESSAGE_ID: &str = "message-id";
 
 /// A connection to a sink's target. It is dropped after any error.
-pub(crate) trait Sink: Send {
+pub trait Sink: Send {
     /// Settles the deliveries, each as soon as the target has confirmed or rejected it. Those that
     /// remain unsettled are passed again. Each publisher's messages must reach the target in order.
     fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()>;
@@ -33,7 +33,7 @@ pub(crate) trait Sink: Send {
 }
 
 /// A connection to a source's server. It is dropped after any error.
-pub(crate) trait Source: Send {
+pub trait Source: Send {
     /// Waits for a batch of bounded size, which may be empty. The previous one has been acknowledged.
     fn receive(&mut self) -> Attempt<'_, Vec<Incoming>>;
 
@@ -55,18 +55,24 @@ pub(crate) trait Source: Send {
     }
 }
 
-pub(crate) type Attempt<'a, T> = BoxFuture<'a, Result<T, Unavailable>>;
+pub type Attempt<'a, T> = BoxFuture<'a, Result<T, Unavailable>>;
 
 /// Opening validates the settings at once, and connects only when the future is polled.
-pub(crate) type OpenedSink<'a> = Result<Attempt<'a, Box<dyn Sink + 'a>>, InvalidSetting>;
-pub(crate) type OpenedSource<'a> = Result<Attempt<'a, Box<dyn Source + 'a>>, InvalidSetting>;
-pub(crate) type OpenSink = fn(&Settings) -> OpenedSink<'_>;
-pub(crate) type OpenSource = fn(&Settings, position: String) -> OpenedSource<'_>;
+pub type OpenedSink<'a> = Result<Attempt<'a, Box<dyn Sink + 'a>>, InvalidSetting>;
+pub type OpenedSource<'a> = Result<Attempt<'a, Box<dyn Source + 'a>>, InvalidSetting>;
+
+/// Opens the workers' connections to their servers.
+pub trait Opener: Send + Sync + 'static {
+    fn open_sink<'a>(&self, settings: &'a Settings) -> OpenedSink<'a>;
+
+    /// `position` is empty, or the [`Source::position`] of an earlier connection.
+    fn open_source<'a>(&self, settings: &'a Settings, position: String) -> OpenedSource<'a>;
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Open {
-    Sink(OpenSink),
-    Source(OpenSource),
+    Sink(fn(&Settings) -> OpenedSink<'_>),
+    Source(fn(&Settings, position: String) -> OpenedSource<'_>),
 }
 
 /// A kind of sink or source.
@@ -131,8 +137,8 @@ impl<E: Error> From<E> for Unavailable {
 
 /// One message on its way to a sink's target.
 #[derive(Debug)]
-pub(crate) struct Delivery<'a> {
-    pub(crate) message: &'a Message<'a>,
+pub struct Delivery<'a> {
+    pub message: &'a Message<'a>,
     pub(crate) fields: Value<'a>,
     /// `None` without a rule.
     pub(crate) selected: Option<Value<'a>>,
@@ -142,7 +148,7 @@ pub(crate) struct Delivery<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Delivered,
     /// The rule or the loop guard has excluded the message.
     Skipped,
@@ -156,7 +162,7 @@ impl<'a> Delivery<'a> {
         self.selected.as_ref().unwrap_or(&self.fields)
     }
 
-    pub(crate) fn settle(&self, outcome: Outcome) {
+    pub fn settle(&self, outcome: Outcome) {
         let result = self.outcome.set(outcome);
         assert!(
             result.is_ok(),
@@ -241,7 +247,7 @@ impl<'r, 'a, T> Requests<'r, 'a, T> {
 
 /// What a source has received.
 #[derive(Debug)]
-pub(crate) enum Incoming {
+pub enum Incoming {
     Message(IncomingMessage),
     /// The loop guard has excluded it.
     Skipped,
@@ -250,12 +256,12 @@ pub(crate) enum Incoming {
 }
 
 #[derive(Debug)]
-pub(crate) struct IncomingMessage {
-    pub(crate) topic: String,
-    pub(crate) payload: Vec<u8>,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
+pub struct IncomingMessage {
+    pub topic: String,
+    pub payload: Vec<u8>,
+    pub qos: QoS,
+    pub retain: bool,
     /// As encoded by `write_properties`.
-    pub(crate) properties: Vec<u8>,
-    pub(crate) expiry_s: Option<u32>,
+    pub properties: Vec<u8>,
+    pub expiry_s: Option<u32>,
 }

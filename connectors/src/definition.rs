@@ -8,7 +8,7 @@ use quorate_model::object::{ConnectorSpec, ObjectKind, ObjectSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::contract::{Kind, Open};
-use crate::kinds::KINDS;
+use crate::kinds::find_kind;
 use crate::message::{parse_rule, rule_filters};
 use crate::settings::{
     BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD, QUERY, SKIP_REJECTED,
@@ -18,19 +18,6 @@ use crate::sockets::Sockets;
 
 /// Stands for the value of a secret.
 pub const MASK: &str = "***";
-
-pub fn find_kind(direction: ObjectKind, url: &str) -> Result<&'static Kind, InvalidSetting> {
-    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
-    let kinds = || KINDS.iter().filter(|kind| kind.direction() == direction);
-    if let Some(kind) = kinds().find(|kind| kind.schemes.contains(&scheme)) {
-        return Ok(kind);
-    }
-    let schemes: Vec<&str> = kinds().flat_map(|kind| kind.schemes).copied().collect();
-    let schemes = schemes.join("://, ");
-    Err(InvalidSetting::new(format!(
-        "a {direction} needs a URL that starts with one of {schemes}://"
-    )))
-}
 
 /// Sets the draft's URL, and turns its credentials and query into options.
 pub fn set_url(
@@ -115,7 +102,7 @@ pub fn seal(draft: &mut ObjectSpec, stored: &Options) -> Result<Options, Invalid
     if secrets != *stored {
         connector.secrets_version = connector.secrets_version.wrapping_add(1);
     }
-    check(draft, &secrets)?;
+    check(kind, draft, &secrets)?;
     Ok(secrets)
 }
 
@@ -132,32 +119,30 @@ fn find_option(kind: &Kind, name: &str) -> Result<OptionSpec, InvalidSetting> {
     )))
 }
 
-fn check(spec: &ObjectSpec, secrets: &Options) -> Result<(), InvalidSetting> {
+fn check(kind: &Kind, spec: &ObjectSpec, secrets: &Options) -> Result<(), InvalidSetting> {
     let context = Context::for_connection_test(Sockets::new(0));
-    let (open, settings) = load(spec, secrets, context)?;
+    let settings = load(spec, secrets, context)?;
     settings.max_rate()?;
     for option in [TIMEOUT, MAX_BACKOFF, BATCH_DELAY] {
         settings.duration(option)?;
     }
     settings.is_on(SKIP_REJECTED)?;
-    match open {
+    match kind.open {
         Open::Sink(open) => open(&settings).map(drop),
         Open::Source(open) => open(&settings, String::new()).map(drop),
     }
 }
 
-/// Returns the settings of a sealed spec, and the function that connects with them.
+/// Returns the settings of a sealed spec.
 pub(crate) fn load(
     spec: &ObjectSpec,
     secrets: &Options,
     context: Context,
-) -> Result<(Open, Settings), InvalidSetting> {
+) -> Result<Settings, InvalidSetting> {
     let connector = spec
         .connector()
         .ok_or_else(|| InvalidSetting::new("not a sink or source"))?;
-    let kind = find_kind(spec.kind(), &connector.url)?;
-    let settings = Settings::new(connector, secrets, &spec.topics, context)?;
-    Ok((kind.open, settings))
+    Settings::new(connector, secrets, &spec.topics, context)
 }
 
 #[cfg(test)]

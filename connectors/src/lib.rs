@@ -22,8 +22,11 @@ mod settings;
 mod sockets;
 mod worker;
 
-pub use contract::{Kind, Unavailable};
-pub use kinds::KINDS;
-pub use message::{RuleOutcome, Sample, captured_filters, test_rule};
-pub use settings::{Input, InvalidSetting, OptionSpec};
+pub use contract::{
+    Attempt, Delivery, Incoming, IncomingMessage, Kind, OpenedSink, OpenedSource, Opener, Outcome,
+    Sink, Source, Unavailable,
+};
+pub use kinds::{KINDS, NetworkOpener};
+pub use message::{Message, RuleOutcome, Sample, captured_filters, test_rule};
+pub use settings::{Input, InvalidSetting, OptionSpec, Settings};
 pub use worker::{Host, State, Status, Workers, assigned_node};

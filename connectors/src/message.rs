@@ -67,11 +67,11 @@ const UNSUPPORTED_FIELDS: &[(&str, &str)] = &[
 type Fields<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 
 #[derive(Debug)]
-pub(crate) struct Message<'a> {
-    pub(crate) id: String,
+pub struct Message<'a> {
+    pub id: String,
     id_bits: u128,
-    pub(crate) topic: &'a str,
-    pub(crate) record: Record<'a>,
+    pub topic: &'a str,
+    pub record: Record<'a>,
     /// When it was stored, in Unix milliseconds.
     pub(crate) received_ms: u64,
 }
@@ -99,7 +99,7 @@ impl<'a> Message<'a> {
     }
 
     /// Equal for the messages that must stay in order.
-    pub(crate) fn publisher(&self) -> u64 {
+    pub fn publisher(&self) -> u64 {
         self.record.publisher.map_or(0, |hash| hash.0)
     }
 

@@ -102,6 +102,6 @@ pub use raft::read::reader::{Read, ReadError, Stale};
 pub use raft::replica::StartError;
 pub use raft::supervisor::CoreFailure;
 pub use raft::types::{Outcomes, TypeConfig};
-pub use runtime::{RaftRuntime, TaskContext, set_context_provider, spawn};
+pub use runtime::{RaftRuntime, TaskContext, random_u64, set_context_provider, spawn};
 pub use state::core::Core;
 pub use state::observer::{ApplyObserver, NoObserver};

@@ -151,6 +151,7 @@ impl rand::TryRng for RaftRng {
     }
 }
 
-fn random_u64() -> u64 {
+/// A random number, from the running task's context if there is one.
+pub fn random_u64() -> u64 {
     current_context().map_or_else(rand::random, |context| context.random_u64())
 }

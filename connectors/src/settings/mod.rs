@@ -166,7 +166,7 @@ impl Context {
     }
 }
 
-pub(crate) struct Settings {
+pub struct Settings {
     pub(crate) url: Url,
     pub(crate) topics: Vec<TopicFilter>,
     pub(crate) rule: Option<Rule>,
@@ -194,6 +194,15 @@ impl Settings {
             context,
             options,
         })
+    }
+
+    pub fn connector_name(&self) -> &str {
+        &self.context.name
+    }
+
+    /// Whether a sink should finish its requests and start no more.
+    pub fn is_stopping(&self) -> bool {
+        self.context.stop.is_cancelled()
     }
 
     /// `None` if the option has neither a value nor a default.

@@ -7,10 +7,16 @@ use quorate_model::object::ConnectorState;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
+use tokio::task::JoinHandle;
 
 use crate::contract::Unavailable;
 
 pub trait Host: Send + Sync + 'static {
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()>;
+
+    /// The workers' only source of randomness.
+    fn random(&self) -> u64;
+
     /// Calls `read`, unless the node has no view.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
 

@@ -16,6 +16,8 @@ mod sink;
 mod sink_log;
 mod source;
 mod supervisor;
+#[cfg(test)]
+mod tests;
 
 pub use host::Host;
 pub use retry::{State, Status};

@@ -8,11 +8,14 @@ use quorate_model::object::Options;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::host::Host;
 use crate::contract::Unavailable;
 use crate::definition::MASK;
 use crate::settings::PASSWORD;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The largest share by which a pause is shorter than the backoff.
+const MAX_JITTER: f64 = 0.25;
 /// Limits the reason of a dead letter, of which every core keeps up to 100,000 per sink.
 pub(super) const MAX_REASON_BYTES: usize = 256;
 pub(super) const MAX_ERROR_BYTES: usize = 1_024;
@@ -42,6 +45,7 @@ pub struct Status {
 }
 
 pub(super) struct Retrier {
+    host: Arc<dyn Host>,
     /// Such as "sink archive".
     label: String,
     status: Arc<Mutex<Status>>,
@@ -55,8 +59,14 @@ pub(super) struct Retrier {
 }
 
 impl Retrier {
-    pub(super) fn new(label: String, status: Arc<Mutex<Status>>, stop: CancellationToken) -> Self {
+    pub(super) fn new(
+        host: Arc<dyn Host>,
+        label: String,
+        status: Arc<Mutex<Status>>,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
+            host,
             label,
             status,
             stop,
@@ -98,8 +108,9 @@ impl Retrier {
         self.record_failure(&error.reason);
         // The jitter keeps the connectors of one server from returning all at once.
         let backoff = self.backoff.min(self.max_backoff);
+        let fraction = self.host.random() as f64 / u64::MAX as f64;
         let pause = backoff
-            .mul_f64(rand::random_range(0.75..=1.0))
+            .mul_f64(1.0 - MAX_JITTER * fraction)
             .max(error.retry_after);
         self.backoff = backoff.saturating_mul(2);
         self.stop.run_until_cancelled(sleep(pause)).await;

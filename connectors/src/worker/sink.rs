@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::host::Host;
 use super::retry::{MAX_REASON_BYTES, Retrier, State, sanitize, timed_out, within};
 use super::sink_log::{CHECKPOINT_INTERVAL, SinkLog, cursor_only};
-use crate::contract::{Delivery, OpenSink, Outcome, Sink, Unavailable};
+use crate::contract::{Delivery, Opener, Outcome, Sink, Unavailable};
 use crate::message::Message;
 use crate::settings::{BATCH_DELAY, InvalidSetting, Settings, TIMEOUT};
 
@@ -29,7 +29,7 @@ pub(super) struct SinkWorker<'a> {
     id: ObjectId,
     host: &'a dyn Host,
     log: &'a SinkLog,
-    open: OpenSink,
+    opener: &'a dyn Opener,
     settings: &'a Settings,
     retrier: &'a mut Retrier,
     timeout: Duration,
@@ -65,7 +65,7 @@ impl<'a> SinkWorker<'a> {
         id: ObjectId,
         host: &'a dyn Host,
         log: &'a SinkLog,
-        open: OpenSink,
+        opener: &'a dyn Opener,
         settings: &'a Settings,
         retrier: &'a mut Retrier,
     ) -> Result<Self, InvalidSetting> {
@@ -73,7 +73,7 @@ impl<'a> SinkWorker<'a> {
             id,
             host,
             log,
-            open,
+            opener,
             settings,
             retrier,
             timeout: settings.duration(TIMEOUT)?,
@@ -98,7 +98,7 @@ impl<'a> SinkWorker<'a> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.settings.context.stop.is_cancelled()
+        self.settings.is_stopping()
     }
 
     async fn step(&mut self) -> Result<(), Unavailable> {
@@ -171,7 +171,7 @@ impl<'a> SinkWorker<'a> {
         if self.connection.is_some() {
             return Ok(self.connection.take());
         }
-        let connecting = within(self.timeout, (self.open)(self.settings)?);
+        let connecting = within(self.timeout, self.opener.open_sink(self.settings)?);
         let stop = &self.settings.context.stop;
         let connection = stop.run_until_cancelled(connecting).await.transpose()?;
         self.retrier.on_connected();

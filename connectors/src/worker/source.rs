@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::host::Host;
 use super::retry::{Retrier, within};
-use crate::contract::{Incoming, IncomingMessage, OpenSource, Source, Unavailable};
+use crate::contract::{Incoming, IncomingMessage, Opener, Source, Unavailable};
 use crate::settings::{InvalidSetting, SKIP_REJECTED, Settings, TIMEOUT};
 
 /// About this much of a Kafka topic is published again when a node fails.
@@ -25,7 +25,7 @@ const STABLE_TIME: Duration = Duration::from_secs(2);
 pub(super) struct SourceWorker<'a> {
     id: ObjectId,
     host: &'a dyn Host,
-    open: OpenSource,
+    opener: &'a dyn Opener,
     settings: &'a Settings,
     retrier: &'a mut Retrier,
     principal: String,
@@ -46,14 +46,14 @@ impl<'a> SourceWorker<'a> {
         id: ObjectId,
         host: &'a dyn Host,
         position: String,
-        open: OpenSource,
+        opener: &'a dyn Opener,
         settings: &'a Settings,
         retrier: &'a mut Retrier,
     ) -> Result<Self, InvalidSetting> {
         Ok(Self {
             id,
             host,
-            open,
+            opener,
             settings,
             retrier,
             principal: format!("{}{}", UserName::SOURCE_PREFIX, settings.context.name),
@@ -79,7 +79,7 @@ impl<'a> SourceWorker<'a> {
     }
 
     async fn consume_until_stopped(&mut self) {
-        while !self.settings.context.stop.is_cancelled() {
+        while !self.settings.is_stopping() {
             if let Err(error) = self.consume().await {
                 self.retrier.on_failure(error).await;
             }
@@ -103,7 +103,11 @@ impl<'a> SourceWorker<'a> {
 
     async fn connect(&mut self) -> Result<Box<dyn Source + 'a>, Unavailable> {
         let stored = self.position.borrow().clone();
-        let source = within(self.timeout, (self.open)(self.settings, stored.clone())?).await?;
+        let source = within(
+            self.timeout,
+            self.opener.open_source(self.settings, stored.clone())?,
+        )
+        .await?;
         let position = source.position();
         if position != stored {
             // Otherwise the next worker would choose its own start, and miss what came in between.
@@ -128,7 +132,7 @@ impl<'a> SourceWorker<'a> {
 
     /// Returns once all messages are acknowledged, or the worker is to stop.
     async fn publish_all(&mut self, mut batch: &[Incoming], source: &mut (dyn Source + 'a)) {
-        while !batch.is_empty() && !self.settings.context.stop.is_cancelled() {
+        while !batch.is_empty() && !self.settings.is_stopping() {
             let count = match keeping_alive(source, self.publish_some(batch)).await {
                 Ok(count) => count,
                 Err(Refusal::Permanent(reason)) if self.skips_rejected => {

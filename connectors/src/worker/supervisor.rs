@@ -1,18 +1,16 @@
 //! Keeps this node's workers in line with the catalog and the members.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId};
-use quorate_model::object::{Catalog, Object, ObjectName, ObjectSpec, Options};
+use quorate_model::object::{Catalog, Object, ObjectKind, ObjectName, ObjectSpec, Options};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +20,7 @@ use super::retry::{MAX_ERROR_BYTES, Retrier, State, Status, sanitize, within};
 use super::sink::SinkWorker;
 use super::sink_log::SinkLog;
 use super::source::SourceWorker;
-use crate::contract::{Open, Unavailable};
+use crate::contract::{Opener, Unavailable};
 use crate::definition;
 use crate::settings::{Context, MAX_BACKOFF};
 use crate::sockets::Sockets;
@@ -56,7 +54,6 @@ fn choose_node(nodes: &[NodeId], name: &ObjectName) -> Option<NodeId> {
 /// The workers of one node.
 pub struct Workers {
     shared: Arc<Shared>,
-    runtime: Handle,
     shutdown: CancellationToken,
     /// A worker that is to stop stays here until it has done so.
     by_id: Mutex<BTreeMap<ObjectId, Worker>>,
@@ -64,6 +61,7 @@ pub struct Workers {
 
 struct Shared {
     host: Arc<dyn Host>,
+    opener: Box<dyn Opener>,
     log: SinkLog,
     sockets: Sockets,
 }
@@ -87,36 +85,37 @@ struct Worker {
 }
 
 impl Workers {
-    /// The workers run on `runtime`, and open at most `max_sockets` connections together.
-    pub fn new(host: Arc<dyn Host>, runtime: Handle, max_sockets: usize) -> Self {
+    /// The workers open at most `max_sockets` connections together.
+    pub fn start(host: Arc<dyn Host>, opener: Box<dyn Opener>, max_sockets: usize) -> Arc<Self> {
         let shared = Shared {
             log: SinkLog::new(Arc::clone(&host)),
             host,
+            opener,
             sockets: Sockets::new(max_sockets),
         };
-        Self {
+        let workers = Arc::new(Self {
             shared: Arc::new(shared),
-            runtime,
             shutdown: CancellationToken::new(),
             by_id: Mutex::default(),
-        }
+        });
+        let supervisor = Box::pin(Arc::clone(&workers).supervise());
+        // Detached: it ends with the host's runtime.
+        workers.shared.host.spawn(supervisor);
+        workers
     }
 
-    /// Must be polled for the workers to run. Boxed, so that it is compiled with this crate.
-    pub fn run(self: Arc<Self>) -> BoxFuture<'static, Infallible> {
-        Box::pin(async move {
-            let reviews = async {
-                loop {
-                    self.review();
-                    sleep(REVIEW_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                never = reviews => never,
-                never = self.shared.log.commit_cursors() => never,
-                never = self.shared.log.wake_waiters() => never,
+    async fn supervise(self: Arc<Self>) {
+        let reviews = async {
+            loop {
+                self.review();
+                sleep(REVIEW_INTERVAL).await;
             }
-        })
+        };
+        tokio::select! {
+            () = reviews => {}
+            never = self.shared.log.commit_cursors() => match never {},
+            never = self.shared.log.wake_waiters() => match never {},
+        }
     }
 
     /// Stops all workers for good, after they have committed their progress.
@@ -162,10 +161,13 @@ impl Workers {
     ) -> Result<(), String> {
         let attempt = async {
             let context = Context::for_connection_test(self.shared.sockets.clone());
-            let (open, settings) = definition::load(spec, secrets, context)?;
-            match open {
-                Open::Sink(open) => open(&settings)?.await.map(drop),
-                Open::Source(open) => open(&settings, String::new())?.await?.close(false).await,
+            let settings = definition::load(spec, secrets, context)?;
+            let opener = &*self.shared.opener;
+            if spec.kind() == ObjectKind::Sink {
+                opener.open_sink(&settings)?.await.map(drop)
+            } else {
+                let mut source = opener.open_source(&settings, String::new())?.await?;
+                source.close(false).await
             }
         };
         let result = within(CONNECTION_TEST_TIMEOUT, attempt).await;
@@ -183,7 +185,7 @@ impl Workers {
         for (id, assignment) in assignments {
             let worker = match workers.remove(&id) {
                 Some(worker) if !worker.stop.is_cancelled() => worker,
-                previous => self.start(assignment, previous),
+                previous => self.start_worker(assignment, previous),
             };
             workers.insert(id, worker);
         }
@@ -216,7 +218,7 @@ impl Workers {
         assignments
     }
 
-    fn start(&self, assignment: Assignment, previous: Option<Worker>) -> Worker {
+    fn start_worker(&self, assignment: Assignment, previous: Option<Worker>) -> Worker {
         let status = previous
             .as_ref()
             .map_or_else(Arc::default, |worker| Arc::clone(&worker.status));
@@ -229,9 +231,8 @@ impl Workers {
             stop: stop.clone(),
             has_started: Arc::clone(&has_started),
         };
-        let task = self
-            .runtime
-            .spawn(task.run(previous.map(|worker| worker.task)));
+        let previous = previous.map(|worker| worker.task);
+        let task = self.shared.host.spawn(Box::pin(task.run(previous)));
         Worker {
             assignment,
             status,
@@ -320,7 +321,8 @@ impl Task {
     async fn work_until_stopped(&self) {
         let object = &self.assignment.object;
         let label = format!("{} {}", object.spec.kind(), object.name);
-        let mut retrier = Retrier::new(label, Arc::clone(&self.status), self.stop.clone());
+        let host = Arc::clone(&self.shared.host);
+        let mut retrier = Retrier::new(host, label, Arc::clone(&self.status), self.stop.clone());
         while !self.stop.is_cancelled() {
             if let Err(error) = self.work(&mut retrier).await {
                 retrier.on_failure(error).await;
@@ -348,20 +350,16 @@ impl Task {
             stop: self.stop.clone(),
             is_connection_test: false,
         };
-        let (open, settings) = definition::load(spec, &state.secrets, context)?;
+        let settings = definition::load(spec, &state.secrets, context)?;
         retrier.secrets = state.secrets;
         retrier.max_backoff = settings.duration(MAX_BACKOFF)?;
-        match open {
-            Open::Sink(open) => {
-                let worker =
-                    SinkWorker::new(*id, host, &self.shared.log, open, &settings, retrier)?;
-                worker.run().await;
-            }
-            Open::Source(open) => {
-                let worker =
-                    SourceWorker::new(*id, host, state.position, open, &settings, retrier)?;
-                worker.run().await;
-            }
+        let opener = &*self.shared.opener;
+        if spec.kind() == ObjectKind::Sink {
+            let worker = SinkWorker::new(*id, host, &self.shared.log, opener, &settings, retrier)?;
+            worker.run().await;
+        } else {
+            let worker = SourceWorker::new(*id, host, state.position, opener, &settings, retrier)?;
+            worker.run().await;
         }
         Ok(())
     }

@@ -24,7 +24,10 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("core", "model sync transport raft-store conf"),
     ("replicant", "model sync transport"),
     ("broker", "model sync transport mqtt conf auth listener"),
-    ("wiring", "model transport broker core replicant"),
+    (
+        "wiring",
+        "model mqtt transport broker core replicant connectors",
+    ),
     (
         "node",
         "model mqtt raft-store transport conf auth admin discovery core replicant broker wiring \
@@ -42,7 +45,7 @@ const TOOLS: &[(&str, &str)] = &[
     ("jepsen", "model admin checkers faults abuse"),
     (
         "sim",
-        "model mqtt raft-store transport conf core replicant broker wiring checkers",
+        "model mqtt raft-store transport conf core replicant broker wiring connectors checkers",
     ),
     (
         "benches",

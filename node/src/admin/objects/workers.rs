@@ -1,4 +1,4 @@
-//! Connects the workers of sinks and sources to this node, and asks other nodes about theirs.
+//! Starts the workers of sinks and sources on this node, and asks other nodes about theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,17 +6,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
-use quorate_connectors::{Host, State, Status, Unavailable, Workers, assigned_node};
-use quorate_model::ids::{NodeId, ObjectId, Timestamp};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
+use quorate_connectors::{NetworkOpener, State, Status, Unavailable, Workers, assigned_node};
+use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{ConnectorState, Object, ObjectName, ObjectSpec, Options};
-use quorate_model::state::command::Command;
-use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::KnownPeer;
+use quorate_wiring::{ConnectorHost, NodeServices, connector_state_for};
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
 use super::settings;
 use crate::admin::access::try_again;
@@ -27,53 +24,22 @@ use crate::process::{connector_socket_limit, open_file_limit};
 /// Exceeds the time that a worker's node takes for a connection test, or waits for the worker.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
-struct NodeHost(Arc<LocalNode>);
+struct Services(Arc<LocalNode>);
 
 /// Runs the sinks and sources that are assigned to this node on `runtime`.
 pub(crate) fn start(node: &Arc<LocalNode>, runtime: &Handle) {
-    let host = Arc::new(NodeHost(Arc::clone(node)));
+    let host = Arc::new(ConnectorHost {
+        cluster: node.cluster.clone(),
+        node_name: node.config.node.name.as_str().to_owned(),
+        runtime: runtime.clone(),
+        services: Box::new(Services(Arc::clone(node))),
+    });
     let max_sockets = connector_socket_limit(open_file_limit());
-    let workers = node
-        .workers
-        .get_or_init(|| Arc::new(Workers::new(host, runtime.clone(), max_sockets)));
-    // Detached: it ends with the runtime.
-    runtime.spawn(Arc::clone(workers).run());
+    node.workers
+        .get_or_init(|| Workers::start(host, Box::new(NetworkOpener), max_sockets));
 }
 
-impl Host for NodeHost {
-    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
-        self.0.cluster.view(read);
-    }
-
-    fn node_name(&self) -> &str {
-        self.0.config.node.name.as_str()
-    }
-
-    fn has_lease(&self) -> bool {
-        self.0
-            .cluster
-            .lease_deadline()
-            .is_some_and(|deadline| deadline > Instant::now())
-    }
-
-    fn cluster_time(&self) -> Timestamp {
-        self.0.cluster.clock().now()
-    }
-
-    fn request_objects(
-        &self,
-        request: ObjectRequest,
-    ) -> BoxFuture<'_, Result<ObjectResponse, Unavailable>> {
-        Box::pin(async move {
-            Ok(self
-                .0
-                .cluster
-                .message_log()
-                .request_objects(request)
-                .await?)
-        })
-    }
-
+impl NodeServices for Services {
     fn load_state(
         &self,
         id: ObjectId,
@@ -88,20 +54,6 @@ impl Host for NodeHost {
             let (secrets, position) = response
                 .map_err(|problem| Unavailable::new(format!("cannot load its state: {problem}")))?;
             Ok(ConnectorState { secrets, position })
-        })
-    }
-
-    fn save_position(
-        &self,
-        source: ObjectId,
-        position: String,
-    ) -> BoxFuture<'_, Result<(), Unavailable>> {
-        Box::pin(async move {
-            let command = Command::SaveSourcePosition { source, position };
-            for reply in self.0.cluster.propose(vec![command]).await?.replies {
-                reply.into_result()?;
-            }
-            Ok(())
         })
     }
 
@@ -121,26 +73,16 @@ impl Host for NodeHost {
     }
 }
 
-/// Serves `Query::ConnectorState`. Of the other nodes, only the connector's own gets its secrets.
+/// Serves `Query::ConnectorState`.
 pub(in crate::admin) async fn stored_state(
     node: &LocalNode,
     from: Option<KnownPeer>,
     id: ObjectId,
     secrets_version: u32,
 ) -> Result<(Options, String), Problem> {
-    let read = node.read(|state| {
-        let view = state.view();
-        let object = view.catalog().get(id)?;
-        let is_current = object.spec.connector()?.secrets_version == secrets_version;
-        let is_assigned = from.is_none_or(|peer| {
-            view.is_active(peer.origin()) && assigned_node(view, &object.name) == Some(peer.node)
-        });
-        let stored = state
-            .connector_state(id)
-            .filter(|_| is_current && is_assigned)?;
-        Some((stored.secrets.clone(), stored.position.clone()))
-    });
+    let read = node.read(|state| connector_state_for(state, from.as_ref(), id, secrets_version));
     read.await?
+        .map(|stored| (stored.secrets, stored.position))
         .ok_or_else(|| try_again("it has been changed, or has moved to another node"))
 }
 
