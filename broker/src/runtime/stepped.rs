@@ -97,6 +97,10 @@ impl SteppedBroker {
         (SteppedHandle(self.shared), reactors.collect())
     }
 
+    pub fn admin(&self) -> BrokerAdmin {
+        BrokerAdmin(Arc::clone(&self.shared))
+    }
+
     pub const fn reactor_count(&self) -> usize {
         self.reactors.len()
     }

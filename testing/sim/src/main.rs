@@ -46,6 +46,9 @@ struct Arguments {
     /// With --full-cluster: the same for queues and delayed messages.
     #[arg(long, requires = "full_cluster", conflicts_with_all = ["backlog", "stream"])]
     queue: bool,
+    /// With --full-cluster: the same for sinks and a source.
+    #[arg(long, requires = "full_cluster", conflicts_with_all = ["backlog", "stream", "queue"])]
+    connectors: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -120,6 +123,8 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, FullClusterPlan::stream)
     } else if arguments.queue {
         report::run_seeds(&options, FullClusterPlan::queue)
+    } else if arguments.connectors {
+        report::run_seeds(&options, FullClusterPlan::connectors)
     } else if arguments.full_cluster {
         report::run_seeds(&options, FullClusterPlan::new)
     } else {

@@ -23,6 +23,10 @@ fn plan(seed: u64) -> FullClusterPlan {
 fn seeds_hold_invariants_and_are_deterministic() {
     let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(1, 4), plan);
     assert_deterministic(&plan(1001), &outcomes[0]);
+    // The first seed has connectors.
+    for invariant in ["sink delivery", "sink order", "source delivery"] {
+        assert!(outcomes[0].checks.get(invariant) > 0, "{invariant}");
+    }
     if scale::is_full() {
         assert_coverage(&outcomes, &[("acknowledged", 201), ("takeovers", 6)]);
     }

@@ -137,6 +137,9 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("RestoreWithoutJump", FullCluster, &["stream offsets"]),
     ("CheckpointOmitsUnacked", FullCluster, &["queue delivery"]),
     ("IgnorePredecessor", FullCluster, &["queue order"]),
+    ("SinkAckBeforeDelivery", FullCluster, &["sink delivery"]),
+    ("SinkCursorBeforeDelivery", FullCluster, &["sink delivery"]),
+    ("SourceAckBeforePublish", FullCluster, &["source delivery"]),
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -219,6 +222,9 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             FullClusterPlan::stream(seed)
         }
         "CheckpointOmitsUnacked" | "IgnorePredecessor" => FullClusterPlan::queue(seed),
+        "SinkAckBeforeDelivery" | "SinkCursorBeforeDelivery" | "SourceAckBeforePublish" => {
+            FullClusterPlan::connectors(seed)
+        }
         _ => FullClusterPlan::new(seed),
     };
     // Node IDs start at 1, cores first.
@@ -283,6 +289,16 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
         "NoLeaseExpiry" => {
             plan.load_ms = 15_000;
             plan.faults = vec![fault(1_000, 14_000, FaultKind::Kill(vec![replicant]))];
+        }
+        // The workers die in the middle of a batch.
+        "SinkCursorBeforeDelivery" => {
+            plan.backup_ms = None;
+            plan.load_ms = 6_000;
+            plan.faults = vec![fault(
+                3_000,
+                4_000,
+                FaultKind::Kill(plan.serving_machines()),
+            )];
         }
         "EvictWrongConsumer" => plan = FullClusterPlan::backlog(seed),
         _ => {}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 use quorate_checkers::history::{self, Phase};
+use quorate_checkers::objects::SinkDelivery;
 use quorate_model::cluster::member::Member;
 
 use crate::engine::event::{self, HostEvent};
@@ -34,6 +35,9 @@ pub enum Observation {
         event: history::Event,
     },
     Operator(history::Event),
+    /// The connectors' server has received a message from a sink.
+    Sink(SinkDelivery),
+    Source(SourceEvent),
     /// Every machine has lost its data. The nodes that start next form a new cluster.
     Wiped,
     /// The broker closed a connection, with this reason code if it sent one.
@@ -47,6 +51,18 @@ pub enum Observation {
         client: u32,
         connection: u32,
         packet_type: &'static str,
+    },
+}
+
+/// The progress of the source's records, which are identified by their payloads.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum SourceEvent {
+    AckedByBroker(String),
+    AckedUpstream(String),
+    /// What the server has and what the cluster has stored, at the end of the run.
+    Finished {
+        offered: BTreeSet<String>,
+        stored: BTreeSet<String>,
     },
 }
 
@@ -66,6 +82,8 @@ impl Observation {
             }
             Self::Phase(_)
             | Self::Operator(_)
+            | Self::Sink(_)
+            | Self::Source(_)
             | Self::Wiped
             | Self::ClosedByBroker { .. }
             | Self::ServedOnOldConnection { .. } => {

@@ -5,7 +5,8 @@
 //!   `convergence` to decide when the cluster has settled.
 //! - `process` starts a node and its broker, configured by `settings`.
 //! - `client` speaks real MQTT to a broker over a Unix socket pair.
-//! - `operator` creates streams and queues, and restores a backup.
+//! - `connectors` runs the workers of sinks and sources against an in-memory server.
+//! - `operator` creates streams, queues and connectors, and restores a backup.
 //! - Clients and each core's `observer` report an `event` stream. `record` turns it into the same
 //!   kind of history as the fault-injection harness records, for the `invariants`.
 //! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
@@ -13,6 +14,7 @@
 //! - `cost` reuses it to count the work per message and per idle second.
 
 pub mod client;
+mod connectors;
 pub mod convergence;
 pub mod core_load;
 pub mod cost;
@@ -28,7 +30,7 @@ pub mod record;
 pub mod run;
 pub mod settings;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use self::event::{Event, Observation};
 use self::invariants::RunSummary;
@@ -49,6 +51,8 @@ pub struct State {
     pub is_measuring: AtomicBool,
     /// Lets the late cores join.
     pub has_load_started: AtomicBool,
+    /// How many records the source's server has.
+    source_records: AtomicU64,
     inbox: operator::Inbox,
 }
 

@@ -1,10 +1,12 @@
-//! What an operator does in a run with streams or queues: it creates them, backs the cluster up and
-//! restores it, and lists what the queues hold at the end.
+//! What an operator does in a run with streams, queues or connectors: it creates them, backs the
+//! cluster up and restores it, and lists what the queues and sinks hold at the end.
 //!
 //! Requests need a node's runtime, so the run passes each as a *job* to the process of the first
 //! core, and steps the cluster until the job is done. No fault is active meanwhile.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,10 +31,10 @@ use crate::engine::driver::{Stepper, TICK};
 use crate::engine::event::NO_MACHINE;
 use crate::engine::fault::FaultKind;
 use crate::engine::runtime::lock;
-use crate::scenarios::full_cluster::Process;
 use crate::scenarios::full_cluster::client::payload;
-use crate::scenarios::full_cluster::event::{Observation, node_name};
+use crate::scenarios::full_cluster::event::{Observation, SourceEvent, node_name};
 use crate::scenarios::full_cluster::run::Cluster;
+use crate::scenarios::full_cluster::{Process, connectors};
 
 const MACHINE: u64 = 1;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,6 +43,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const JOB_TIMEOUT: Duration = Duration::from_secs(40);
 /// The load continues for this long after a backup, so that readers see messages that it lacks.
 const BACKUP_AGE: Duration = Duration::from_millis(700);
+/// The name of the source, and of the queue without consumers that keeps what it publishes.
+const SOURCE_NAME: &str = "imports";
 
 type Job = Box<dyn FnOnce(CoreNode) -> BoxFuture<'static, ()> + Send>;
 
@@ -114,13 +118,17 @@ fn record(cluster: &Cluster, event: Event) {
 pub(super) fn create_objects(cluster: &mut Cluster) -> Option<()> {
     for object in cluster.world.plan.objects.clone() {
         record(cluster, Event::ObjectCreated(object.clone()));
-        run_job(cluster, "create an object", |node| create(node, object))?;
+        run_job(cluster, "create an object", |node| {
+            create_planned(node, object)
+        })?;
+    }
+    if cluster.world.plan.has_connectors() {
+        run_job(cluster, "create the source", create_source)?;
     }
     Some(())
 }
 
-async fn create(node: CoreNode, object: Object) -> Option<()> {
-    let name = ObjectName::new(object.name).ok()?;
+async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
     let topics = vec![TopicFilter::new(object.filter).ok()?];
     let spec = match object.kind {
         Kind::Stream { max_bytes } => {
@@ -138,8 +146,21 @@ async fn create(node: CoreNode, object: Object) -> Option<()> {
             }),
             ..ObjectSpec::new(ObjectKind::Queue, topics)
         },
-        Kind::Sink { .. } => unreachable!("no simulator plan has a sink"),
+        Kind::Sink { .. } => connectors::spec(ObjectKind::Sink, topics)?,
     };
+    create(&node, &object.name, spec).await
+}
+
+async fn create_source(node: CoreNode) -> Option<()> {
+    let topics = vec![TopicFilter::new(connectors::SOURCE_TOPIC).ok()?];
+    let queue = ObjectSpec::new(ObjectKind::Queue, topics);
+    create(&node, SOURCE_NAME, queue).await?;
+    let source = connectors::spec(ObjectKind::Source, Vec::new())?;
+    create(&node, SOURCE_NAME, source).await
+}
+
+async fn create(node: &CoreNode, name: &str, spec: ObjectSpec) -> Option<()> {
+    let name = ObjectName::new(name).ok()?;
     let command = Command::Catalog(Box::new(CatalogCommand::Create {
         name,
         spec,
@@ -181,24 +202,58 @@ async fn back_up(node: CoreNode) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// Waits until the queues and the delayed messages have drained, and records what is left.
+/// Waits until the queues, sinks and delayed messages have drained, and records what is left.
 pub(super) fn dump_queues(cluster: &mut Cluster) -> Option<()> {
     for object in cluster.world.plan.objects.clone() {
-        if object.is_queue() {
-            let dump = run_job(cluster, "list a queue", |node| dump(node, object.name))?;
-            record(cluster, Event::QueueDump(dump));
-        }
+        let kind = match object.kind {
+            Kind::Stream { .. } => continue,
+            Kind::Queue { .. } => ObjectKind::Queue,
+            Kind::Sink { .. } => ObjectKind::Sink,
+        };
+        let job = move |node| dump(node, kind, object.name);
+        let dump = run_job(cluster, "list a queue or sink", job)?;
+        record(cluster, Event::QueueDump(dump));
     }
     Some(())
 }
 
-async fn dump(node: CoreNode, queue: String) -> Option<QueueDump> {
-    let name = ObjectName::new(queue.as_str()).ok()?;
+/// Waits until the source has published every record, and records those that are stored.
+pub(super) fn dump_source(cluster: &mut Cluster) -> Option<()> {
+    if cluster.world.plan.has_connectors() {
+        let count = cluster.world.state.source_records.load(Ordering::Relaxed);
+        let job = move |node| await_records(node, count);
+        let event = run_job(cluster, "list the source's records", job)?;
+        cluster
+            .world
+            .observe(NO_MACHINE, Observation::Source(event));
+    }
+    Some(())
+}
+
+async fn await_records(node: CoreNode, count: u64) -> Option<SourceEvent> {
+    let id = find(&node, ObjectKind::Queue, SOURCE_NAME)?;
+    let offered: BTreeSet<String> = (0..count).map(|record| record.to_string()).collect();
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    loop {
+        let stored = BTreeSet::from_iter(list(&node, id, Selection::Waiting).await?);
+        if stored == offered || Instant::now() >= deadline {
+            return Some(SourceEvent::Finished { offered, stored });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn find(node: &CoreNode, kind: ObjectKind, name: &str) -> Option<ObjectId> {
+    let name = ObjectName::new(name).ok()?;
     let found = node.core()?.read_stale(|state| {
-        let object = state.view().catalog().find(ObjectKind::Queue, &name);
+        let object = state.view().catalog().find(kind, &name);
         object.map(|object| object.id)
     });
-    let id = found.value?;
+    found.value
+}
+
+async fn dump(node: CoreNode, kind: ObjectKind, queue: String) -> Option<QueueDump> {
+    let id = find(&node, kind, &queue)?;
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     for object in [ObjectId::DELAYED, id] {
         while Instant::now() < deadline

@@ -3,7 +3,7 @@
 //!
 //! Topics under `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared
 //! subscription, `w/` wills, `b/` the messages that make a shard busy, and `h/` the flood of a backlog plan.
-//! Each stream or queue captures the topics under its name, and delayed messages go to `d/`.
+//! Each stream, queue or sink captures the topics under its name, and delayed messages go to `d/`.
 
 use std::fmt;
 use std::time::Duration;
@@ -80,7 +80,7 @@ pub struct FullClusterPlan {
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// The streams and queues that are created before the load.
+    /// The streams, queues and sinks that are created before the load.
     pub objects: Vec<Object>,
     /// When a backup starts, from which the whole cluster is then restored. Needs `objects`.
     pub backup_ms: Option<u64>,
@@ -181,6 +181,9 @@ impl FullClusterPlan {
             plan.plan_streams();
             plan.plan_queues();
         }
+        if matches!(seed % 9, 2 | 4) {
+            plan.plan_connectors();
+        }
         plan
     }
 
@@ -193,6 +196,12 @@ impl FullClusterPlan {
     pub fn queue(seed: u64) -> Self {
         let mut plan = Self::for_objects(seed);
         plan.plan_queues();
+        plan
+    }
+
+    pub fn connectors(seed: u64) -> Self {
+        let mut plan = Self::for_objects(seed);
+        plan.plan_connectors();
         plan
     }
 
@@ -375,6 +384,11 @@ impl FullClusterPlan {
         self.cores - self.late_cores < machine && machine <= self.cores
     }
 
+    /// A plan with sinks also has a source.
+    pub fn has_connectors(&self) -> bool {
+        self.objects.iter().any(Object::is_sink)
+    }
+
     pub fn machines(&self) -> Vec<u64> {
         (1..=self.cores + self.replicants).collect()
     }
@@ -541,6 +555,12 @@ impl FullClusterPlan {
                 worker.behaviour = *rng.pick(&behaviours);
             }
         }
+    }
+
+    fn plan_connectors(&mut self) {
+        let rng = &mut Rng::derive(self.seed, &[212]);
+        self.objects.extend(Object::sinks());
+        self.add_publishers(rng, &["hooks/0", "batches/0"], 120, 0);
     }
 
     /// Adds one with a clean session, and one that reconnects and retransmits.

@@ -13,13 +13,14 @@ use quorate_model::ids::Timestamp;
 use quorate_wiring::{
     ClusterControlPlane, ClusterHandle, evict_clients_when_isolated, run_fencing,
 };
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::cluster::machine::initial_endpoint;
 use crate::engine::driver::Host;
 use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::observer::Observer;
-use crate::scenarios::full_cluster::{Process, feed_lag, operator, settings};
+use crate::scenarios::full_cluster::{Process, connectors, feed_lag, operator, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
@@ -54,7 +55,7 @@ pub(super) async fn run_node(process: Arc<Process>) -> String {
 }
 
 /// Returns when the node has been asked to stop and its broker, if it has one, has drained.
-async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> Result<(), String> {
+async fn serve(process: &Arc<Process>, handle: ClusterHandle, peers: Peers) -> Result<(), String> {
     if !process.machine.roles.is_replicant() {
         while !process.machine.is_stopping() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -91,26 +92,42 @@ async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, S
     if process.world.plan.leaving_core == Some(process.machine.id) {
         quorate_core::spawn(leave(node.clone(), process.world.plan.cores));
     }
+    connectors::serve_queries(&node, process);
     operator::serve_jobs(node.clone(), process);
     Ok(ClusterHandle::Core(node))
 }
 
 /// As in production, the broker starts only once the node holds a lease.
-async fn run_broker(process: &Process, handle: ClusterHandle, peers: Peers) -> Result<(), String> {
+async fn run_broker(
+    process: &Arc<Process>,
+    handle: ClusterHandle,
+    peers: Peers,
+) -> Result<(), String> {
     while peers.is_fenced() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (control_plane, proposer_task) = ClusterControlPlane::new(handle);
+    let (control_plane, proposer_task) = ClusterControlPlane::new(handle.clone());
     let proposer = quorate_core::spawn(proposer_task);
     let config = settings::broker(process);
     let broker = SteppedBroker::start(config, control_plane, peers.clone(), wall_now);
     let mut broker = broker.map_err(|error| error.to_string())?;
     process.machine.start_listening();
+    let mut workers = connectors::start_workers(process, handle, broker.admin());
+    let mut stopping_workers: Option<JoinHandle<()>> = None;
     let mut drain_deadline: Option<Instant> = None;
     while drain_deadline.is_none_or(|deadline| Instant::now() < deadline && !broker.is_drained()) {
         if drain_deadline.is_none() && process.machine.is_stopping() {
-            broker.start_draining();
-            drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
+            // As in production, the workers stop first: a source needs the broker for its batch.
+            if let Some(workers) = workers.take() {
+                stopping_workers = Some(quorate_core::spawn(async move { workers.stop().await }));
+            }
+            if stopping_workers
+                .as_ref()
+                .is_none_or(JoinHandle::is_finished)
+            {
+                broker.start_draining();
+                drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
+            }
         }
         process.machine.set_serving(!peers.is_fenced());
         step_broker(process, &mut broker).map_err(|error| error.to_string())?;

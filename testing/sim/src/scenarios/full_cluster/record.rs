@@ -45,6 +45,7 @@ impl Record {
             Observation::Applied(state) => return self.failures.update(&state.members, at),
             Observation::Phase(phase) => history::Event::Phase(*phase),
             Observation::Operator(event) => event.clone(),
+            Observation::Sink(delivery) => history::Event::SinkDelivery(delivery.clone()),
             Observation::Wiped => {
                 coverage.count("restores");
                 return self.failures.incarnations.clear();

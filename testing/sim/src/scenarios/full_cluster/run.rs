@@ -45,6 +45,8 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const LOAD_AFTER_RESTORE: Duration = Duration::from_secs(5);
 /// How often the cluster deletes consumed messages from the message log.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the source's server gets a record during the load.
+const SOURCE_RECORD_INTERVAL: Duration = Duration::from_millis(150);
 
 pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
     let mut cluster = Cluster::new(plan.clone(), record_timeline);
@@ -150,6 +152,7 @@ impl Cluster {
     /// Runs the stages after the load, and returns how long the cluster took to settle.
     pub fn settle(&mut self) -> Option<Duration> {
         self.driver.end_load();
+        self.world.end_load();
         self.driver.heal();
         self.enter(Phase::Healed, Stage::Idle);
         let settle_time = self.wait(|cluster| cluster.pending_problems().is_empty())?;
@@ -158,6 +161,7 @@ impl Cluster {
         self.stage = Some(Stage::Idle);
         self.run_for(DELIVERY_WAIT)?;
         operator::dump_queues(self)?;
+        operator::dump_source(self)?;
         self.add_retained_readers();
         self.wait(|cluster| cluster.pending_problems().is_empty())?;
         self.run_for(RETAINED_DELIVERY_WAIT)?;
@@ -296,6 +300,10 @@ impl Stepper for Cluster {
     /// Applies the faults, then advances the nodes, then the clients.
     fn step(&mut self) -> Option<()> {
         if self.driver.is_load_phase() {
+            if self.is_due(SOURCE_RECORD_INTERVAL) {
+                let records = &self.world.state.source_records;
+                records.fetch_add(1, Ordering::Relaxed);
+            }
             for fault in self.driver.apply_faults() {
                 if let FaultKind::Stop { node } = fault {
                     self.machines[node as usize - 1].request_stop();

@@ -6,6 +6,7 @@
 
 mod failure_detection;
 mod history;
+mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +25,7 @@ use crate::scenarios::full_cluster::record::Failures;
 
 /// The shared properties that apply. `SingleOwner`, `ViewConsistency`, `route_consistency` and
 /// the engine check stricter forms of most others.
-const PROPERTIES: [&str; 18] = [
+const PROPERTIES: [&str; 20] = [
     "no duplicates",
     "in order",
     "acknowledgement order",
@@ -43,6 +44,8 @@ const PROPERTIES: [&str; 18] = [
     "stream capture",
     "queue delivery",
     "queue order",
+    "sink delivery",
+    "sink order",
     "delayed delivery",
 ];
 /// Checked last, because most other violations also delay some client.
@@ -188,6 +191,10 @@ pub fn all() -> Invariants<FullClusterPlan> {
             Box::new(failure_detection::FailureDetection::default()),
         ),
         ("monotonic cursors", Box::new(MonotonicCursors::default())),
+        (
+            "source delivery",
+            Box::new(source::SourceDelivery::default()),
+        ),
         ("session expiry", Box::new(AtEnd(session_expiry))),
         ("log trimming", Box::new(AtEnd(log_trimming))),
         ("clock skew tolerance", Box::new(AtEnd(clock_skew))),

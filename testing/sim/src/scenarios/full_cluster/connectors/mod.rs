@@ -1,0 +1,159 @@
+//! Runs the real workers of sinks and sources on a simulated node, against an in-memory `server`.
+//!
+//! A simulated node has no admin API, so this module also carries the one query that workers send
+//! through it. A request is a connector's ID and the version of its secrets. A response is empty, or
+//! `FOUND` and the position. No simulated connector has secrets.
+
+mod server;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quorate_broker::BrokerAdmin;
+use quorate_connectors::{Attempt, Unavailable, Workers};
+use quorate_core::CoreNode;
+use quorate_model::ids::{NodeId, ObjectId};
+use quorate_model::object::{ConnectorState, ObjectKind, ObjectSpec};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::packet::Publication;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_transport::{Caller, KnownPeer, Serve, Service};
+use quorate_wiring::{ClusterHandle, ConnectorHost, NodeServices, connector_state_for};
+use tokio::runtime::Handle;
+
+pub(super) use self::server::SOURCE_TOPIC;
+use self::server::Server;
+use crate::cluster::machine::Machine;
+use crate::scenarios::full_cluster::Process;
+use crate::scenarios::full_cluster::client::payload;
+use crate::scenarios::full_cluster::event::{Observation, SourceEvent};
+
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+const FOUND: &str = "position ";
+
+/// The default timeout and backoff would outlast the load of a run.
+pub(super) fn spec(kind: ObjectKind, topics: Vec<TopicFilter>) -> Option<ObjectSpec> {
+    let mut spec = ObjectSpec::new(kind, topics);
+    let connector = spec.connector_mut()?;
+    connector.url = String::from("memory://server");
+    connector.options.set("timeout", "1s");
+    connector.options.set("max_backoff", "500ms");
+    Some(spec)
+}
+
+/// `None` unless the plan has connectors. A script that creates its own plays their workers too.
+pub(super) fn start_workers(
+    process: &Arc<Process>,
+    cluster: ClusterHandle,
+    broker: BrokerAdmin,
+) -> Option<Arc<Workers>> {
+    if !process.world.plan.has_connectors() {
+        return None;
+    }
+    let services = Services {
+        process: Arc::clone(process),
+        cluster: cluster.clone(),
+        broker,
+    };
+    let host = ConnectorHost {
+        cluster,
+        node_name: process.machine.name().to_string(),
+        runtime: Handle::current(),
+        services: Box::new(services),
+    };
+    let server = Server::new(Arc::clone(process));
+    let max_sockets = 0;
+    Some(Workers::start(
+        Arc::new(host),
+        Box::new(server),
+        max_sockets,
+    ))
+}
+
+pub(super) fn serve_queries(node: &CoreNode, process: &Process) {
+    node.set_admin_handler(Arc::new(QueryHandler(Arc::clone(&process.machine))));
+}
+
+struct Services {
+    process: Arc<Process>,
+    cluster: ClusterHandle,
+    broker: BrokerAdmin,
+}
+
+impl Services {
+    async fn ask(&self, core: NodeId, request: Bytes) -> Result<Bytes, ()> {
+        if let ClusterHandle::Core(node) = &self.cluster {
+            return answer(node, None, &request).await.ok_or(());
+        }
+        let transport = self.cluster.transport().ok_or(())?;
+        let response = transport.call(core, Service::Admin, request, QUERY_TIMEOUT);
+        response.await.map_err(|_| ())
+    }
+}
+
+impl NodeServices for Services {
+    fn load_state(&self, id: ObjectId, secrets_version: u32) -> Attempt<'_, ConnectorState> {
+        let request = Bytes::from(format!("{} {secrets_version}", id.get()));
+        Box::pin(async move {
+            let asking = self
+                .cluster
+                .first_core(|core| self.ask(core, request.clone()));
+            let response = asking.await.unwrap_or_default();
+            match String::from_utf8_lossy(&response).strip_prefix(FOUND) {
+                Some(position) => Ok(ConnectorState {
+                    position: position.to_owned(),
+                    ..ConnectorState::default()
+                }),
+                None => Err(Unavailable::new("cannot load its state")),
+            }
+        })
+    }
+
+    fn publish<'a>(
+        &'a self,
+        principal: &'a str,
+        messages: &'a [Publication<'a>],
+    ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
+        Box::pin(async move {
+            let result = self.broker.publish_as(principal, messages).await;
+            let count = match result {
+                Ok(()) => messages.len(),
+                Err((first_refused, _)) => first_refused,
+            };
+            for message in &messages[..count] {
+                let event = SourceEvent::AckedByBroker(payload::decode(message.payload));
+                self.process.observe(Observation::Source(event));
+            }
+            result
+        })
+    }
+}
+
+/// The node owns its handler, which therefore must not own the node.
+struct QueryHandler(Arc<Machine>);
+
+impl Serve for QueryHandler {
+    fn serve(&self, caller: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let node = self.0.core_node();
+        Box::pin(async move {
+            let (Some(node), Caller::Node(peer)) = (node, caller) else {
+                return Bytes::new();
+            };
+            answer(&node, Some(&peer), &request)
+                .await
+                .unwrap_or_default()
+        })
+    }
+}
+
+async fn answer(node: &CoreNode, peer: Option<&KnownPeer>, request: &[u8]) -> Option<Bytes> {
+    let (id, secrets_version) = str::from_utf8(request).ok()?.split_once(' ')?;
+    let id = ObjectId::new(id.parse().ok()?);
+    let secrets_version: u32 = secrets_version.parse().ok()?;
+    let core = node.core()?;
+    let read = core.read(|state| connector_state_for(state, peer, id, secrets_version));
+    let stored = read.await.ok()?.value?;
+    Some(Bytes::from(format!("{FOUND}{}", stored.position)))
+}
