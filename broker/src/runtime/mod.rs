@@ -6,12 +6,14 @@
 //! - `monitor` watches the broker's health and memory.
 //! - `quic_host` passes QUIC connections to the reactors.
 //! - `reactor` is the event loop, which calls the handlers of all other subjects.
+//! - `inbox` decides in which order a reactor handles its mailbox's events.
 //! - `fixture` is a reactor's state without a loop, for the unit tests of all subjects.
 
 mod admin;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod handle;
+mod inbox;
 mod monitor;
 mod quic_host;
 mod reactor;

@@ -14,7 +14,6 @@
 //! must stop between two items to do so. A session never leaves its reactor; reactors interact only
 //! through their mailboxes and the parts in [`Shared`].
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -36,6 +35,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
 
+use super::inbox::{Inbox, InboxItem};
 use crate::clients::connect::{
     AdmissionHandler, ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims, WaitingConnections,
 };
@@ -51,7 +51,7 @@ use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, read_entries_while};
 use crate::internode::proposals::{Continuation, FailedRetains, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
-use crate::messaging::forwarding::{DeferredBatches, ForwardHandler, Forwarder};
+use crate::messaging::forwarding::{ForwardHandler, Forwarder};
 use crate::messaging::objects::{
     ObjectHandler, ObjectSubscribers, QueueHandler, Queues, StreamHandler, Streams,
 };
@@ -113,7 +113,7 @@ pub(crate) struct Reactor {
     object_subscribers: ObjectSubscribers,
     publishes: Publishes,
     subscriptions: Subscriptions,
-    deferred_batches: DeferredBatches,
+    inbox: Inbox,
     releases: Releases,
     hangups: Hangups,
     ownership: Ownership,
@@ -135,17 +135,6 @@ pub(crate) struct Reactor {
     is_redispatching: bool,
     /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
     postponed_redispatches: Vec<Redispatch>,
-    /// Messages from the log that are held back while this node is fenced, because other nodes may
-    /// own their sessions by now.
-    withheld_events: Vec<ReactorEvent>,
-    /// Events taken from the mailbox that the work budget has left for a later turn. No more are
-    /// taken meanwhile, so that the mailbox becomes congested and its senders pause.
-    unhandled_events: VecDeque<ReactorEvent>,
-    /// Peer batches that have passed `deferred_batches`. They precede `unhandled_events`, unless
-    /// they wait for the policy.
-    admitted_batches: VecDeque<ReceivedBatch>,
-    /// The mailbox has woken this reactor, and does not do so again until it has been emptied.
-    has_mail: bool,
     /// When this reactor found that every reactor had drained or failed.
     all_drained_at: MonotonicTime,
     drain_guard: Option<DrainGuard>,
@@ -196,7 +185,7 @@ impl Reactor {
             object_subscribers: ObjectSubscribers::default(),
             publishes: Publishes::new(),
             subscriptions: Subscriptions::default(),
-            deferred_batches: DeferredBatches::default(),
+            inbox: Inbox::default(),
             releases: Releases::default(),
             hangups: Hangups::new(shared.mailboxes.len()),
             ownership: Ownership::default(),
@@ -212,10 +201,6 @@ impl Reactor {
             interrupted: None,
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
-            withheld_events: Vec::new(),
-            unhandled_events: VecDeque::new(),
-            admitted_batches: VecDeque::new(),
-            has_mail: false,
             all_drained_at: MonotonicTime::NEVER,
             drain_guard: Some(DrainGuard(Arc::clone(&shared))),
             poll,
@@ -358,7 +343,7 @@ impl Reactor {
             || self.wake_ups.is_active()
             || self.has_due_hangups()
             || self.ownership.has_due_resync(&self.shared)
-            || self.has_unhandled_mail()
+            || self.inbox.has_work(&self.turn)
             || !self.postponed_redispatches.is_empty()
         {
             return Some(Duration::ZERO);
@@ -388,7 +373,7 @@ impl Reactor {
             return false;
         }
         let is_idle = self.shared.mailboxes[self.turn.reactor().index()].is_empty()
-            && !self.has_unhandled_mail()
+            && !self.inbox.has_work(&self.turn)
             && self.postponed_redispatches.is_empty()
             && !self.releases.has_active_wills()
             && !self.queues.has_unreported();
@@ -410,7 +395,7 @@ impl Reactor {
         }
         for event in events {
             if event.token() == WAKER {
-                self.has_mail = true;
+                self.inbox.on_woken();
                 self.drain_mailbox();
             } else if let Some(key) = key_for_token(event.token()) {
                 if self.connections.on_event(key, event, &mut self.turn) {
@@ -995,10 +980,7 @@ impl Reactor {
             }
             Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
             Timer::Subscribe => self.subscribe_handler().on_timer(),
-            Timer::DeferredBatches => {
-                let batches = self.deferred_batches.on_timer(&self.shared, &mut self.turn);
-                self.admitted_batches.extend(batches);
-            }
+            Timer::DeferredBatches => self.inbox.on_timer(&self.shared, &mut self.turn),
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
@@ -1032,31 +1014,15 @@ impl Reactor {
         }
     }
 
-    fn has_unhandled_mail(&self) -> bool {
-        self.has_mail || !self.unhandled_events.is_empty() || self.has_deliverable_batch()
-    }
-
-    /// When a partition heals, a peer's messages can arrive before a revocation that preceded them.
-    /// They wait unacknowledged, like local publishes, so the peer's send queue bounds them.
-    fn has_deliverable_batch(&self) -> bool {
-        let must_wait = self.turn.awaits_policy() && !self.turn.is_draining();
-        !self.admitted_batches.is_empty() && !must_wait
-    }
-
-    /// Handles events in order until the work budget is spent. A batch of messages that spends it
-    /// returns its remainder to the front of its queue.
+    /// Handles the inbox's items until the work budget is spent.
     fn drain_mailbox(&mut self) {
-        while !self.turn.is_over_budget() {
-            if self.has_deliverable_batch()
-                && let Some(batch) = self.admitted_batches.pop_front()
-            {
-                self.on_peer_batch(batch);
-            } else if let Some(event) = self.unhandled_events.pop_front() {
-                self.on_mailbox_event(event);
-            } else if mem::take(&mut self.has_mail) {
-                self.take_mail();
-            } else {
-                break;
+        while !self.turn.is_over_budget()
+            && let Some(item) = self.inbox.pop(&self.turn)
+        {
+            match item {
+                InboxItem::PeerBatch(batch) => self.on_peer_batch(batch),
+                InboxItem::Event(event) => self.on_mailbox_event(event),
+                InboxItem::Mail => self.take_mail(),
             }
         }
     }
@@ -1069,16 +1035,13 @@ impl Reactor {
                 .peers
                 .notify_capacity_available(&self.shared.mailboxes);
         }
-        self.unhandled_events = batch.events;
+        self.inbox.refill(batch.events);
         // The process may have been paused since the poll.
         self.check_lease();
     }
 
     fn on_mailbox_event(&mut self, event: ReactorEvent) {
         match event {
-            _ if self.turn.is_fenced() && event.is_for_persistent_sessions() => {
-                self.withheld_events.push(event);
-            }
             ReactorEvent::NewSocket(socket) => self.accept_handler().on_quic_accepted(socket),
             ReactorEvent::MigratedConnection(connection) => {
                 if let Some(key) = self.connections.adopt(*connection, &mut self.turn) {
@@ -1109,11 +1072,7 @@ impl Reactor {
                 self.subscribe_handler().on_visibility_wait_ended(revision);
             }
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
-            ReactorEvent::PeerBatch(batch) => {
-                let deferred = &mut self.deferred_batches;
-                let admitted = deferred.admit(batch, &self.shared, &mut self.turn);
-                self.admitted_batches.extend(admitted);
-            }
+            ReactorEvent::PeerBatch(batch) => self.inbox.admit(batch, &self.shared, &mut self.turn),
             ReactorEvent::PeerAcked(ack_ids) => {
                 let mut handler = self.publish_handler();
                 ack_ids.into_iter().for_each(|id| handler.confirm(id));
@@ -1133,10 +1092,7 @@ impl Reactor {
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
             ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
             ReactorEvent::TailDelivered => {
-                let batches = self
-                    .deferred_batches
-                    .take_ready(&self.shared, &mut self.turn);
-                self.admitted_batches.extend(batches);
+                self.inbox.on_tail_delivered(&self.shared, &mut self.turn);
                 self.publish_handler().confirm_delivered_wills();
             }
             ReactorEvent::CatchUp {
@@ -1393,7 +1349,7 @@ impl Reactor {
         }
         if !dispatches.as_slice().is_empty() {
             let remainder = ReactorEvent::Dispatches(dispatches.collect());
-            self.unhandled_events.push_front(remainder);
+            self.inbox.return_event(remainder);
         }
     }
 
@@ -1409,7 +1365,7 @@ impl Reactor {
         match result {
             Ok(read) if read < batch.messages.len() => {
                 batch.messages = batch.messages.slice(read..);
-                return self.admitted_batches.push_front(batch);
+                return self.inbox.return_batch(batch);
             }
             Ok(_) => {}
             Err(error) => self.shared.peer_context.report_rejected_frame(from, &error),
@@ -1439,7 +1395,7 @@ impl Reactor {
         for (index, fetched) in batch.batch.messages().enumerate().skip(delivered) {
             if self.turn.is_over_budget() {
                 let remainder = ReactorEvent::TailRemainder(Arc::clone(batch), index);
-                return self.unhandled_events.push_front(remainder);
+                return self.inbox.return_event(remainder);
             }
             let addressed = self.read_handler().deliver_tail_message(batch, &fetched);
             if let Some(AddressedMessage { message, groups }) = addressed {
@@ -1483,8 +1439,8 @@ impl Reactor {
         while let Some(part) = response.parts.last_mut() {
             if !self.deliver_stream_part(read, part, &messages) {
                 return self
-                    .unhandled_events
-                    .push_front(ReactorEvent::StreamBatch(read, response));
+                    .inbox
+                    .return_event(ReactorEvent::StreamBatch(read, response));
             }
             response.parts.pop();
         }
@@ -1635,15 +1591,12 @@ impl Reactor {
         self.sessions.set_fenced(is_fenced);
         if is_fenced {
             // QoS 0 publishers must not go on waiting for the object shard.
-            self.unhandled_events
-                .push_back(ReactorEvent::BackpressureChanged);
+            self.inbox.push(ReactorEvent::BackpressureChanged);
             let grace = self.shared.config.timing.lease();
             return self.turn.fence(grace.as_millis() as u64);
         }
         self.turn.unfence();
-        for event in mem::take(&mut self.withheld_events).into_iter().rev() {
-            self.unhandled_events.push_front(event);
-        }
+        self.inbox.on_unfenced();
         // Makes room for the withheld messages. A session that is woken later, and whose queue is
         // full, reads its stored ones from the log.
         self.advance_wake_ups();
@@ -1955,7 +1908,7 @@ mod tests {
         });
         shared.mailboxes[0].push(ReactorEvent::Dispatches(dispatches.collect()));
         shared.mailboxes[0].push(ReactorEvent::Drain);
-        reactor.has_mail = true;
+        reactor.inbox.on_woken();
 
         reactor.drain_mailbox();
         assert_eq!(reactor.turn.work(), 64 * 2 * 1024);
@@ -1964,6 +1917,6 @@ mod tests {
         reactor.turn.start();
         reactor.drain_mailbox();
         assert_eq!(reactor.turn.work(), 64 * 1024);
-        assert!(reactor.turn.is_draining() && !reactor.has_unhandled_mail());
+        assert!(reactor.turn.is_draining() && !reactor.inbox.has_work(&reactor.turn));
     }
 }
