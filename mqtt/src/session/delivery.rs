@@ -1,6 +1,7 @@
 //! Types for delivering a message to one subscriber: the request ([`Delivery`]), its outcome, and
 //! the owned form in which the session queues the message or tracks it in flight.
 
+use std::mem;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -41,6 +42,85 @@ impl GroupIdentity {
     }
 }
 
+/// Where a message comes from, which decides what becomes of it if the session cannot deliver it.
+#[derive(Clone, Debug)]
+pub enum DeliverySource {
+    /// Nothing else keeps the message for this session.
+    Live,
+    /// A persistent session has read it from the message log, or from its replay of retained
+    /// messages, and can read it again.
+    SessionLog(LogPosition),
+    /// A shared subscription that keeps no copy: the session hands it back as a [`Redispatch`].
+    Group(Arc<GroupIdentity>),
+    /// A shared subscription that reassigns it if the lease is dropped without an ack.
+    LoggedGroup(Arc<GroupIdentity>, Arc<DeliveryLease>),
+    /// A work queue, whose messages are called *jobs*.
+    Queue(Arc<DeliveryLease>),
+    Stream(Arc<DeliveryLease>),
+}
+
+impl DeliverySource {
+    #[inline]
+    pub const fn group(&self) -> Option<&Arc<GroupIdentity>> {
+        match self {
+            Self::Group(group) | Self::LoggedGroup(group, _) => Some(group),
+            Self::Live | Self::SessionLog(_) | Self::Queue(_) | Self::Stream(_) => None,
+        }
+    }
+
+    #[inline]
+    pub const fn lease(&self) -> Option<&Arc<DeliveryLease>> {
+        match self {
+            Self::LoggedGroup(_, lease) | Self::Queue(lease) | Self::Stream(lease) => Some(lease),
+            Self::Live | Self::SessionLog(_) | Self::Group(_) => None,
+        }
+    }
+
+    /// Removes the lease, if any. The source then no longer keeps the message for this delivery.
+    pub fn take_lease(&mut self) -> Option<Arc<DeliveryLease>> {
+        match mem::replace(self, Self::Live) {
+            Self::LoggedGroup(group, lease) => {
+                *self = Self::Group(group);
+                Some(lease)
+            }
+            Self::Queue(lease) | Self::Stream(lease) => Some(lease),
+            unleased @ (Self::Live | Self::SessionLog(_) | Self::Group(_)) => {
+                *self = unleased;
+                None
+            }
+        }
+    }
+
+    /// Whether the message has matched an ordinary subscription: no group, queue or stream.
+    #[inline]
+    pub const fn is_ordinary(&self) -> bool {
+        matches!(self, Self::Live | Self::SessionLog(_))
+    }
+
+    #[inline]
+    pub(super) const fn log_position(&self) -> Option<LogPosition> {
+        match self {
+            Self::SessionLog(position) => Some(*position),
+            _ => None,
+        }
+    }
+
+    pub(super) const fn is_object(&self) -> bool {
+        matches!(self, Self::Queue(_) | Self::Stream(_))
+    }
+
+    /// Whether the message is lost with the session's memory.
+    pub(super) const fn is_volatile(&self) -> bool {
+        matches!(self, Self::Live | Self::Group(_))
+    }
+
+    /// Whether even a QoS 0 message keeps its place among the others, and is never evicted.
+    #[inline]
+    pub(super) const fn is_reliable(&self) -> bool {
+        matches!(self, Self::SessionLog(_) | Self::Queue(_) | Self::Stream(_))
+    }
+}
+
 /// A message to deliver to one subscriber, with the options of the matching subscriptions.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
@@ -49,11 +129,7 @@ pub struct Delivery<'a> {
     pub qos: QoS,
     pub retain: bool,
     pub subscription_ids: &'a [NonZeroU32],
-    pub group: Option<&'a Arc<GroupIdentity>>,
-    /// Set if a persistent session read the message from the message log.
-    pub log_position: Option<LogPosition>,
-    /// Set if a group, queue or stream read the message from the message log.
-    pub lease: Option<&'a Arc<DeliveryLease>>,
+    pub source: &'a DeliverySource,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,
 }
@@ -110,9 +186,7 @@ pub(super) struct OutboundMessage {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) subscription_ids: SubscriptionIdList,
-    pub(super) group: Option<Arc<GroupIdentity>>,
-    pub(super) log_position: Option<LogPosition>,
-    pub(super) lease: Option<Arc<DeliveryLease>>,
+    pub(super) source: DeliverySource,
     pub(super) is_redelivery: bool,
     /// Set for a queued QoS 2 message whose packet ID the client may hold. It must not expire: the
     /// client would take the next message with that ID for a duplicate.
@@ -135,9 +209,7 @@ impl OutboundMessage {
             qos: delivery.qos,
             retain: delivery.retain,
             subscription_ids: SubscriptionIdList::None,
-            group: delivery.group.cloned(),
-            log_position: delivery.log_position,
-            lease: delivery.lease.cloned(),
+            source: delivery.source.clone(),
             is_redelivery: delivery.is_redelivery,
             resumes_exchange: false,
         };
@@ -150,15 +222,13 @@ impl OutboundMessage {
 
     /// Placeholder for a QoS 2 log message that the client has received, so that only PUBREL and
     /// PUBCOMP remain. Without a position, it only releases a packet ID before that is used.
-    pub(super) const fn awaiting_release(log_position: Option<LogPosition>) -> Self {
+    pub(super) fn awaiting_release(log_position: Option<LogPosition>) -> Self {
         Self {
             message: None,
             qos: QoS::ExactlyOnce,
             retain: false,
             subscription_ids: SubscriptionIdList::None,
-            group: None,
-            log_position,
-            lease: None,
+            source: log_position.map_or(DeliverySource::Live, DeliverySource::SessionLog),
             is_redelivery: true,
             resumes_exchange: false,
         }
@@ -170,9 +240,7 @@ impl OutboundMessage {
             qos: self.qos,
             retain: self.retain,
             subscription_ids: self.subscription_ids.as_slice(),
-            group: self.group.as_ref(),
-            log_position: self.log_position,
-            lease: self.lease.as_ref(),
+            source: &self.source,
             is_redelivery: self.is_redelivery,
         }
     }
@@ -180,31 +248,33 @@ impl OutboundMessage {
     /// Whether the message must not be evicted from a full queue: it has QoS 1 or 2, or comes from
     /// the message log.
     pub(super) const fn is_reliable(&self) -> bool {
-        !matches!(self.qos, QoS::AtMostOnce) || self.log_position.is_some() || self.is_from_object()
+        !matches!(self.qos, QoS::AtMostOnce) || self.source.is_reliable()
     }
 
-    /// Whether the message is from a stream or queue.
-    pub(super) const fn is_from_object(&self) -> bool {
-        self.lease.is_some() && self.group.is_none()
+    pub(super) const fn log_position(&self) -> Option<LogPosition> {
+        self.source.log_position()
     }
 
     pub(super) fn job_lease(&self) -> Option<&DeliveryLease> {
-        self.lease.as_deref().filter(|lease| lease.is_job())
+        match &self.source {
+            DeliverySource::Queue(lease) => Some(lease.as_ref()),
+            _ => None,
+        }
     }
 
     pub(super) fn reject_lease(&self, reason: ReasonCode) {
-        if let Some(lease) = &self.lease {
+        if let Some(lease) = self.source.lease() {
             lease.reject(reason);
         }
     }
 
     pub(super) fn qos2_log_position(&self) -> Option<LogPosition> {
-        self.log_position.filter(|_| self.qos == QoS::ExactlyOnce)
+        self.log_position().filter(|_| self.qos == QoS::ExactlyOnce)
     }
 
     /// Acks the lease, if any, because the message was delivered or is undeliverable.
     pub(super) fn ack_lease(&self) {
-        if let Some(lease) = &self.lease {
+        if let Some(lease) = self.source.lease() {
             lease.ack();
         }
     }
@@ -212,20 +282,22 @@ impl OutboundMessage {
     /// Acks the lease and frees the message once it no longer needs to be retransmitted.
     pub(super) fn discard_message(&mut self) {
         self.ack_lease();
-        self.lease = None;
+        drop(self.source.take_lease());
         self.message = None;
         self.subscription_ids = SubscriptionIdList::None;
     }
 
     /// Drops the lease without acking it, so that another member of the group gets the message.
     pub(super) fn return_to_group(&mut self) {
-        self.lease = None;
+        drop(self.source.take_lease());
         self.discard_message();
     }
 
     /// A group's QoS 1 message is stored until it is acknowledged, unless it has been returned.
     pub(super) fn is_returned_to_group(&self) -> bool {
-        self.group.is_some() && self.qos == QoS::AtLeastOnce && self.message.is_none()
+        matches!(self.source, DeliverySource::Group(_))
+            && self.qos == QoS::AtLeastOnce
+            && self.message.is_none()
     }
 
     /// Approximate memory use, counted against the queue's byte limit.
@@ -243,11 +315,11 @@ impl OutboundMessage {
     /// Converts a shared subscription message for redispatch. Returns `None` for a leased message,
     /// because dropping the lease already causes redelivery.
     pub(super) fn into_redispatch(self) -> Option<Redispatch> {
-        if self.lease.is_some() {
+        let DeliverySource::Group(group) = self.source else {
             return None;
-        }
+        };
         Some(Redispatch {
-            group: self.group?,
+            group,
             message: self.message?,
         })
     }
@@ -286,5 +358,78 @@ impl From<&[NonZeroU32]> for SubscriptionIdList {
             [id] => Self::One(*id),
             ids => Self::Many(ids.into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::Offset;
+
+    use super::*;
+    use crate::session::lease::AckLedger;
+    use crate::session::tests::harness::test_message;
+
+    /// One message from each source, in the order of their declaration.
+    fn from_each_source(ledger: &Arc<AckLedger>, qos: usize) -> [OutboundMessage; 6] {
+        let filter = TopicFilter::new("$share/g/#").unwrap();
+        let lease = || ledger.new_lease(&filter, Offset::default(), false);
+        let group = Arc::new(GroupIdentity::new(
+            GroupNumber(NonZeroU64::MIN),
+            filter.clone(),
+        ));
+        let sources = [
+            DeliverySource::Live,
+            DeliverySource::SessionLog(LogPosition::replayed(Offset::default())),
+            DeliverySource::Group(Arc::clone(&group)),
+            DeliverySource::LoggedGroup(group, lease()),
+            DeliverySource::Queue(lease()),
+            DeliverySource::Stream(lease()),
+        ];
+        sources.map(|source| OutboundMessage {
+            source,
+            ..test_message("t", qos).to_outbound()
+        })
+    }
+
+    #[test]
+    fn qos_0_message_is_reliable_only_from_a_session_log_or_an_object() {
+        let messages = from_each_source(&AckLedger::new(|| {}), 0);
+        let reliable = messages.map(|message| message.is_reliable());
+        assert_eq!(reliable, [false, true, false, false, true, true]);
+    }
+
+    #[test]
+    fn message_goes_back_by_redispatch_or_by_its_lease_but_never_both() {
+        let ledger = AckLedger::new(|| {});
+        let messages = from_each_source(&ledger, 1);
+        let redispatched = messages.map(|message| message.into_redispatch().is_some());
+        assert_eq!(redispatched, [false, false, true, false, false, false]);
+        let outcomes = ledger.take_outcomes();
+        assert_eq!(outcomes.len(), 3);
+        assert!(outcomes.iter().all(|outcome| !outcome.is_acked));
+    }
+
+    #[test]
+    fn discarded_message_acks_its_lease_at_once_and_keeps_its_log_position() {
+        let ledger = AckLedger::new(|| {});
+        let mut messages = from_each_source(&ledger, 2);
+        messages
+            .iter_mut()
+            .for_each(OutboundMessage::discard_message);
+        let outcomes = ledger.take_outcomes();
+        assert_eq!(outcomes.len(), 3);
+        assert!(outcomes.iter().all(|outcome| outcome.is_acked));
+        assert!(messages[1].log_position().is_some());
+    }
+
+    #[test]
+    fn message_returned_to_its_group_is_neither_acked_nor_redispatched() {
+        let ledger = AckLedger::new(|| {});
+        let [_, _, _, mut message, _job, _streamed] = from_each_source(&ledger, 1);
+        assert!(!message.is_returned_to_group());
+        message.return_to_group();
+        assert!(message.is_returned_to_group());
+        assert!(!ledger.take_outcomes()[0].is_acked);
+        assert!(message.into_redispatch().is_none());
     }
 }

@@ -20,7 +20,7 @@
 
 use std::collections::VecDeque;
 
-use super::delivery::OutboundMessage;
+use super::delivery::{DeliverySource, OutboundMessage};
 use super::log_progress::LogPosition;
 use crate::packet_id::PacketId;
 
@@ -176,7 +176,7 @@ impl Inflight {
     }
 
     pub(super) fn log_position(&self, id: PacketId) -> Option<LogPosition> {
-        self.entries[self.find(id)?].outbound.log_position
+        self.entries[self.find(id)?].outbound.log_position()
     }
 
     pub(super) fn awaiting(&self, id: PacketId) -> Option<Awaiting> {
@@ -272,8 +272,8 @@ impl Inflight {
     /// their groups. Their packet IDs stay in use, because the client may yet send a PUBACK.
     pub(super) fn return_to_groups(&mut self, is_selected: impl Fn(&OutboundMessage) -> bool) {
         for entry in self.entries.iter_mut().take(self.sent_count) {
-            let is_leased = entry.awaiting == Awaiting::PubAck && entry.outbound.lease.is_some();
-            if is_leased && !entry.outbound.is_from_object() && is_selected(&entry.outbound) {
+            let is_leased = matches!(entry.outbound.source, DeliverySource::LoggedGroup(..));
+            if is_leased && entry.awaiting == Awaiting::PubAck && is_selected(&entry.outbound) {
                 self.bytes -= entry.outbound.memory_size();
                 entry.outbound.return_to_group();
             }

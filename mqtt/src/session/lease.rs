@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_model::ids::Offset;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_model::topic::reserved::QUEUE_PREFIX;
 
 use crate::reason::ReasonCode;
 
@@ -127,11 +126,6 @@ impl fmt::Debug for AckLedger {
 impl DeliveryLease {
     pub const fn is_redelivery(&self) -> bool {
         self.is_redelivery
-    }
-
-    /// Whether the message is a *job*: one from a work queue.
-    pub(super) fn is_job(&self) -> bool {
-        self.group.as_str().starts_with(QUEUE_PREFIX)
     }
 
     /// Whether the message is a job that the session has queued and not yet sent.

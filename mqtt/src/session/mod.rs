@@ -42,8 +42,8 @@ use std::sync::Arc;
 use ack_order::AckWindow;
 pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
 pub use delivery::{
-    Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, LateDrops, PendingMessage,
-    Redispatch,
+    Delivery, DeliveryOutcome, DeliverySource, DropReason, GroupIdentity, GroupNumber, LateDrops,
+    PendingMessage, Redispatch,
 };
 use inbound::Inbound;
 pub use lease::{AckLedger, DeliveryLease, LeaseOutcome};
@@ -494,7 +494,7 @@ impl Session {
     ) -> Output<'static> {
         let (outcome, dropped) = if self.phase == Phase::Attached {
             self.deliver(context, delivery, outbox)
-        } else if delivery.log_position.is_some() {
+        } else if matches!(delivery.source, DeliverySource::SessionLog(_)) {
             // The message stays in the message log and is read again after a reconnect.
             (DeliveryOutcome::Deferred, 0)
         } else if delivery.qos == QoS::AtMostOnce || !self.outlives_connection() {

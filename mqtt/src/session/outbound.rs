@@ -18,7 +18,8 @@ use quorate_model::session::Cursor;
 
 use super::connect::NegotiatedLimits;
 use super::delivery::{
-    Delivery, DeliveryOutcome, DropReason, LateDrops, OutboundMessage, PendingMessage, Redispatch,
+    Delivery, DeliveryOutcome, DeliverySource, DropReason, LateDrops, OutboundMessage,
+    PendingMessage, Redispatch,
 };
 use super::inflight::{Awaiting, Entry, Inflight};
 use super::lease::DeliveryLease;
@@ -111,7 +112,7 @@ impl Outbound {
     pub(super) fn volatile_count(&self) -> usize {
         let messages = self.queue.iter().chain(self.inflight.unconfirmed());
         messages
-            .filter(|outbound| outbound.log_position.is_none() && outbound.lease.is_none())
+            .filter(|outbound| outbound.source.is_volatile())
             .filter(|outbound| !outbound.is_returned_to_group())
             .count()
     }
@@ -125,7 +126,7 @@ impl Outbound {
         limits: &Limits,
         sender: &mut SendContext<'_, impl Outbox>,
     ) -> (DeliveryOutcome, usize) {
-        let log_position = delivery.log_position;
+        let log_position = delivery.source.log_position();
         let progress = &self.log_progress;
         if let Some(position) = log_position
             && (progress.contains(position) || progress.is_superseded(position))
@@ -161,8 +162,7 @@ impl Outbound {
             QoS::AtMostOnce => {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
                 // messages or pending retransmissions.
-                let is_from_object = delivery.lease.is_some() && delivery.group.is_none();
-                let is_next_in_order = if log_position.is_some() || is_from_object {
+                let is_next_in_order = if delivery.source.is_reliable() {
                     !self.queue.has_reliable() && self.inflight.is_fully_retransmitted()
                 } else {
                     !self.queue.has_unreliable()
@@ -187,7 +187,7 @@ impl Outbound {
         if let Some(packet_id) = packet_id {
             // Store the message only if it may be sent again: to this client after a reconnect, or
             // to another member of its shared subscription.
-            let store_message = outlives_connection || delivery.group.is_some();
+            let store_message = outlives_connection || delivery.source.group().is_some();
             let outbound = OutboundMessage::new(delivery, store_message);
             self.push_inflight(packet_id, outbound);
             if let Some(position) = log_position {
@@ -199,7 +199,7 @@ impl Outbound {
 
     /// Whether the delivery continues a QoS 2 exchange that an earlier connection may have begun.
     fn resumes_exchange(&self, delivery: &Delivery<'_>) -> bool {
-        let Some(position) = delivery.log_position else {
+        let Some(position) = delivery.source.log_position() else {
             return false;
         };
         delivery.qos == QoS::ExactlyOnce
@@ -234,12 +234,12 @@ impl Outbound {
         }
         match self.queue.push(outbound, limits) {
             PushOutcome::Queued { dropped } => {
-                if let Some(position) = delivery.log_position {
+                if let Some(position) = delivery.source.log_position() {
                     self.log_progress.add_outstanding(position);
                 }
                 (DeliveryOutcome::Queued, dropped)
             }
-            PushOutcome::Full if delivery.log_position.is_some() => {
+            PushOutcome::Full if matches!(delivery.source, DeliverySource::SessionLog(_)) => {
                 self.has_deferred = true;
                 (DeliveryOutcome::Deferred, 0)
             }
@@ -327,14 +327,14 @@ impl Outbound {
         self.has_deferred = false;
         let deferred = self
             .queue
-            .take_unless(|queued| queued.log_position.is_none());
+            .take_unless(|queued| queued.log_position().is_none());
         self.defer(&deferred)
     }
 
     /// Like `defer_queued`, for the unconfirmed messages in flight. The client must be offline.
     pub(super) fn defer_inflight(&mut self) -> Vec<LogPosition> {
         let deferred = self.inflight.take_unless(|entry| {
-            entry.outbound.log_position.is_none() || entry.outbound.message.is_none()
+            entry.outbound.log_position().is_none() || entry.outbound.message.is_none()
         });
         self.defer(&deferred)
     }
@@ -342,12 +342,12 @@ impl Outbound {
     /// The bytes that `defer_inflight` would free.
     pub(super) fn deferrable_bytes(&self) -> usize {
         let messages = self.inflight.unconfirmed();
-        let logged = messages.filter(|outbound| outbound.log_position.is_some());
+        let logged = messages.filter(|outbound| outbound.log_position().is_some());
         logged.map(OutboundMessage::memory_size).sum()
     }
 
     fn defer(&mut self, deferred: &[OutboundMessage]) -> Vec<LogPosition> {
-        let positions = deferred.iter().filter_map(|queued| queued.log_position);
+        let positions = deferred.iter().filter_map(|queued| queued.log_position());
         for position in positions.clone() {
             self.log_progress.remove_outstanding(position);
         }
@@ -389,7 +389,7 @@ impl Outbound {
     pub(super) fn announce(&mut self, seq: u32, send_window: usize) {
         let mut packet_ids = BTreeSet::new();
         for queued in self.queue.reliable().take(send_window.min(MAX_ANNOUNCED)) {
-            let Some(position) = queued.log_position else {
+            let Some(position) = queued.log_position() else {
                 continue;
             };
             if !packet_ids.insert(position.packet_id) {
@@ -461,14 +461,14 @@ impl Outbound {
     /// Records that the message will never be sent again, to this client or another group member.
     fn mark_done(&mut self, outbound: &OutboundMessage) {
         outbound.ack_lease();
-        if let Some(position) = outbound.log_position {
+        if let Some(position) = outbound.log_position() {
             self.log_progress.remove_outstanding(position);
         }
     }
 
     /// Counts a message that has turned out to be expired or too large, and marks it as done.
     fn drop_late(&mut self, outbound: &OutboundMessage, reason: DropReason) {
-        if outbound.is_from_object() {
+        if outbound.source.is_object() {
             // The message returns to its queue, which makes it a dead letter.
             return;
         }
@@ -513,7 +513,7 @@ impl Outbound {
         }
         while let Some(next) = self.queue.next_reliable()
             && self.may_send_new(sender)
-            && self.is_sendable(next.qos, next.log_position)
+            && self.is_sendable(next.qos, next.log_position())
             && let Some(outbound) = self.queue.pop_reliable()
         {
             self.send_queued(outbound, sender);
@@ -573,7 +573,7 @@ impl Outbound {
             return;
         };
         let message_ref = MessageRef::from_shared(&message);
-        let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position);
+        let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position());
         let delivery = outbound.to_delivery(&message_ref);
         let resumes_exchange = outbound.resumes_exchange;
         let sent = sender.transmit(&delivery, packet_id, resumes_exchange, &mut self.aliases);
@@ -581,10 +581,10 @@ impl Outbound {
             (Ok(()), Some(packet_id)) => self.push_inflight(packet_id, outbound),
             // Drop the lease without acking it: another group member may accept a packet of this
             // size.
-            (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {
+            (Err(DropReason::TooLarge), _) if outbound.source.lease().is_some() => {
                 outbound.reject_lease(ReasonCode::PacketTooLarge);
                 let count = &mut self.late_drops.too_large;
-                *count = count.saturating_add(outbound.is_from_object().into());
+                *count = count.saturating_add(outbound.source.is_object().into());
             }
             (Ok(()), None) => self.mark_done(&outbound),
             (Err(reason), _) => self.drop_late(&outbound, reason),
@@ -651,8 +651,13 @@ impl Outbound {
     /// causes redelivery.
     pub(super) fn take_for_redispatch(&mut self, session_ended: bool) -> Vec<Redispatch> {
         let can_redispatch = |entry: &Entry| {
-            let can_reassign =
-                session_ended && entry.outbound.group.is_some() || entry.outbound.lease.is_some();
+            let can_reassign = match entry.outbound.source {
+                DeliverySource::Live | DeliverySource::SessionLog(_) => false,
+                DeliverySource::Group(_) => session_ended,
+                DeliverySource::LoggedGroup(..)
+                | DeliverySource::Queue(_)
+                | DeliverySource::Stream(_) => true,
+            };
             can_reassign && entry.awaiting == Awaiting::PubAck
         };
         let mut removed = self.inflight.take_unless(|entry| !can_redispatch(entry));
@@ -661,8 +666,7 @@ impl Outbound {
             // session does not redeliver them to another member.
             self.inflight.ack_all_leases();
         }
-        let stays =
-            |outbound: &OutboundMessage| outbound.group.is_none() && outbound.lease.is_none();
+        let stays = |outbound: &OutboundMessage| outbound.source.is_ordinary();
         removed.extend(self.queue.take_unless(stays));
         removed
             .into_iter()
@@ -682,7 +686,7 @@ impl Outbound {
     ) -> (usize, Vec<Redispatch>) {
         let is_denied = |outbound: &OutboundMessage| {
             let message = outbound.message.as_ref();
-            let group = outbound.group.as_ref();
+            let group = outbound.source.group();
             let group = group.and_then(|group| group.filter.share_group());
             message.is_some_and(|message| is_denied(message.topic(), group))
         };
@@ -707,7 +711,7 @@ impl Outbound {
             self.inflight.mark_received(id, Awaiting::PubComp);
         }
         for outbound in &removed {
-            if let Some(position) = outbound.log_position {
+            if let Some(position) = outbound.log_position() {
                 self.log_progress.remove_outstanding(position);
                 if outbound.resumes_exchange {
                     self.release_unsent(position);

@@ -17,8 +17,8 @@ use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::packet::{Connect, LastWill, Packet, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupIdentity,
-    GroupNumber, Input, Outbox, Output, Session,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DeliverySource, DisconnectReason,
+    GroupIdentity, GroupNumber, Input, Outbox, Output, Session,
 };
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
@@ -218,15 +218,21 @@ impl<'a> Driver<'a> {
         let payload = vec![0; usize::from(size) * 8];
         let topic = TOPICS[usize::from(flags >> 2 & 3)];
         let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
-        let group = Arc::new(GroupIdentity::new(GroupNumber(NonZeroU64::MIN), TopicFilter::new("$share/g/#").unwrap()));
+        let group = Arc::new(GroupIdentity::new(
+            GroupNumber(NonZeroU64::MIN),
+            TopicFilter::new("$share/g/#").unwrap(),
+        ));
+        let source = if flags & 128 == 0 {
+            DeliverySource::Live
+        } else {
+            DeliverySource::Group(group)
+        };
         self.handle(Input::Delivery(Delivery {
             message: &MessageRef::new(meta, topic, &[], &payload),
             qos,
             retain: flags & 64 != 0,
             subscription_ids: subscription_id.as_slice(),
-            group: (flags & 128 != 0).then_some(&group),
-            log_position: None,
-            lease: None,
+            source: &source,
             is_redelivery: false,
         }));
     }

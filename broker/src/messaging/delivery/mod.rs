@@ -21,8 +21,8 @@ pub(crate) use members::{report_queue, set_connection};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{
-    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Input,
-    LogPosition, Output, Redispatch,
+    Delivery, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, GroupIdentity,
+    GroupNumber, Input, LogPosition, Output, Redispatch,
 };
 
 use crate::messaging::authorization;
@@ -183,7 +183,8 @@ impl DeliveryHandler<'_> {
     /// Delivers to one session. If its queue is too full for a QoS 1 or 2 message, tries another
     /// group member, or else has the session, or its whole group, disconnected.
     pub(crate) fn deliver(&mut self, message: &MessageRef<'_>, mut target: Target) {
-        if let Some(lease) = target.lease.clone() {
+        if let DeliverySource::LoggedGroup(_, lease) = &target.source {
+            let lease = Arc::clone(lease);
             return self.deliver_leased(message, target, &lease);
         }
         let outcome = self.deliver_to_session(message, &mut target, None);
@@ -195,7 +196,7 @@ impl DeliveryHandler<'_> {
             if self.try_other_member(message, &target, reason) {
                 return;
             }
-            match &target.group {
+            match target.source.group() {
                 // No other member is available, so try this one again with its reserve.
                 Some(_) if target.attempts < MAX_MEMBER_ATTEMPTS => {
                     target.attempts = MAX_MEMBER_ATTEMPTS;
@@ -209,7 +210,7 @@ impl DeliveryHandler<'_> {
                     .push(self.sessions.handle(target.session)),
             }
         }
-        if let Some(group) = target.group.take()
+        if let DeliverySource::Group(group) = target.source
             && self.is_leaving_group(target.session, outcome)
         {
             let message = message.to_shared();
@@ -339,7 +340,7 @@ impl DeliveryHandler<'_> {
             &mut fallback,
         );
         drop(router);
-        if let Some(lease) = &failed.lease {
+        if let Some(lease) = failed.source.lease() {
             fallback.attach_lease(lease);
         }
         let has_fallback = fallback.is_matched();
@@ -366,8 +367,8 @@ impl DeliveryHandler<'_> {
                     persistent.may_have_been_sent(position, time)
                 })
                 || target
-                    .lease
-                    .as_ref()
+                    .source
+                    .lease()
                     .is_some_and(|lease| lease.is_redelivery());
         let qos = message.meta.qos.min(target.qos);
         let session = target.session;
@@ -409,20 +410,20 @@ impl DeliveryHandler<'_> {
             }
             single_id => single_id,
         };
+        let session_log = stamp.map(|stamp| DeliverySource::SessionLog(stamp.position));
         let delivery = Delivery {
             message,
             qos,
             retain: message.meta.retain && target.retain_as_published,
             subscription_ids,
-            group: target.group.as_ref(),
-            log_position: stamp.map(|stamp| stamp.position),
-            lease: target.lease.as_ref(),
+            source: session_log.as_ref().unwrap_or(&target.source),
             // The DUP flag must not be set on QoS 0 messages.
             is_redelivery: may_be_duplicate && qos != QoS::AtMostOnce,
         };
         let input = Input::Delivery(delivery);
         let now = self.turn.now();
-        let output = if target.attempts >= MAX_MEMBER_ATTEMPTS && target.lease.is_none() {
+        let has_reserve = matches!(target.source, DeliverySource::Group(_));
+        let output = if has_reserve && target.attempts >= MAX_MEMBER_ATTEMPTS {
             self.sessions
                 .drive_with_reserve(session, input, self.connections, now)
         } else {
@@ -437,7 +438,7 @@ impl DeliveryHandler<'_> {
         };
         if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
             self.turn.counters().delivered += 1;
-            if let Some(group) = &target.group {
+            if let Some(group) = target.source.group() {
                 group.delivered.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -452,7 +453,10 @@ impl DeliveryHandler<'_> {
             DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
         );
         // Mark a group member that has fallen behind, so that other members are preferred.
-        if is_busy && target.group.is_some() && self.sessions[target.session].busy_since.is_none() {
+        if is_busy
+            && target.source.group().is_some()
+            && self.sessions[target.session].busy_since.is_none()
+        {
             let addr = self.turn.addr(target.session);
             let entry = &mut self.sessions[target.session];
             members::set_busy(self.shared, addr, entry, Some(now));

@@ -34,7 +34,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
 use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
-use quorate_mqtt::session::GroupNumber;
+use quorate_mqtt::session::{DeliverySource, GroupNumber};
 use routes::Routes;
 pub(crate) use routes::{Destinations, object_fill};
 
@@ -511,7 +511,10 @@ impl ForwardHandler<'_> {
         let is_offline = entry.map(|entry| entry.connection.is_none());
         // A message from the log needs no other member: if its lease is dropped without an ack, it
         // returns to the group by itself.
-        let group = target.group.as_ref().filter(|_| target.lease.is_none());
+        let group = match &target.source {
+            DeliverySource::Group(group) => Some(group),
+            _ => None,
+        };
         match (is_offline, group) {
             (None, None) => return,
             (None, Some(group)) => {

@@ -7,7 +7,7 @@
 use quorate_model::access::Coverage;
 use quorate_model::ids::{ObjectId, Revision};
 use quorate_model::object::{
-    DeliveryPolicy, ObjectFilter, ObjectKind, ObjectName, StreamStart, SyntaxError,
+    DeliveryPolicy, Mode, ObjectFilter, ObjectKind, ObjectName, StreamStart, SyntaxError,
 };
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -18,12 +18,28 @@ use crate::shared::Shared;
 use crate::state::session::SessionEntry;
 
 #[derive(Debug)]
-pub(crate) struct Resolved {
+pub(crate) enum Resolved {
+    Stream(ResolvedStream),
+    Queue {
+        id: ObjectId,
+        policy: DeliveryPolicy,
+        /// A revision at which the queue exists.
+        revision: Revision,
+    },
+}
+
+impl Resolved {
+    pub(super) const fn id(&self) -> ObjectId {
+        match self {
+            Self::Stream(stream) => stream.id,
+            Self::Queue { id, .. } => *id,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct ResolvedStream {
     pub(crate) id: ObjectId,
-    /// A revision at which the object exists.
-    pub(crate) revision: Revision,
-    /// `None` for a stream.
-    pub(crate) policy: Option<DeliveryPolicy>,
     pub(crate) start: Option<StreamStart>,
     pub(crate) topics: Option<TopicFilter>,
 }
@@ -78,28 +94,34 @@ pub(crate) fn resolve(
         found = Some((view.catalog().find(kind, &name).cloned(), view.revision()));
     });
     let (object, revision) = found.ok_or(Denial::NoView)?;
-    let object = object.ok_or(Denial::Unknown(kind, name))?;
+    let Some(object) = object else {
+        return Err(Denial::Unknown(kind, name));
+    };
+    let id = object.id;
     let coverage = |topics: &TopicFilter| entry.access.coverage(client, topics.as_str(), None, qos);
     let mut captured = object.spec.topics.iter();
-    let denial = match (kind, &topics) {
-        (ObjectKind::Queue, _) => {
-            let is_partial = captured.any(|topics| coverage(topics) != Coverage::All);
-            is_partial.then_some(Denial::QueueTopics)
+    match object.spec.mode {
+        Mode::Queue(policy) => {
+            if captured.any(|topics| coverage(topics) != Coverage::All) {
+                return Err(Denial::QueueTopics);
+            }
+            Ok(Resolved::Queue {
+                id,
+                policy,
+                revision,
+            })
         }
-        (_, Some(topics)) => (coverage(topics) == Coverage::None).then_some(Denial::StreamTopics),
-        (_, None) => {
-            let is_denied = captured.all(|topics| coverage(topics) == Coverage::None);
-            is_denied.then_some(Denial::StreamTopics)
+        Mode::Stream => {
+            let is_denied = match &topics {
+                Some(topics) => coverage(topics) == Coverage::None,
+                None => captured.all(|topics| coverage(topics) == Coverage::None),
+            };
+            if is_denied {
+                return Err(Denial::StreamTopics);
+            }
+            Ok(Resolved::Stream(ResolvedStream { id, start, topics }))
         }
-    };
-    if let Some(denial) = denial {
-        return Err(denial);
+        // No filter names these kinds.
+        Mode::Sink(_) | Mode::Source(_) => Err(Denial::Unknown(kind, name)),
     }
-    Ok(Resolved {
-        id: object.id,
-        revision,
-        policy: object.spec.policy(),
-        start,
-        topics,
-    })
 }

@@ -163,7 +163,7 @@ impl ObjectHandler<'_> {
         let served = client.served.get(filter).copied();
         let expected = served.map(|(id, _)| id).or(start.map(|(id, _)| id));
         let resolved = match resolve(entry, filter, params.qos, self.shared) {
-            Ok(resolved) if expected.is_none_or(|id| id == resolved.id) => resolved,
+            Ok(resolved) if expected.is_none_or(|id| id == resolved.id()) => resolved,
             // The object has been deleted, and another created with its name.
             Ok(_) => return self.disconnect(session, ReasonCode::TopicFilterInvalid),
             Err(Denial::NoView) if start.is_none() => {
@@ -187,7 +187,7 @@ impl ObjectHandler<'_> {
             no_local: params.no_local,
             subscription_id: NonZeroU32::new(params.id),
         };
-        let object = resolved.id;
+        let object = resolved.id();
         if self.serve(outlet, resolved, start.map(|(_, position)| position))
             && let Some(client) = self.object_subscribers.clients.get_mut(&session.number)
         {
@@ -197,12 +197,18 @@ impl ObjectHandler<'_> {
 
     /// Starts serving the outlet, or updates its options. Returns false if it stays dormant.
     fn serve(&mut self, outlet: Outlet, resolved: Resolved, start: Option<StreamPosition>) -> bool {
-        let Some(policy) = resolved.policy else {
-            return self.stream_handler().set_reader(outlet, resolved, start);
-        };
-        self.queue_handler()
-            .set_member(outlet, resolved.id, policy, resolved.revision);
-        true
+        match resolved {
+            Resolved::Stream(stream) => self.stream_handler().set_reader(outlet, stream, start),
+            Resolved::Queue {
+                id,
+                policy,
+                revision,
+            } => {
+                self.queue_handler()
+                    .set_member(outlet, id, policy, revision);
+                true
+            }
+        }
     }
 
     fn on_unsubscribed(&mut self, session: SessionHandle, filter: &TopicFilter) {

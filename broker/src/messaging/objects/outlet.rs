@@ -8,7 +8,7 @@ use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::MessageRef;
-use quorate_mqtt::session::{AckLedger, DeliveryLease, DeliveryOutcome, Session};
+use quorate_mqtt::session::{AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, Session};
 
 use crate::messaging::delivery::DeliveryHandler;
 use crate::shared::Shared;
@@ -67,13 +67,13 @@ impl Outlet {
         &self,
         handler: &mut DeliveryHandler<'_>,
         message: &MessageRef<'_>,
-        lease: Arc<DeliveryLease>,
+        source: DeliverySource,
     ) -> DeliveryOutcome {
         let mut target = Target::new(self.session.key, self.qos, false, self.subscription_id);
-        target.lease = Some(lease);
+        target.source = source;
         handler.turn.add_work(1);
         let outcome = handler.deliver_to_session(message, &mut target, None);
-        if let Some(lease) = target.lease.and_then(Arc::into_inner) {
+        if let Some(lease) = target.source.take_lease().and_then(Arc::into_inner) {
             lease.cancel();
         }
         outcome

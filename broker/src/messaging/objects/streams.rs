@@ -27,10 +27,10 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::FilterIndex;
 use quorate_mqtt::codec::set_user_properties;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
-use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DropReason};
+use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DeliverySource, DropReason};
 use quorate_mqtt::time::MonotonicTime;
 
-use super::access::Resolved;
+use super::access::ResolvedStream;
 use super::outlet::{self, OFFSET_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::persistent::Checkpoints;
@@ -239,7 +239,7 @@ impl StreamHandler<'_> {
     pub(super) fn set_reader(
         &mut self,
         outlet: Outlet,
-        stream: Resolved,
+        stream: ResolvedStream,
         start: Option<StreamPosition>,
     ) -> bool {
         let id = outlet.id;
@@ -468,7 +468,7 @@ impl StreamHandler<'_> {
             let mut handler =
                 handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
             let lease = outlet.new_lease(&self.streams.ledger, position.shard_offset, false);
-            let outcome = outlet.send(&mut handler, message, lease);
+            let outcome = outlet.send(&mut handler, message, DeliverySource::Stream(lease));
             reader.needs_empty_queue = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
             match outcome {
                 DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => {

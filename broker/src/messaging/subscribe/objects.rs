@@ -15,7 +15,7 @@ use quorate_mqtt::reason::ReasonCode;
 use super::SubscribeHandler;
 use super::pending::Stage;
 use crate::internode::proposals::FilterSlot;
-use crate::messaging::objects::{self, Denial};
+use crate::messaging::objects::{self, Denial, Resolved};
 use crate::state::mailbox::{ReactorEvent, Seek};
 use crate::state::turn::{Effect, ObjectChange};
 use crate::util::ids::SessionKey;
@@ -71,10 +71,9 @@ impl SubscribeHandler<'_> {
         slot: FilterSlot,
     ) -> Result<Option<(ObjectId, StreamStart)>, Denial> {
         let entry = &self.sessions[session];
-        let resolved = objects::resolve(entry, filter, qos, self.shared)?;
-        if resolved.policy.is_some() {
+        let Resolved::Stream(stream) = objects::resolve(entry, filter, qos, self.shared)? else {
             return Ok(None);
-        }
+        };
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
         let property = pending.stream_start.transpose()?;
         let request = (pending.session, filter.clone());
@@ -90,8 +89,8 @@ impl SubscribeHandler<'_> {
         if keeps_position {
             return Ok(None);
         }
-        let start = property.or(resolved.start).unwrap_or(StreamStart::Latest);
-        Ok(Some((resolved.id, start)))
+        let start = property.or(stream.start).unwrap_or(StreamStart::Latest);
+        Ok(Some((stream.id, start)))
     }
 
     /// Sets the SUBACK's Reason String, and logs it, because MQTT 3 has none.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
-use quorate_mqtt::session::{DeliveryLease, GroupIdentity};
+use quorate_mqtt::session::{DeliveryLease, DeliverySource, GroupIdentity};
 
 use super::group::Member;
 use super::subscriber::Subscriber;
@@ -69,17 +69,19 @@ impl Recipients {
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
                 Some(existing_index) => subscriber.merge_into(&mut self.targets[existing_index]),
-                None => self.targets.push(subscriber.target(None)),
+                None => self.targets.push(subscriber.target(DeliverySource::Live)),
             }
         }
     }
 
-    /// Attaches `lease` to every target. The lease stands for one shared subscription message that
+    /// Attaches `lease` to every member. The lease stands for one shared subscription message that
     /// was fetched from the replicated message store. If it is dropped without an ack, the message
     /// is redelivered.
     pub(crate) fn attach_lease(&mut self, lease: &Arc<DeliveryLease>) {
         for target in self.all_targets_mut() {
-            target.lease = Some(Arc::clone(lease));
+            if let DeliverySource::Group(group) = &target.source {
+                target.source = DeliverySource::LoggedGroup(Arc::clone(group), Arc::clone(lease));
+            }
         }
     }
 
@@ -98,7 +100,9 @@ impl Recipients {
         group: &Arc<GroupIdentity>,
         this_reactor: ReactorNumber,
     ) {
-        let target = member.subscriber.target(Some(Arc::clone(group)));
+        let target = member
+            .subscriber
+            .target(DeliverySource::Group(Arc::clone(group)));
         let reactor = member.subscriber.addr.reactor;
         if reactor == this_reactor {
             self.targets.push(target);

@@ -2,14 +2,13 @@
 
 use std::num::NonZeroU32;
 use std::slice;
-use std::sync::Arc;
 
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::{Subscription, SubscriptionParams};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::SubscriptionOptions;
-use quorate_mqtt::session::GroupIdentity;
+use quorate_mqtt::session::DeliverySource;
 
 use crate::state::session::Target;
 use crate::util::ids::{ReactorNumber, SessionAddr};
@@ -62,7 +61,7 @@ impl Subscriber {
     }
 
     #[inline]
-    pub(super) fn target(&self, group: Option<Arc<GroupIdentity>>) -> Target {
+    pub(super) fn target(&self, source: DeliverySource) -> Target {
         let qos = self.options.qos;
         let retain_as_published = self.options.retain_as_published;
         let mut target = Target::new(
@@ -71,7 +70,7 @@ impl Subscriber {
             retain_as_published,
             self.subscription_id,
         );
-        target.group = group;
+        target.source = source;
         target.is_logged = self.is_logged();
         target
     }

@@ -175,11 +175,11 @@ impl SessionAccess {
     /// stream or queue, whose topic the subscription's filter says nothing about.
     #[inline]
     pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
-        let must_check = self.checks_deliveries || target.group.is_some() || target.lease.is_some();
+        let must_check = self.checks_deliveries || !target.source.is_ordinary();
         if !must_check || self.restrictions.is_none() {
             return true;
         }
-        let group = target.group.as_ref();
+        let group = target.source.group();
         let group = group.and_then(|group| group.filter.share_group());
         self.coverage(id, topic, group, target.qos) == Coverage::All
     }

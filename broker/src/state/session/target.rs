@@ -1,10 +1,9 @@
 //! A delivery target: one session that receives a message, and the subscription options that apply.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
+use quorate_mqtt::session::{DeliverySource, GroupNumber};
 
 use crate::util::ids::SessionKey;
 
@@ -17,17 +16,14 @@ pub(crate) struct Target {
     pub(crate) subscription_id: Option<NonZeroU32>,
     /// The identifiers of further matching subscriptions.
     pub(crate) extra_subscription_ids: Vec<NonZeroU32>,
-    /// The shared subscription for which the session was chosen, if any.
-    pub(crate) group: Option<Arc<GroupIdentity>>,
+    /// Routing knows no log positions: a `Live` target becomes `SessionLog` when it is delivered
+    /// with one.
+    pub(crate) source: DeliverySource,
     /// Whether the session is persistent and reads this message from the replicated message log,
     /// instead of getting it as it is published.
     pub(crate) is_logged: bool,
     /// How many members of the shared subscription have already failed to take the message.
     pub(crate) attempts: u8,
-    /// Present if the shared subscription got the message from the message log. The lease reserves
-    /// the message for this delivery. Dropping the lease without an ack makes the message due for
-    /// redelivery.
-    pub(crate) lease: Option<Arc<DeliveryLease>>,
 }
 
 impl Target {
@@ -44,14 +40,13 @@ impl Target {
             retain_as_published,
             subscription_id,
             extra_subscription_ids: Vec::new(),
-            group: None,
+            source: DeliverySource::Live,
             is_logged: false,
             attempts: 0,
-            lease: None,
         }
     }
 
     pub(crate) fn group_number(&self) -> Option<GroupNumber> {
-        self.group.as_ref().map(|group| group.number)
+        self.source.group().map(|group| group.number)
     }
 }

@@ -31,8 +31,8 @@ use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::session::delivery::OutboundMessage;
 use crate::session::{
-    Accepted, AckToken, ConnectParams, ConnectRefusal, Context, Delivery, DisconnectReason,
-    GroupIdentity, GroupNumber, Input, LogPosition, Output, Session,
+    Accepted, AckToken, ConnectParams, ConnectRefusal, Context, Delivery, DeliverySource,
+    DisconnectReason, GroupIdentity, GroupNumber, Input, Output, Session,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -70,8 +70,7 @@ pub(in crate::session) struct TestMessage {
     pub(super) payload: Vec<u8>,
     meta: MessageMeta,
     subscription_ids: Vec<NonZeroU32>,
-    group: Option<Arc<GroupIdentity>>,
-    pub(super) log_position: Option<LogPosition>,
+    pub(super) source: DeliverySource,
     pub(super) is_redelivery: bool,
 }
 
@@ -121,8 +120,7 @@ pub(in crate::session) fn test_message(topic: &'static str, qos: usize) -> TestM
             publisher: None,
         },
         subscription_ids: Vec::new(),
-        group: None,
-        log_position: None,
+        source: DeliverySource::Live,
         is_redelivery: false,
     }
 }
@@ -167,12 +165,11 @@ impl TestMessage {
 
     /// Marks the message as matched by the shared subscription `group`, unless that is 0.
     pub(super) fn shared(mut self, group: u64) -> Self {
-        self.group = NonZeroU64::new(group).map(|number| {
-            Arc::new(GroupIdentity::new(
-                GroupNumber(number),
-                TopicFilter::new(format!("$share/{number}/#").as_str()).unwrap(),
-            ))
-        });
+        if let Some(number) = NonZeroU64::new(group) {
+            let filter = TopicFilter::new(format!("$share/{number}/#").as_str()).unwrap();
+            let group = GroupIdentity::new(GroupNumber(number), filter);
+            self.source = DeliverySource::Group(Arc::new(group));
+        }
         self
     }
 
@@ -183,9 +180,7 @@ impl TestMessage {
             qos: self.meta.qos,
             retain: self.meta.retain,
             subscription_ids: &self.subscription_ids,
-            group: self.group.as_ref(),
-            log_position: self.log_position,
-            lease: None,
+            source: &self.source,
             is_redelivery: self.is_redelivery,
         })
     }

@@ -6,7 +6,7 @@ use quorate_model::ids::Offset;
 use super::harness::{Client, ClientBuilder, test_message, v5};
 use crate::packet_id::PacketId;
 use crate::session::log_progress::MAX_RECEIVED;
-use crate::session::{Input, LogPosition};
+use crate::session::{DeliverySource, Input, LogPosition};
 use crate::time::MonotonicTime;
 
 /// These tests use only shard 0, whose packet IDs repeat every 8,128 offsets.
@@ -52,7 +52,7 @@ impl Client {
         is_redelivery: bool,
     ) -> String {
         let mut message = test_message("t", qos).expires(expires);
-        message.log_position = Some(log_position(offset));
+        message.source = DeliverySource::SessionLog(log_position(offset));
         message.is_redelivery = is_redelivery;
         let outcome = self.deliver_message(&message);
         if !self.session_mut().needs_announcement() {
@@ -198,7 +198,7 @@ fn qos_2_message_is_sent_only_after_a_committed_checkpoint_lists_it() {
     let same_id_offset = 7 + 8_128;
     for offset in [7, 8, same_id_offset] {
         let mut message = test_message("t", 2);
-        message.log_position = Some(log_position(offset));
+        message.source = DeliverySource::SessionLog(log_position(offset));
         assert_eq!(client.deliver_message(&message), "queued");
     }
     let session = client.session_mut();
@@ -413,7 +413,7 @@ fn new_replay_is_not_taken_for_a_duplicate_of_the_previous_one() {
     client.session_mut().replay_cursor(previous.offset.next());
 
     let mut message = test_message("t", 1);
-    message.log_position = Some(new);
+    message.source = DeliverySource::SessionLog(new);
     assert_eq!(client.deliver_message(&message), "queued");
     let (seq, _) = client.checkpoint(0);
     assert!(client.commit(seq).starts_with("PUBLISH"));

@@ -24,7 +24,7 @@ use quorate_mqtt::codec::set_user_properties;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    AckLedger, DeliveryLease, DeliveryOutcome, DropReason, Input, LeaseOutcome,
+    AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, Input, LeaseOutcome,
 };
 use quorate_mqtt::time::MonotonicTime;
 
@@ -579,7 +579,7 @@ impl QueueHandler<'_> {
             offset,
             since: now,
         };
-        let outcome = outlet.send(&mut handler, &message, lease);
+        let outcome = outlet.send(&mut handler, &message, DeliverySource::Queue(lease));
         if outcome == DeliveryOutcome::Queued {
             member.waiting = Some(waiting);
         }
