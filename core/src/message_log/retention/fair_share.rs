@@ -69,7 +69,8 @@ pub(super) fn remove_consumers(
             let removed_share = scale(usage.share, removed_share, listed_share);
             let sizes = consumers.iter().map(|(_, usage)| usage.size.stored_bytes);
             usage.size.stored_bytes = usage.size.stored_bytes.min(sizes.sum());
-            usage.share = usage.share.saturating_sub(removed_share);
+            assert!(removed_share <= usage.share, "a part exceeds its whole");
+            usage.share -= removed_share;
             total += removed_share;
         }
     }

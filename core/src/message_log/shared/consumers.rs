@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_model::ids::{Offset, Origin};
+use quorate_model::ids::{ObjectId, Offset, Origin};
 use quorate_model::topic::filter::TopicFilter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -13,6 +13,24 @@ const MAX_OUTBOX_MESSAGES: usize = 16_384;
 
 /// Identifies a group within one dispatcher. IDs are never reused.
 pub(super) type GroupId = u64;
+
+/// What a group consumes. Reports name both kinds by a filter.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GroupKey {
+    /// A logged group, by its `$share/GROUP/FILTER`.
+    Shared(TopicFilter),
+    /// A queue, or the delayed messages.
+    Object(ObjectId),
+}
+
+impl GroupKey {
+    pub(super) fn parse(filter: &TopicFilter) -> Self {
+        match ObjectId::from_key(filter.as_str()) {
+            Some(object) => Self::Object(object),
+            None => Self::Shared(filter.clone()),
+        }
+    }
+}
 
 pub(super) type Consumers = BTreeMap<ConsumerId, Consumer>;
 
@@ -48,11 +66,11 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// A consumer without an open session.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
             session: 0,
             is_open: false,
-            last_seen: Instant::now(),
+            last_seen: now,
             outbox: VecDeque::new(),
             waiting: VecDeque::new(),
             cursors: BTreeMap::new(),

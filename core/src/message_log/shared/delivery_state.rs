@@ -6,12 +6,13 @@
 //!                             `─────────────────────' returned, overdue, or its node is down
 //! ```
 //!
-//! A new leader rebuilds this state from the consumers' registrations. Only the group's cursor, the
-//! offset of its oldest unacknowledged message, is checkpointed. The group of an object also has a
-//! `schedule`, which decides when a message is queued and has checkpoints of its own.
+//! A new leader rebuilds this state from the consumers' registrations. Only the group's `progress`
+//! is checkpointed.
+//!
+//! Reports are input: they may repeat acks, or claim what another consumer holds. The assertions
+//! cover only the leader's own bookkeeping, because the next leader would get the same reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::objects::{ObjectOutcomes, ObjectTables};
@@ -20,33 +21,20 @@ use quorate_model::message_log::{
 };
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::routing::rotation::Rotation;
-use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
-use super::consumers::{ConsumerId, Consumers, GroupId};
-use super::schedule::Schedule;
+use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
+use super::progress::Progress;
 
 /// The scan pauses for a group that has this many messages queued.
 pub(super) const MAX_QUEUED: usize = 8_192;
-/// An object may queue this many even if all groups together have too many, so that the backlogs of
-/// others do not stall it.
-const MIN_QUEUED_FOR_OBJECT: usize = 256;
-/// The oldest unacknowledged message is *recalled* (taken from its consumer and reassigned) once
-/// this many others have been acknowledged and `OVERDUE_AGE` has passed.
-const OVERDUE_ACKS: u64 = 50_000;
-const OVERDUE_AGE: Duration = Duration::from_secs(60);
-/// After this many acks the oldest unacknowledged message is recalled regardless of age, because
-/// consumers must remember every ack beyond it.
-pub(super) const FORCED_RECALL_ACKS: u64 = 250_000;
-/// The scan pauses after this many acks while the same message remains the oldest unacknowledged.
-const MAX_UNCOMMITTED_ACKS: u64 = 500_000;
+/// No message costs more. Limits reported costs, so that their sum cannot overflow.
+const MAX_COST: u64 = delivery_cost_of_size(u32::MAX);
 
 pub(super) struct GroupDeliveryState {
     id: GroupId,
     pub(super) filter: TopicFilter,
-    /// The revision at which the group was created. Messages routed earlier are skipped.
-    pub(super) since: Revision,
     /// Every message of the group before this offset has been offered.
     pub(super) next: Offset,
     /// The group has refused the message at `next`, and takes part in no scan.
@@ -59,17 +47,13 @@ pub(super) struct GroupDeliveryState {
     registrations: Vec<Registration>,
     rotation: Rotation,
     queue: BTreeMap<Offset, Ready>,
+    /// Disjoint from `queue`. Changed only by `hold` and `release`; each holder is registered.
     in_flight: BTreeMap<Offset, InFlight>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
     acked: BTreeSet<Offset>,
-    /// The offset after the highest acknowledged one.
-    acked_end: Offset,
-    ack_count: u64,
-    oldest: OldestUnacked,
-    /// The group's stored cursor.
-    pub(super) committed: Offset,
-    /// Set for the group of an object.
-    pub(super) schedule: Option<Box<Schedule>>,
+    /// The group's stored cursor. Retention can move it past `next` and past messages in flight.
+    committed: Offset,
+    pub(super) progress: Progress,
 }
 
 /// A consumer that serves members of the group.
@@ -113,31 +97,6 @@ struct InFlight {
     ready: Ready,
 }
 
-/// The oldest unacknowledged message, and how long it has been holding the group back.
-struct OldestUnacked {
-    offset: Offset,
-    /// The ack count when the message became the oldest. A recall does not reset it.
-    initial_count: u64,
-    /// When the message became the oldest or was last recalled.
-    timer_start: Instant,
-    /// The ack count at `timer_start`.
-    timer_start_count: u64,
-    /// The scan position at `timer_start`. A recall applies to all messages before it.
-    recall_before: Offset,
-}
-
-impl OldestUnacked {
-    fn new(offset: Offset, recall_before: Offset, ack_count: u64) -> Self {
-        Self {
-            offset,
-            initial_count: ack_count,
-            timer_start: Instant::now(),
-            timer_start_count: ack_count,
-            recall_before,
-        }
-    }
-}
-
 impl Registration {
     fn is_current(&self, consumers: &Consumers) -> bool {
         let consumer = consumers.get(&self.consumer);
@@ -163,18 +122,18 @@ impl Registration {
 }
 
 impl GroupDeliveryState {
-    /// `cursor` is the stored one, and the scan starts at `next`.
+    /// `committed` is the stored cursor, and the scan starts at `next`.
     pub(super) fn new(
         id: GroupId,
         filter: &TopicFilter,
-        cursor: &GroupCursor,
+        progress: Progress,
+        committed: Offset,
         next: Offset,
         inherited_end: Offset,
     ) -> Self {
         Self {
             id,
             filter: filter.clone(),
-            since: cursor.since,
             next,
             is_paused: false,
             is_recovering: false,
@@ -185,19 +144,35 @@ impl GroupDeliveryState {
             queue: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             acked: BTreeSet::new(),
-            acked_end: Offset::default(),
-            ack_count: 0,
-            oldest: OldestUnacked::new(next, next, 0),
-            committed: cursor.next,
-            schedule: None,
+            committed,
+            progress,
         }
+    }
+
+    pub(super) fn key(&self) -> GroupKey {
+        match &self.progress {
+            Progress::Cursor(_) => GroupKey::Shared(self.filter.clone()),
+            Progress::Schedule(schedule) => GroupKey::Object(schedule.id),
+        }
+    }
+
+    pub(super) const fn committed(&self) -> Offset {
+        self.committed
+    }
+
+    /// Records that the stored cursor of a logged group has advanced.
+    pub(super) fn commit(&mut self, cursor: Offset) {
+        assert!(cursor > self.committed, "a group's cursor must advance");
+        self.committed = cursor;
     }
 
     /// The number of messages in memory that no consumer holds.
     pub(super) fn queued(&self) -> usize {
-        match &self.schedule {
-            Some(schedule) => schedule.len().saturating_sub(self.in_flight.len()),
-            None => self.queue.len(),
+        match &self.progress {
+            Progress::Cursor(_) => self.queue.len(),
+            // A lower bound: consumers can hold messages that the scan has yet to load, or that
+            // have been removed from the object.
+            Progress::Schedule(schedule) => schedule.len().saturating_sub(self.in_flight.len()),
         }
     }
 
@@ -231,13 +206,8 @@ impl GroupDeliveryState {
             if *offset >= self.next {
                 self.acked.insert(*offset);
             }
-            if let Some(schedule) = &mut self.schedule {
-                let next = schedule.on_acked(*offset);
-                self.queue_if_ready(next);
-            } else {
-                self.acked_end = self.acked_end.max(offset.next());
-                self.ack_count += 1;
-            }
+            let unblocked = self.progress.on_acked(*offset);
+            self.queue_if_ready(unblocked);
         }
         for attempt in report
             .failed
@@ -245,7 +215,7 @@ impl GroupDeliveryState {
             .filter(|attempt| attempt.offset < log_end)
         {
             let offset = attempt.offset;
-            let Some(schedule) = &mut self.schedule else {
+            let Progress::Schedule(schedule) = &mut self.progress else {
                 break;
             };
             if schedule.on_failed(attempt.clone(), self.next, now) {
@@ -309,14 +279,13 @@ impl GroupDeliveryState {
             let is_unscanned = offset >= self.next
                 && !self.acked.contains(&offset)
                 && !self.in_flight.contains_key(&offset);
-            let schedule = self.schedule.as_ref();
-            let is_scheduled = schedule.is_some_and(|schedule| schedule.get(offset).is_some())
-                && !self.in_flight.contains_key(&offset);
+            let is_scheduled =
+                self.progress.is_loaded(offset) && !self.in_flight.contains_key(&offset);
             // The previous leader assigned this message, or it was requeued although the consumer
             // still holds it.
             if self.queue.remove(&offset).is_some() || is_unscanned || is_scheduled {
                 let ready = Ready {
-                    cost,
+                    cost: cost.min(MAX_COST),
                     is_redelivery: true,
                     preference: Preference::Any,
                 };
@@ -325,26 +294,49 @@ impl GroupDeliveryState {
         }
     }
 
+    fn holder(&mut self, holder: ConsumerId) -> &mut Registration {
+        let Some(entry) = self.registration(holder) else {
+            panic!("{holder:?} holds a message without being registered");
+        };
+        entry
+    }
+
     fn hold(&mut self, holder: ConsumerId, offset: Offset, ready: Ready, is_sent: bool) {
-        if let Some(entry) = self.registration(holder) {
-            entry.held = entry.held.saturating_add(ready.cost);
-            entry.held_messages += 1;
-        }
-        let entry = InFlight {
+        let message = InFlight {
             holder,
             is_sent,
             ready,
         };
-        self.in_flight.insert(offset, entry);
+        let previous = self.in_flight.insert(offset, message);
+        assert!(previous.is_none(), "message {offset} has two holders");
+        let entry = self.holder(holder);
+        entry.held += ready.cost;
+        entry.held_messages += 1;
     }
 
     fn release(&mut self, offset: Offset) -> Option<InFlight> {
         let released = self.in_flight.remove(&offset)?;
-        if let Some(entry) = self.registration(released.holder) {
-            entry.held = entry.held.saturating_sub(released.ready.cost);
-            entry.held_messages = entry.held_messages.saturating_sub(1);
-        }
+        let entry = self.holder(released.holder);
+        assert!(
+            entry.held_messages > 0 && entry.held >= released.ready.cost,
+            "message {offset} was not counted for its holder"
+        );
+        entry.held -= released.ready.cost;
+        entry.held_messages -= 1;
         Some(released)
+    }
+
+    /// Takes time in proportion to the consumers, however many messages they hold.
+    pub(super) fn assert_held_matches_in_flight(&self) {
+        let mut held = 0;
+        for entry in &self.registrations {
+            assert!(
+                entry.held_messages > 0 || entry.held == 0,
+                "a consumer without messages is charged for some"
+            );
+            held += entry.held_messages as usize;
+        }
+        assert_eq!(held, self.in_flight.len(), "held messages are miscounted");
     }
 
     fn requeue(&mut self, offset: Offset) {
@@ -358,8 +350,7 @@ impl GroupDeliveryState {
                 ready.preference = Preference::Any;
             }
             // Otherwise the scan or the schedule queues it later, in its turn.
-            let schedule = self.schedule.as_ref();
-            if schedule.is_none_or(|schedule| schedule.ready(offset).is_some()) {
+            if self.progress.is_ready(offset) {
                 self.queue.insert(offset, ready);
             }
         }
@@ -376,7 +367,7 @@ impl GroupDeliveryState {
     /// closed sessions.
     pub(super) fn drop_lost_consumers(&mut self, consumers: &Consumers) {
         let entries = self.registrations.iter();
-        let lost = entries.filter(|entry| entry.held > 0 && !entry.is_current(consumers));
+        let lost = entries.filter(|entry| entry.held_messages > 0 && !entry.is_current(consumers));
         let lost: Vec<ConsumerId> = lost.map(|entry| entry.consumer).collect();
         for consumer in lost {
             let is_removed = !consumers.contains_key(&consumer);
@@ -396,9 +387,23 @@ impl GroupDeliveryState {
         has_space: bool,
         consumers: &mut Consumers,
     ) -> bool {
-        if self.schedule.is_some() {
-            return self.offer_to_schedule(message, has_space, consumers);
+        match &self.progress {
+            Progress::Cursor(cursor) => {
+                let since = cursor.since;
+                self.offer_to_cursor(since, publisher_node, message, has_space, consumers)
+            }
+            Progress::Schedule(_) => self.offer_to_schedule(message, has_space, consumers),
         }
+    }
+
+    fn offer_to_cursor(
+        &mut self,
+        since: Revision,
+        publisher_node: NodeId,
+        message: &FetchedMessage<'_>,
+        has_space: bool,
+        consumers: &mut Consumers,
+    ) -> bool {
         let offset = message.offset;
         let is_known = self.acked.remove(&offset)
             || offset < self.committed
@@ -408,7 +413,7 @@ impl GroupDeliveryState {
         let mut addressees = message.addressees.iter();
         let is_served_directly =
             addressees.any(|addressee| addressee.group == Some(self.filter.as_str()));
-        if !is_known && !is_served_directly && message.view_revision >= self.since {
+        if !is_known && !is_served_directly && message.view_revision >= since {
             let preference = match self.placement {
                 Placement::RoundRobin => Preference::Any,
                 Placement::Local => Preference::Node(publisher_node),
@@ -427,7 +432,7 @@ impl GroupDeliveryState {
             // passes the queue overtakes none with the same key.
             let may_pass = self.queue.is_empty() || matches!(preference, Preference::Key(_));
             let is_assigned =
-                may_pass && !self.has_too_many_acks() && self.assign(offset, ready, consumers);
+                may_pass && !self.progress.is_full() && self.assign(offset, ready, consumers);
             if !is_assigned {
                 if !self.can_queue(MAX_QUEUED, has_space) {
                     self.next = offset;
@@ -458,7 +463,7 @@ impl GroupDeliveryState {
         }
         self.next = offset.next();
         if !self.acked.remove(&offset)
-            && let Some(schedule) = &mut self.schedule
+            && let Progress::Schedule(schedule) = &mut self.progress
         {
             schedule.load_scanned(message);
             self.queue_if_ready([offset]);
@@ -468,7 +473,7 @@ impl GroupDeliveryState {
     }
 
     fn queue_if_ready(&mut self, candidates: impl IntoIterator<Item = Offset>) {
-        let Some(schedule) = &self.schedule else {
+        let Progress::Schedule(schedule) = &self.progress else {
             return;
         };
         for offset in candidates {
@@ -490,7 +495,7 @@ impl GroupDeliveryState {
 
     /// False for an object that has nothing to deliver, or no consumer to take it.
     pub(super) fn needs_refresh(&self, tables: &ObjectTables) -> bool {
-        let Some(schedule) = &self.schedule else {
+        let Progress::Schedule(schedule) = &self.progress else {
             return false;
         };
         let has_messages =
@@ -507,7 +512,7 @@ impl GroupDeliveryState {
         now: Timestamp,
     ) {
         let room = MAX_QUEUED.saturating_sub(self.queue.range(..self.committed).count());
-        let Some(schedule) = &mut self.schedule else {
+        let Progress::Schedule(schedule) = &mut self.progress else {
             return;
         };
         let mut candidates =
@@ -530,33 +535,13 @@ impl GroupDeliveryState {
         self.queue_if_ready(candidates);
     }
 
-    pub(super) fn failed_attempts(&self, offset: Offset) -> u32 {
-        let row = self
-            .schedule
-            .as_ref()
-            .and_then(|schedule| schedule.get(offset));
-        row.map_or(0, |row| row.failed_attempts)
-    }
-
     fn can_queue(&self, limit: usize, has_space: bool) -> bool {
-        let is_schedule_full = self
-            .schedule
-            .as_ref()
-            .is_some_and(|schedule| schedule.is_full());
-        let limit = if has_space { limit } else { self.min_queued() };
-        !is_schedule_full && !self.has_too_many_acks() && self.queued() < limit
-    }
-
-    const fn min_queued(&self) -> usize {
-        if self.schedule.is_some() {
-            MIN_QUEUED_FOR_OBJECT
+        let limit = if has_space {
+            limit
         } else {
-            1
-        }
-    }
-
-    const fn has_too_many_acks(&self) -> bool {
-        self.ack_count - self.oldest.initial_count > MAX_UNCOMMITTED_ACKS
+            self.progress.min_queued()
+        };
+        !self.progress.is_full() && self.queued() < limit
     }
 
     /// Ends a pause if the queue has drained enough, and returns whether it did.
@@ -664,32 +649,22 @@ impl GroupDeliveryState {
     }
 
     /// Takes back the oldest messages if they have held the cursor back for too long.
-    pub(super) fn recall_overdue(&mut self) {
-        let cursor = self.ack_cursor();
-        let oldest = &self.oldest;
-        let restarted = OldestUnacked::new(cursor, self.next, self.ack_count);
-        if cursor != oldest.offset {
-            self.oldest = restarted;
-            return;
-        }
-        let acks = self.ack_count - oldest.timer_start_count;
-        let is_old = oldest.timer_start.elapsed() >= OVERDUE_AGE;
-        if acks >= FORCED_RECALL_ACKS
-            || is_old && (acks >= OVERDUE_ACKS || self.has_too_many_acks())
+    pub(super) fn recall_overdue(&mut self, now: Instant) {
+        let oldest = self.ack_cursor();
+        if let Progress::Cursor(cursor) = &mut self.progress
+            && let Some(before) = cursor.take_overdue(oldest, self.next, now)
         {
-            let initial_count = oldest.initial_count;
-            let recall_before = oldest.recall_before;
-            self.requeue_if(|offset, _| offset < recall_before);
-            self.oldest = OldestUnacked {
-                initial_count,
-                ..restarted
-            };
+            self.requeue_if(|offset, _| offset < before);
         }
     }
 
     /// Whether consumers are keeping acks until the cursor has been committed further.
     pub(super) fn has_uncommitted_acks(&self) -> bool {
-        self.acked_end > self.committed
+        match &self.progress {
+            Progress::Cursor(cursor) => cursor.has_acks_from(self.committed),
+            // Its consumers wait for their reports to be committed instead.
+            Progress::Schedule(_) => false,
+        }
     }
 
     /// The offset before which all messages are acknowledged.

@@ -26,8 +26,10 @@ use quorate_raft_store::StoreError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::consumers::{Consumer, ConsumerId, Consumers, GroupId};
+use super::consumers::{Consumer, ConsumerId, Consumers, GroupId, GroupKey};
+use super::cursor::Cursor;
 use super::delivery_state::GroupDeliveryState;
+use super::progress::Progress;
 use super::schedule::Schedule;
 
 /// How long a new leader waits for a node with members that does not register its groups.
@@ -80,7 +82,8 @@ pub(super) trait Source {
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId>;
     fn is_active(&self, origin: Origin) -> bool;
 
-    fn now(&self) -> Timestamp;
+    /// The time by which messages become due. Timeouts use the `Instant` that the caller passes.
+    fn entry_time(&self) -> Timestamp;
 
     /// `None` unless this is the object shard, and the object exists and has consumers.
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy>;
@@ -111,9 +114,9 @@ pub(super) struct Dispatcher {
     start_offset: Offset,
     /// `None` once it has passed.
     recovery_deadline: Option<Instant>,
-    started_at: Instant,
+    object_recovery_deadline: Instant,
     groups: BTreeMap<GroupId, GroupDeliveryState>,
-    ids: BTreeMap<TopicFilter, GroupId>,
+    ids: BTreeMap<GroupKey, GroupId>,
     last_id: GroupId,
     /// The groups of each pattern.
     index: FilterIndex<BTreeSet<GroupId>>,
@@ -132,13 +135,18 @@ pub(super) struct Dispatcher {
 impl Dispatcher {
     /// `start_revision` and `start_offset` must have been read linearizably in this term, so that
     /// they cover every group and message that an earlier leader may have served.
-    pub(super) fn new(term: u64, start_revision: Revision, start_offset: Offset) -> Self {
+    pub(super) fn new(
+        term: u64,
+        start_revision: Revision,
+        start_offset: Offset,
+        now: Instant,
+    ) -> Self {
         Self {
             term,
             start_revision,
             start_offset,
-            recovery_deadline: Some(Instant::now() + RECOVERY_TIMEOUT),
-            started_at: Instant::now(),
+            recovery_deadline: Some(now + RECOVERY_TIMEOUT),
+            object_recovery_deadline: now + OBJECT_RECOVERY_TIME,
             groups: BTreeMap::new(),
             ids: BTreeMap::new(),
             last_id: 0,
@@ -157,41 +165,46 @@ impl Dispatcher {
         !self.groups.is_empty()
     }
 
-    /// Records a request of the session, and fails if that is not open.
+    /// Fails if the session is not open.
     fn session(&mut self, id: ConsumerId, session: u64) -> Result<&mut Consumer, FeedRefusal> {
         let consumer = self.consumers.get_mut(&id);
         let consumer = consumer.filter(|consumer| consumer.is_in_session(session));
         let consumer =
             consumer.ok_or_else(|| FeedRefusal::unavailable("the fetch session is not open"))?;
-        consumer.last_seen = Instant::now();
         Ok(consumer)
     }
 
     pub(super) fn report(
         &mut self,
         source: &impl Source,
+        now: Instant,
         consumer: ConsumerId,
         session: u64,
         report: &ConsumerReport,
     ) -> Result<(), FeedRefusal> {
         if report.opens_session {
-            let state = self.consumers.entry(consumer).or_insert_with(Consumer::new);
+            let state = self
+                .consumers
+                .entry(consumer)
+                .or_insert_with(|| Consumer::new(now));
             if state.session < session {
                 state.open(session);
             }
         }
         let state = self.session(consumer, session)?;
+        state.last_seen = now;
         state.applied_report = state.applied_report.max(report.number);
         let log_end = source.end();
         for entry in &report.groups {
+            let key = GroupKey::parse(&entry.group);
             let id = match entry.held {
-                Some(_) => self.load(source, &entry.group),
-                None => self.ids.get(&entry.group).copied().filter(|id| {
+                Some(_) => self.load(source, now, &key),
+                None => self.ids.get(&key).copied().filter(|id| {
                     let group = self.groups.get(id);
                     group.is_some_and(|group| group.is_registered(consumer, session))
                 }),
             };
-            let committed = id.and_then(|id| Some(self.groups.get(&id)?.committed));
+            let committed = id.and_then(|id| Some(self.groups.get(&id)?.committed()));
             let state = self.session(consumer, session)?;
             let (Some(id), Some(committed)) = (id, committed) else {
                 state.send_cursor(&entry.group, None);
@@ -201,7 +214,7 @@ impl Dispatcher {
                 state.groups.insert(id);
                 state.cursors.remove(&entry.group);
             }
-            let is_object = ObjectId::from_key(entry.group.as_str()).is_some();
+            let is_object = matches!(key, GroupKey::Object(_));
             let has_outcomes = !entry.acked.is_empty() || !entry.failed.is_empty();
             if is_object && has_outcomes {
                 state.uncommitted_report = Some(report.number);
@@ -211,14 +224,14 @@ impl Dispatcher {
             self.update(id, |group| {
                 // The group has not been refreshed while it had no consumers.
                 if is_object && entry.held.is_some() {
-                    group.refresh_schedule(None, &source.objects(), source.now());
+                    group.refresh_schedule(None, &source.objects(), source.entry_time());
                 }
                 group.apply_report(
                     (consumer, session),
                     entry,
                     report.placement,
                     log_end,
-                    source.now(),
+                    source.entry_time(),
                 );
                 group.is_recovering = group.is_recovering && !have_all_registered(source, group);
             });
@@ -227,15 +240,24 @@ impl Dispatcher {
     }
 
     /// Returns the group's ID, creating its state if necessary. `None` if the group is not logged.
-    fn load(&mut self, source: &impl Source, filter: &TopicFilter) -> Option<GroupId> {
-        if let Some(id) = self.ids.get(filter).copied()
+    fn load(&mut self, source: &impl Source, now: Instant, key: &GroupKey) -> Option<GroupId> {
+        if let Some(id) = self.ids.get(key).copied()
             && self.validate(source, id).is_some()
         {
             return Some(id);
         }
-        if let Some(object) = ObjectId::from_key(filter.as_str()) {
-            return self.load_object(source, object);
+        match key {
+            GroupKey::Shared(filter) => self.load_shared(source, now, filter),
+            GroupKey::Object(object) => self.load_object(source, now, *object),
         }
+    }
+
+    fn load_shared(
+        &mut self,
+        source: &impl Source,
+        now: Instant,
+        filter: &TopicFilter,
+    ) -> Option<GroupId> {
         let cursor = source.cursor(filter)?;
         self.last_id += 1;
         let id = self.last_id;
@@ -250,7 +272,9 @@ impl Dispatcher {
         } else {
             Offset::default()
         };
-        let mut group = GroupDeliveryState::new(id, filter, &cursor, next, inherited_end);
+        let progress = Progress::Cursor(Cursor::new(cursor.since, next, now));
+        let mut group =
+            GroupDeliveryState::new(id, filter, progress, cursor.next, next, inherited_end);
         group.is_recovering = next < inherited_end && self.recovery_deadline.is_some();
         if next > cursor.next {
             self.to_checkpoint.insert(id);
@@ -260,40 +284,42 @@ impl Dispatcher {
         Some(id)
     }
 
-    fn load_object(&mut self, source: &impl Source, object: ObjectId) -> Option<GroupId> {
+    fn load_object(
+        &mut self,
+        source: &impl Source,
+        now: Instant,
+        object: ObjectId,
+    ) -> Option<GroupId> {
         let policy = source.policy(object)?;
         // The end is read first, so that an object's first message cannot fall in between.
         let end = source.end();
         let tables = source.objects();
-        let progress = tables.progress(object);
-        let cursor = GroupCursor {
-            since: Revision::default(),
-            next: progress.map_or(end, |progress| progress.cursor.offset),
-        };
+        let stored = tables.progress(object);
+        let next = stored.map_or(end, |stored| stored.cursor.offset);
         self.last_id += 1;
         let id = self.last_id;
+        let progress = Progress::Schedule(Box::new(Schedule::new(object, policy)));
         let mut group =
-            GroupDeliveryState::new(id, &object.key(), &cursor, cursor.next, self.start_offset);
-        group.schedule = Some(Box::new(Schedule::new(object, policy)));
+            GroupDeliveryState::new(id, &object.key(), progress, next, next, self.start_offset);
         let first_held = tables.pending_from(object, Offset::default()).next();
-        let first_held = first_held.map_or(cursor.next, |(offset, _)| offset);
+        let first_held = first_held.map_or(next, |(offset, _)| offset);
         let stats = tables.stats(object);
         let is_inherited =
             stats.held.messages > stats.dead_letters && first_held < self.start_offset;
-        group.is_recovering = is_inherited && self.started_at.elapsed() < OBJECT_RECOVERY_TIME;
+        group.is_recovering = is_inherited && now < self.object_recovery_deadline;
         // The delayed messages are all pending, so no scan may offer them.
         if object != ObjectId::DELAYED {
-            self.cohorts.entry(cursor.next).or_default().insert(id);
+            self.cohorts.entry(next).or_default().insert(id);
         }
         self.insert(id, group);
         self.update(id, |group| {
-            group.refresh_schedule(None, &tables, source.now());
+            group.refresh_schedule(None, &tables, source.entry_time());
         });
         Some(id)
     }
 
     fn insert(&mut self, id: GroupId, group: GroupDeliveryState) {
-        self.ids.insert(group.filter.clone(), id);
+        self.ids.insert(group.key(), id);
         self.index
             .get_or_insert_filter_with(&group.filter, BTreeSet::new)
             .insert(id);
@@ -304,19 +330,24 @@ impl Dispatcher {
     /// with the same filter has been created since.
     fn validate(&mut self, source: &impl Source, id: GroupId) -> Option<Offset> {
         let group = self.groups.get_mut(&id)?;
-        if let Some(schedule) = &mut group.schedule
-            && let Some(policy) = source.policy(schedule.id)
-        {
-            schedule.policy = policy;
-            return Some(group.committed);
-        }
-        let cursor = source.cursor(&group.filter);
-        if let Some(cursor) = cursor.filter(|cursor| cursor.since == group.since) {
-            return Some(cursor.next);
+        match &mut group.progress {
+            Progress::Cursor(cursor) => {
+                if let Some(stored) = source.cursor(&group.filter)
+                    && stored.since == cursor.since
+                {
+                    return Some(stored.next);
+                }
+            }
+            Progress::Schedule(schedule) => {
+                if let Some(policy) = source.policy(schedule.id) {
+                    schedule.policy = policy;
+                    return Some(group.committed());
+                }
+            }
         }
         let group = self.groups.remove(&id)?;
         self.total_queued -= group.queued();
-        self.ids.remove(&group.filter);
+        self.ids.remove(&group.key());
         self.to_checkpoint.remove(&id);
         let pattern = group.filter.pattern();
         if let Some(ids) = self.index.get_mut(pattern) {
@@ -347,6 +378,7 @@ impl Dispatcher {
         change(group);
         group.drop_lost_consumers(&self.consumers);
         group.dispatch(&mut self.consumers);
+        group.assert_held_matches_in_flight();
         self.total_queued += group.queued();
         if group.try_resume(self.total_queued < MAX_TOTAL_QUEUED) {
             self.cohorts.entry(group.next).or_default().insert(id);
@@ -360,10 +392,12 @@ impl Dispatcher {
     pub(super) fn poll(
         &mut self,
         source: &impl Source,
+        now: Instant,
         consumer: ConsumerId,
         session: u64,
     ) -> Result<(Assignment, Arc<Notify>), FeedRefusal> {
         let mut assignment = Assignment::default();
+        self.session(consumer, session)?.last_seen = now;
         let taken = self.take_outbox(source, consumer, session)?;
         let (batch, read_end) = read(source, &taken).map_err(FeedRefusal::unavailable)?;
         assignment.batch = batch;
@@ -384,7 +418,7 @@ impl Dispatcher {
                     offset,
                     group: index,
                     is_redelivery,
-                    failed_attempts: group.failed_attempts(offset),
+                    failed_attempts: group.progress.failed_attempts(offset),
                 });
             }
         }
@@ -559,8 +593,7 @@ impl Dispatcher {
 
     /// Closes silent sessions, removes the consumers on failed nodes, and schedules reviews.
     /// Must be called periodically, and followed by `step`.
-    pub(super) fn tick(&mut self, source: &impl Source) {
-        let now = Instant::now();
+    pub(super) fn tick(&mut self, source: &impl Source, now: Instant) {
         self.consumers.retain(|id, consumer| {
             let is_active = source.is_active(id.origin);
             if !is_active || consumer.is_open && consumer.last_seen + SESSION_TIMEOUT <= now {
@@ -588,7 +621,7 @@ impl Dispatcher {
         if self
             .groups
             .get(&id)
-            .is_some_and(|group| group.schedule.is_some())
+            .is_some_and(|group| matches!(group.progress, Progress::Schedule(_)))
         {
             return self.update(id, |_| {});
         }
@@ -616,7 +649,7 @@ impl Dispatcher {
     }
 
     /// Returns the cursors to commit next, and recalls the overdue messages that hold cursors back.
-    pub(super) fn checkpoints(&mut self) -> Vec<Checkpoint> {
+    pub(super) fn checkpoints(&mut self, now: Instant) -> Vec<Checkpoint> {
         let later = self.to_checkpoint.range(self.next_checkpoint..);
         let in_turn = later.chain(self.to_checkpoint.range(..self.next_checkpoint));
         let ids: Vec<GroupId> = in_turn.take(GROUPS_PER_CALL).copied().collect();
@@ -632,9 +665,9 @@ impl Dispatcher {
             let position = self.position(id);
             self.update(id, |group| {
                 group.advance(position);
-                group.recall_overdue();
+                group.recall_overdue(now);
                 let cursor = group.ack_cursor();
-                if cursor > group.committed {
+                if cursor > group.committed() {
                     bytes += group.filter.as_str().len();
                     let group = group.filter.clone();
                     checkpoints.push(Checkpoint { id, group, cursor });
@@ -655,7 +688,7 @@ impl Dispatcher {
         let tables = source.objects();
         let mut outcomes = Outcomes::default();
         for group in self.groups.values_mut() {
-            if let Some(schedule) = &mut group.schedule {
+            if let Progress::Schedule(schedule) = &mut group.progress {
                 outcomes
                     .objects
                     .extend(schedule.outcomes(&tables, group.next));
@@ -670,35 +703,39 @@ impl Dispatcher {
     }
 
     /// Also queues the messages that have become due. This replica must have applied the commit.
-    pub(super) fn on_outcomes_committed(&mut self, source: &impl Source, outcomes: &Outcomes) {
+    pub(super) fn on_outcomes_committed(
+        &mut self,
+        source: &impl Source,
+        now: Instant,
+        outcomes: &Outcomes,
+    ) {
         for (id, number) in &outcomes.reports {
             if let Some(consumer) = self.consumers.get_mut(id) {
                 consumer.on_report_committed(*number);
             }
         }
         let tables = source.objects();
-        let now = source.now();
-        let may_recover = self.started_at.elapsed() < OBJECT_RECOVERY_TIME;
+        let time = source.entry_time();
+        let may_recover = now < self.object_recovery_deadline;
         let by_object: BTreeMap<_, _> = outcomes
             .objects
             .iter()
             .map(|object| (object.id, object))
             .collect();
-        let needs_refresh = |group: &GroupDeliveryState| {
-            let schedule = group.schedule.as_ref();
-            schedule.is_some_and(|schedule| by_object.contains_key(&schedule.id))
-                || group.needs_refresh(&tables)
-        };
-        let due = self.groups.iter().filter(|(_, group)| needs_refresh(group));
-        let ids: Vec<GroupId> = due.map(|(id, _)| *id).collect();
-        for id in ids {
+        let mut due = Vec::new();
+        for (id, group) in &self.groups {
+            let Progress::Schedule(schedule) = &group.progress else {
+                continue;
+            };
+            let committed = by_object.get(&schedule.id).copied();
+            if committed.is_some() || group.needs_refresh(&tables) {
+                due.push((*id, committed));
+            }
+        }
+        for (id, committed) in due {
             self.update(id, |group| {
-                let committed = group
-                    .schedule
-                    .as_ref()
-                    .and_then(|schedule| by_object.get(&schedule.id));
                 group.is_recovering &= may_recover;
-                group.refresh_schedule(committed.copied(), &tables, now);
+                group.refresh_schedule(committed, &tables, time);
             });
         }
     }
@@ -706,11 +743,11 @@ impl Dispatcher {
     /// Tells the group's consumers that they can forget their acks below `cursor`.
     fn commit(&mut self, id: GroupId, cursor: Offset) {
         let group = self.groups.get_mut(&id);
-        let Some(group) = group.filter(|group| group.committed < cursor) else {
+        let Some(group) = group.filter(|group| group.committed() < cursor) else {
             return;
         };
         let had_acks = group.has_uncommitted_acks();
-        group.committed = cursor;
+        group.commit(cursor);
         if !group.has_uncommitted_acks() {
             self.to_checkpoint.remove(&id);
         }
@@ -723,7 +760,7 @@ impl Dispatcher {
 }
 
 fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool {
-    if group.schedule.is_some() {
+    if matches!(group.progress, Progress::Schedule(_)) {
         return false;
     }
     let has_registered = |node| group.consumers().any(|id| id.origin.node == node);

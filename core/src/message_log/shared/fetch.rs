@@ -2,6 +2,7 @@
 //! new messages and commits the groups' cursors. Other cores forward requests to the leader.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
@@ -17,7 +18,7 @@ use quorate_model::state::{GroupCursor, ReadPosition};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_raft_store::StoreError;
 use quorate_transport::Service;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::time::Instant;
 
 use super::consumers::ConsumerId;
@@ -41,6 +42,27 @@ pub(crate) struct SharedDispatcher {
     current: Mutex<Option<Dispatcher>>,
     /// Wakes the scan after a change that may have given it work.
     changed: Notify,
+    /// Set, under the lock, for the time of `run_poisoning`. Only a panic leaves it set.
+    is_poisoned: AtomicBool,
+}
+
+impl SharedDispatcher {
+    /// Passes on a panic in a request's task to the shard's supervised tasks, which stop the core.
+    /// Tokio's mutex alone would leave a half-changed dispatcher in use.
+    async fn lock(&self) -> MutexGuard<'_, Option<Dispatcher>> {
+        let current = self.current.lock().await;
+        let is_poisoned = self.is_poisoned.load(Ordering::Relaxed);
+        assert!(!is_poisoned, "the dispatcher has panicked");
+        current
+    }
+
+    /// The caller must hold the lock.
+    fn run_poisoning<T>(&self, action: impl FnOnce() -> T) -> T {
+        self.is_poisoned.store(true, Ordering::Relaxed);
+        let result = action();
+        self.is_poisoned.store(false, Ordering::Relaxed);
+        result
+    }
 }
 
 struct ShardSource<'a> {
@@ -100,7 +122,7 @@ impl Source for ShardSource<'_> {
         self.core.read_local(|state| state.view().is_active(origin))
     }
 
-    fn now(&self) -> Timestamp {
+    fn entry_time(&self) -> Timestamp {
         self.shard.replica.entry_time()
     }
 
@@ -184,14 +206,17 @@ async fn serve_as_leader(
             ));
         }
         ensure_term_started(core, shard, term).await?;
-        let apply =
-            |dispatcher: &mut Dispatcher| dispatcher.report(&source, consumer, session, report);
+        let apply = |dispatcher: &mut Dispatcher| {
+            dispatcher.report(&source, Instant::now(), consumer, session, report)
+        };
         with_dispatcher(shard, term, apply).await??;
         return Ok(Assignment::default());
     }
     let deadline = idle_deadline(core);
     loop {
-        let poll = |dispatcher: &mut Dispatcher| dispatcher.poll(&source, consumer, session);
+        let poll = |dispatcher: &mut Dispatcher| {
+            dispatcher.poll(&source, Instant::now(), consumer, session)
+        };
         let (assignment, wake) = with_dispatcher(shard, term, poll).await??;
         let has_commits = !assignment.cursors.is_empty() || assignment.committed_report.is_some();
         if !assignment.deliveries.is_empty() || has_commits {
@@ -217,11 +242,11 @@ async fn with_dispatcher<T>(
     term: u64,
     action: impl FnOnce(&mut Dispatcher) -> T,
 ) -> Result<T, FeedRefusal> {
-    let mut current = shard.dispatcher.current.lock().await;
+    let mut current = shard.dispatcher.lock().await;
     let is_leader = shard.replica.leader_term() == Some(term);
     let dispatcher = current.as_mut();
     let dispatcher = dispatcher.filter(|dispatcher| is_leader && dispatcher.term == term);
-    let result = dispatcher.map(action);
+    let result = shard.dispatcher.run_poisoning(|| dispatcher.map(action));
     shard.dispatcher.changed.notify_one();
     result.ok_or_else(|| FeedRefusal::unavailable("the shard's leader has changed"))
 }
@@ -231,7 +256,7 @@ async fn with_dispatcher<T>(
 async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
     let is_started =
         |current: &Option<Dispatcher>| current.as_ref().is_some_and(|current| current.term >= term);
-    let has_dispatcher = is_started(&*shard.dispatcher.current.lock().await);
+    let has_dispatcher = is_started(&*shard.dispatcher.lock().await);
     if has_dispatcher {
         return Ok(());
     }
@@ -240,9 +265,9 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
     let timeout = core.config().timing.with_latency(CONFIRM_TIMEOUT);
     let read = core.read_with_timeout(timeout, |_| ()).await;
     let revision = read.map_err(FeedRefusal::unavailable)?.revision;
-    let mut current = shard.dispatcher.current.lock().await;
+    let mut current = shard.dispatcher.lock().await;
     if !is_started(&current) {
-        *current = Some(Dispatcher::new(term, revision, end));
+        *current = Some(Dispatcher::new(term, revision, end, Instant::now()));
     }
     Ok(())
 }
@@ -258,7 +283,7 @@ pub(crate) async fn start_term(core: &Core, shard: &Shard) -> Option<u64> {
 pub(crate) async fn collect_outcomes(core: &Core, shard: &Shard, term: u64) -> Outcomes {
     let source = ShardSource { core, shard };
     let collect = |dispatcher: &mut Dispatcher| {
-        dispatcher.tick(&source);
+        dispatcher.tick(&source, Instant::now());
         dispatcher.outcomes(&source)
     };
     with_dispatcher(shard, term, collect)
@@ -273,7 +298,9 @@ pub(crate) async fn on_outcomes_committed(
     outcomes: &Outcomes,
 ) {
     let source = ShardSource { core, shard };
-    let record = |dispatcher: &mut Dispatcher| dispatcher.on_outcomes_committed(&source, outcomes);
+    let record = |dispatcher: &mut Dispatcher| {
+        dispatcher.on_outcomes_committed(&source, Instant::now(), outcomes)
+    };
     // If the leader has changed, its successor starts from the shard's state.
     let _ = with_dispatcher(shard, term, record).await;
 }
@@ -293,7 +320,7 @@ pub(crate) async fn scan(core: Core, shard: Shard) {
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();
-        let mut current = shard.dispatcher.current.lock().await;
+        let mut current = shard.dispatcher.lock().await;
         let term = shard.replica.leader_term();
         current.take_if(|dispatcher| Some(dispatcher.term) != term);
         let has_groups = current.as_ref().is_some_and(Dispatcher::has_groups);
@@ -329,8 +356,9 @@ async fn checkpoint(core: &Core, shard: &Shard) {
         return;
     };
     let collect = |dispatcher: &mut Dispatcher| {
-        dispatcher.tick(&ShardSource { core, shard });
-        dispatcher.checkpoints()
+        let now = Instant::now();
+        dispatcher.tick(&ShardSource { core, shard }, now);
+        dispatcher.checkpoints(now)
     };
     let checkpoints = with_dispatcher(shard, term, collect).await;
     let checkpoints = checkpoints.unwrap_or_default();
@@ -353,4 +381,22 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     let record = |dispatcher: &mut Dispatcher| dispatcher.on_committed(&checkpoints);
     // If the leader has changed, its successor reads the cursors from the cluster state.
     let _ = with_dispatcher(shard, term, record).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::SharedDispatcher;
+
+    #[tokio::test]
+    #[should_panic(expected = "the dispatcher has panicked")]
+    async fn dispatcher_is_not_used_after_a_panic() {
+        let shared = SharedDispatcher::default();
+        let current = shared.lock().await;
+        let request = || shared.run_poisoning::<()>(|| panic!("broken invariant"));
+        assert!(catch_unwind(AssertUnwindSafe(request)).is_err());
+        drop(current);
+        drop(shared.lock().await);
+    }
 }

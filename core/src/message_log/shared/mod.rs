@@ -4,13 +4,17 @@
 //! - `fetch`: serves the nodes' requests, and runs the leader's scans and checkpoints.
 //! - `dispatcher`: matches the shard's messages against all groups, for one leader term.
 //! - `delivery_state`: tracks which consumer holds which message of one group.
+//! - `progress`: how a group records its acks, which is one of the next two.
+//! - `cursor`: counts the acks of a logged group, and finds the messages that hold it back.
 //! - `schedule`: adds retries, dead letters, order and delays to the group of an object.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
+mod cursor;
 mod delivery_state;
 mod dispatcher;
 pub(crate) mod fetch;
+mod progress;
 mod schedule;
 #[cfg(test)]
 mod tests;

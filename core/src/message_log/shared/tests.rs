@@ -3,23 +3,28 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use quorate_model::ids::{Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
-use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::message_log::objects::{Failure, ObjectRow, ObjectTables, Progress};
 use quorate_model::message_log::{
-    Addressees, Assignment, ConsumerReport, FetchedMessage, GroupReport, LoggedFor, Placement,
+    Addressees, Assignment, ConsumerReport, FailedAttempt, FetchedMessage, GroupReport, LoggedFor,
+    Placement,
 };
 use quorate_model::object::DeliveryPolicy;
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_raft_store::StoreError;
+use tokio::time::Instant;
 
 use super::consumers::ConsumerId;
-use super::delivery_state::{FORCED_RECALL_ACKS, MAX_QUEUED};
-use super::dispatcher::{Dispatcher, Source, Visitor};
+use super::cursor::FORCED_RECALL_ACKS;
+use super::delivery_state::MAX_QUEUED;
+use super::dispatcher::{Dispatcher, Outcomes, Source, Visitor};
 
 const GROUP: &str = "$share/g/#";
+const QUEUE: &str = "$object/1";
 /// The revision at which the groups were created.
 const SINCE: Revision = Revision::new(3);
 /// A limit that admits one message at a time.
@@ -34,6 +39,8 @@ struct Log {
     since: Revision,
     cursor: Offset,
     visited: Cell<usize>,
+    logged_for: &'static str,
+    objects: ObjectTables,
 }
 
 impl Source for Log {
@@ -56,7 +63,7 @@ impl Source for Log {
                 view_revision: *view_revision,
                 time: Timestamp::default(),
                 topic,
-                filters: LoggedFor::default(),
+                filters: LoggedFor::new(self.logged_for),
                 body: b"",
                 addressees: Addressees::default(),
             };
@@ -91,16 +98,16 @@ impl Source for Log {
         self.nodes_up.contains(&origin.node.get())
     }
 
-    fn now(&self) -> Timestamp {
+    fn entry_time(&self) -> Timestamp {
         Timestamp::default()
     }
 
-    fn policy(&self, _: ObjectId) -> Option<DeliveryPolicy> {
-        None
+    fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
+        self.objects.progress(id).map(|_| DeliveryPolicy::DEFAULT)
     }
 
     fn objects(&self) -> ObjectTables {
-        ObjectTables::default()
+        self.objects.clone()
     }
 }
 
@@ -109,6 +116,7 @@ struct Fixture {
     dispatcher: Dispatcher,
     placement: Placement,
     session: u64,
+    now: Instant,
 }
 
 fn consumer(node: u64) -> ConsumerId {
@@ -147,6 +155,7 @@ fn registration(group: &str, limit: u64, acked: &[u64], held: &[u64]) -> GroupRe
 impl Fixture {
     /// The groups are newer than the leader's term.
     fn new() -> Self {
+        let now = Instant::now();
         Self {
             log: Log {
                 messages: Vec::new(),
@@ -154,10 +163,13 @@ impl Fixture {
                 since: SINCE,
                 cursor: Offset::default(),
                 visited: Cell::new(0),
+                logged_for: "",
+                objects: ObjectTables::default(),
             },
-            dispatcher: Dispatcher::new(1, Revision::new(2), Offset::default()),
+            dispatcher: Dispatcher::new(1, Revision::new(2), Offset::default(), now),
             placement: Placement::RoundRobin,
             session: 1,
+            now,
         }
     }
 
@@ -166,6 +178,22 @@ impl Fixture {
         self.log
             .messages
             .extend(std::iter::repeat_n(message, count));
+    }
+
+    /// Makes every message one of `QUEUE`, which holds those from `cursor` on.
+    fn store_queue(&mut self, cursor: u64) {
+        let mut stored = Progress::default();
+        stored.cursor.offset = Offset::new(cursor);
+        stored.cursor.passed.messages = cursor;
+        stored.appended.messages = self.log.end().get();
+        let row = ObjectRow::Progress(ObjectId::new(1), Some(stored));
+        self.log.objects.apply_rows(vec![row]);
+        self.log.logged_for = "$object/1\0";
+    }
+
+    fn refresh_objects(&mut self) {
+        self.dispatcher
+            .on_outcomes_committed(&self.log, self.now, &Outcomes::default());
     }
 
     fn report(&mut self, node: u64, groups: Vec<GroupReport>) {
@@ -177,7 +205,7 @@ impl Fixture {
             number: 1,
         };
         self.dispatcher
-            .report(&self.log, consumer(node), self.session, &report)
+            .report(&self.log, self.now, consumer(node), self.session, &report)
             .unwrap();
     }
 
@@ -189,7 +217,7 @@ impl Fixture {
         while self.dispatcher.step(&self.log).unwrap() {}
         let polled = self
             .dispatcher
-            .poll(&self.log, consumer(node), self.session);
+            .poll(&self.log, self.now, consumer(node), self.session);
         polled.unwrap().0
     }
 
@@ -215,7 +243,7 @@ impl Fixture {
     }
 
     fn checkpoint(&mut self) -> Vec<u64> {
-        let checkpoints = self.dispatcher.checkpoints();
+        let checkpoints = self.dispatcher.checkpoints(self.now);
         self.dispatcher.on_committed(&checkpoints);
         checkpoints.iter().map(|entry| entry.cursor.get()).collect()
     }
@@ -237,7 +265,7 @@ fn message_has_one_holder_until_it_is_acked() {
     assert_eq!(fixture.checkpoint(), [1]);
 
     fixture.log.nodes_up = vec![1];
-    fixture.dispatcher.tick(&fixture.log);
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
     fixture.report(1, vec![progress(GROUP, UNLIMITED, &[], &[])]);
     assert_eq!(fixture.receive(1), [(1, true), (3, false), (4, false)]);
     fixture.report(1, vec![progress(GROUP, UNLIMITED, &[1, 3, 4], &[])]);
@@ -269,7 +297,9 @@ fn new_session_recovers_a_lost_response() {
     assert_eq!(fixture.receive_offsets(1), [0, 1, 2]);
     fixture.session = 2;
     fixture.report(1, vec![registration(GROUP, UNLIMITED, &[0], &[1])]);
-    let old_poll = fixture.dispatcher.poll(&fixture.log, consumer(1), 1);
+    let old_poll = fixture
+        .dispatcher
+        .poll(&fixture.log, fixture.now, consumer(1), 1);
     assert!(old_poll.is_err());
     assert_eq!(fixture.receive(1), [(2, true)]);
 }
@@ -278,7 +308,7 @@ fn new_session_recovers_a_lost_response() {
 fn new_leader_resumes_as_soon_as_all_nodes_have_registered() {
     let mut fixture = Fixture::new();
     fixture.append("t", 4);
-    fixture.dispatcher = Dispatcher::new(2, SINCE, Offset::new(3));
+    fixture.dispatcher = Dispatcher::new(2, SINCE, Offset::new(3), fixture.now);
     fixture.report(1, vec![registration(GROUP, UNLIMITED, &[0], &[])]);
     assert!(fixture.receive(1).is_empty());
     // The members on node 2 are offline.
@@ -397,7 +427,7 @@ fn dropped_messages_are_not_delivered_although_they_are_still_stored() {
     fixture.append("t", dropped + 1);
     assert!(fixture.receive(1).is_empty());
     fixture.log.cursor = Offset::new(dropped as u64);
-    fixture.dispatcher.tick(&fixture.log);
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
     assert!(fixture.receive(1).is_empty());
     fixture.report(1, vec![progress(GROUP, UNLIMITED, &[], &[])]);
     assert_eq!(fixture.receive_offsets(1), [dropped as u64]);
@@ -415,4 +445,131 @@ fn recreated_group_does_not_get_the_messages_of_its_predecessor() {
     assert_eq!(assignment.cursors[0].1, None);
     fixture.register(1, UNLIMITED);
     assert_eq!(fixture.receive(1), [(1, false)]);
+}
+
+#[test]
+fn fetch_session_is_closed_only_once_it_has_been_silent() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, ONE);
+    for (silence_s, is_open) in [(1, true), (1, true), (2, false)] {
+        fixture.now += Duration::from_secs(silence_s);
+        fixture.dispatcher.tick(&fixture.log, fixture.now);
+        let polled = fixture
+            .dispatcher
+            .poll(&fixture.log, fixture.now, consumer(1), 1);
+        assert_eq!(polled.is_ok(), is_open);
+    }
+}
+
+#[test]
+fn stale_stored_cursor_does_not_move_a_group_back() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 2);
+    fixture.register(1, UNLIMITED);
+    assert_eq!(fixture.receive_offsets(1), [0, 1]);
+    fixture.report(1, vec![progress(GROUP, UNLIMITED, &[0, 1], &[])]);
+    assert_eq!(fixture.checkpoint(), [2]);
+    // The review still reads a cursor of 0.
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
+    assert!(fixture.receive(1).is_empty() && fixture.checkpoint().is_empty());
+}
+
+#[test]
+fn messages_of_a_failed_node_are_reassigned_whatever_cost_it_reported() {
+    for cost in [0, u64::MAX] {
+        let mut fixture = Fixture::new();
+        fixture.append("t", 2);
+        let report = GroupReport {
+            held: Some(vec![(Offset::new(0), cost), (Offset::new(1), cost)]),
+            ..progress(GROUP, 0, &[], &[])
+        };
+        fixture.report(2, vec![report]);
+        fixture.register(1, UNLIMITED);
+        assert!(fixture.receive(1).is_empty());
+        fixture.log.nodes_up = vec![1];
+        fixture.dispatcher.tick(&fixture.log, fixture.now);
+        assert_eq!(fixture.receive(1), [(0, true), (1, true)]);
+    }
+}
+
+#[test]
+fn new_leader_of_a_queue_waits_and_leaves_held_messages_with_their_holder() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 2);
+    fixture.store_queue(0);
+    fixture.dispatcher = Dispatcher::new(2, SINCE, Offset::new(2), fixture.now);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[0])]);
+    fixture.refresh_objects();
+    assert!(fixture.receive(1).is_empty());
+    fixture.now += Duration::from_secs(2);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive(1), [(1, true)]);
+}
+
+#[test]
+fn message_that_is_purged_while_it_is_held_is_not_assigned_again() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 1);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, ONE, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    fixture.append("t", 1);
+    fixture.store_queue(1);
+    fixture.refresh_objects();
+    fixture.report(1, vec![progress(QUEUE, ONE, &[], &[0])]);
+    assert_eq!(fixture.receive_offsets(1), [1]);
+}
+
+#[test]
+fn queue_has_one_state_however_its_key_is_spelled() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 1);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, ONE, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    fixture.report(2, vec![registration("$object/01", ONE, &[], &[])]);
+    assert!(fixture.receive(2).is_empty());
+}
+
+/// Tries every sequence of three reports from two nodes. The first precedes the scan.
+#[test]
+fn contradictory_reports_break_no_invariant() {
+    for group in [GROUP, QUEUE] {
+        let attempt = FailedAttempt {
+            offset: Offset::new(0),
+            number: 1,
+            failure: Failure::TimedOut,
+        };
+        let reports = [
+            registration(group, ONE, &[], &[]),
+            registration(group, 0, &[], &[1, 0, 0, u64::MAX]),
+            registration(group, UNLIMITED, &[0], &[0]),
+            progress(group, ONE, &[0, 0, u64::MAX], &[0]),
+            progress(group, UNLIMITED, &[], &[0, 1, 1]),
+            GroupReport {
+                failed: vec![attempt],
+                ..progress(group, ONE, &[], &[])
+            },
+        ];
+        let choices = reports.len() * 2;
+        for sequence in 0..choices.pow(3) {
+            let mut fixture = Fixture::new();
+            fixture.append("t", 3);
+            fixture.store_queue(0);
+            for step in 0..3 {
+                let choice = sequence / choices.pow(step) % choices;
+                let node = 1 + choice as u64 % 2;
+                fixture.report(node, vec![reports[choice / 2].clone()]);
+                fixture.receive(node);
+            }
+            // No report has settled the last message, so it must outlive both nodes.
+            fixture.log.nodes_up = vec![3];
+            fixture.dispatcher.tick(&fixture.log, fixture.now);
+            fixture.report(3, vec![registration(group, UNLIMITED, &[], &[])]);
+            assert!(
+                fixture.receive_offsets(3).contains(&2),
+                "{group} {sequence}"
+            );
+        }
+    }
 }
