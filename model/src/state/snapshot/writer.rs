@@ -103,51 +103,56 @@ fn chunks(
         .map(|(name, map)| page_batches(map.pages()).map(move |pages| Chunk::Clients(name, pages)));
     let clients: Vec<_> = clients.collect();
     let draft = view.access.draft.as_ref();
+    let draft = draft.map(|(_, draft)| policy_chunks(draft, true));
     let alarm_history = row_batches(&core.alarm_history)
         .map(|rows| Chunk::AlarmHistory(rows.into_iter().map(|(_, period)| period).collect()));
-    let contents = iter::once(Chunk::Header(header))
-        .chain(row_batches(&view.members).map(Chunk::Members))
-        .chain(slots.map(Chunk::RouteSlots))
-        .chain(routes.into_iter().flatten())
-        .chain(row_batches(&view.retained).map(Chunk::Retained))
-        .chain(row_batches(&view.replaced).map(Chunk::Replaced))
-        .chain(row_batches(&view.bans).map(Chunk::Bans))
-        .chain(view.log_layout.get().cloned().map(Chunk::LogLayout))
-        .chain(row_batches(&view.alarms).map(Chunk::Alarms))
-        .chain(view.quotas.get().copied().map(Chunk::Quotas))
-        .chain(view.rebalance.get().copied().map(Chunk::Rebalance))
-        .chain(view.clock_offset.get().copied().map(Chunk::ClockOffset))
-        .chain(row_batches(&view.settings).map(Chunk::Settings))
-        .chain(view.access.header().map(Chunk::Access))
-        .chain(policy_chunks(&view.access.policy, false))
-        .chain(
-            draft
-                .map(|(_, draft)| policy_chunks(draft, true))
-                .into_iter()
-                .flatten(),
-        )
-        .chain(row_batches(&view.hints).map(Chunk::Hints))
-        .chain(row_batches(&view.api_keys).map(Chunk::ApiKeys))
-        .chain(row_batches(&view.catalog.objects).map(Chunk::Objects))
-        .chain(row_batches(&view.catalog.statuses).map(Chunk::ObjectStatuses))
-        .chain(view.catalog.last_id.get().copied().map(Chunk::LastObjectId))
-        .chain(clients.into_iter().flatten())
-        .chain(row_batches(&core.tombstones).map(Chunk::Tombstones))
-        .chain(row_batches(&core.requests).map(Chunk::Requests))
-        .chain(row_batches(&core.tokens).map(Chunk::Tokens))
-        .chain(row_batches(&core.authorities).map(Chunk::Authorities))
-        .chain(row_batches(&core.events).map(Chunk::Events))
-        .chain(row_batches(&core.taken_wills).map(Chunk::TakenWills))
-        .chain(row_batches(&core.session_drops).map(Chunk::SessionDrops))
-        .chain(row_batches(&core.removed_users).map(Chunk::RemovedUsers))
-        .chain(row_batches(&core.groups).map(Chunk::Groups))
-        .chain(row_batches(&core.reactor_cursors).map(Chunk::ReactorCursors))
-        .chain(row_batches(&core.operators).map(Chunk::Operators))
-        .chain(row_batches(&core.audit_log).map(Chunk::AuditLog))
-        .chain(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog))
-        .chain(row_batches(&core.connectors).map(Chunk::Connectors))
-        .chain(alarm_history);
-    append_end(contents, digest)
+    let contents = vec![
+        boxed([Chunk::Header(header)]),
+        boxed(row_batches(&view.members).map(Chunk::Members)),
+        boxed(slots.map(Chunk::RouteSlots)),
+        boxed(routes.into_iter().flatten()),
+        boxed(row_batches(&view.retained).map(Chunk::Retained)),
+        boxed(row_batches(&view.replaced).map(Chunk::Replaced)),
+        boxed(row_batches(&view.bans).map(Chunk::Bans)),
+        boxed(view.log_layout.get().cloned().map(Chunk::LogLayout)),
+        boxed(row_batches(&view.alarms).map(Chunk::Alarms)),
+        boxed(view.quotas.get().copied().map(Chunk::Quotas)),
+        boxed(view.rebalance.get().copied().map(Chunk::Rebalance)),
+        boxed(view.clock_offset.get().copied().map(Chunk::ClockOffset)),
+        boxed(row_batches(&view.settings).map(Chunk::Settings)),
+        boxed(view.access.header().map(Chunk::Access)),
+        boxed(policy_chunks(&view.access.policy, false)),
+        boxed(draft.into_iter().flatten()),
+        boxed(row_batches(&view.hints).map(Chunk::Hints)),
+        boxed(row_batches(&view.api_keys).map(Chunk::ApiKeys)),
+        boxed(row_batches(&view.catalog.objects).map(Chunk::Objects)),
+        boxed(row_batches(&view.catalog.statuses).map(Chunk::ObjectStatuses)),
+        boxed(view.catalog.last_id.get().copied().map(Chunk::LastObjectId)),
+        boxed(clients.into_iter().flatten()),
+        boxed(row_batches(&core.tombstones).map(Chunk::Tombstones)),
+        boxed(row_batches(&core.requests).map(Chunk::Requests)),
+        boxed(row_batches(&core.tokens).map(Chunk::Tokens)),
+        boxed(row_batches(&core.authorities).map(Chunk::Authorities)),
+        boxed(row_batches(&core.events).map(Chunk::Events)),
+        boxed(row_batches(&core.taken_wills).map(Chunk::TakenWills)),
+        boxed(row_batches(&core.session_drops).map(Chunk::SessionDrops)),
+        boxed(row_batches(&core.removed_users).map(Chunk::RemovedUsers)),
+        boxed(row_batches(&core.groups).map(Chunk::Groups)),
+        boxed(row_batches(&core.reactor_cursors).map(Chunk::ReactorCursors)),
+        boxed(row_batches(&core.operators).map(Chunk::Operators)),
+        boxed(row_batches(&core.audit_log).map(Chunk::AuditLog)),
+        boxed(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog)),
+        boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
+        boxed(alarm_history),
+    ];
+    append_end(contents.into_iter().flatten(), digest)
+}
+
+/// Chaining dozens of iterator types instead takes the compiler a long time to optimize.
+fn boxed(
+    chunks: impl IntoIterator<Item = Chunk, IntoIter: Send + Sync + 'static>,
+) -> Box<dyn Iterator<Item = Chunk> + Send + Sync> {
+    Box::new(chunks.into_iter())
 }
 
 fn append_end(
