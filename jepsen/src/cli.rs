@@ -396,13 +396,25 @@ fn analyse(results: &ResultsDir) -> anyhow::Result<Validity> {
 fn print_verdict(verdict: &Verdict, report: &Path) {
     for property in &verdict.properties {
         let result = &property.result;
-        let status = match (result.violations.len(), result.checked) {
-            (0, 0) => "untested".to_owned(),
-            (0, checked) => format!("{checked} checked"),
-            (violations, checked) => format!("{checked} checked, {violations} VIOLATED"),
+        let mut status = if result.is_untested() {
+            "untested".to_owned()
+        } else {
+            format!("{} checked", result.checked)
         };
+        if result.excused > 0 {
+            status += &format!(
+                ", {} excused ({:.0}%)",
+                result.excused,
+                result.excused_percent()
+            );
+        }
+        if !result.violations.is_empty() {
+            status += &format!(", {} VIOLATED", result.violations.len());
+        }
         console::print_out(format_args!("  {:<24} {status}", property.name));
     }
+    let starved = verdict.totals.starved_percent;
+    console::print_out(format_args!("noise: starved for {starved:.0}% of the load"));
     let over_limit = verdict.operations_over_limit();
     console::print_out(format_args!(
         "{over_limit} operations on healthy nodes exceeded the availability table"

@@ -16,8 +16,8 @@
 //! - `cli`, `console`, `summary`: command line and terminal output.
 //! - `plan`: generates the client scripts and the faults.
 //! - `binary`, `tier`, `cluster`: the executable under test and the environment it runs in.
-//! - `run`, `client`, `nemesis`, `operator`, `objects`, `webhook`, `monitor`, `recorder`: execute a
-//!   plan and record its history.
+//! - `run`, `client`, `nemesis`, `operator`, `objects`, `webhook`, `monitor`, `noise`, `recorder`:
+//!   execute a plan and record its history.
 //! - `verdict`, `report`, `results`: analyse a history and store the outcome.
 //! - `mutants`: self-test that checks that deliberately injected bugs are detected.
 
@@ -29,6 +29,7 @@ mod console;
 mod monitor;
 mod mutants;
 mod nemesis;
+mod noise;
 mod objects;
 mod operator;
 mod plan;

@@ -1,14 +1,15 @@
-//! Adds two kinds of event to the history: leader changes, polled from the admin API, and the
+//! Adds to the history the leader and the nodes' readiness, polled from the admin API, and the
 //! revision and digest of each node's view, read from its log file.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
+use futures::future::join_all;
 use quorate_checkers::history::Event;
 use serde::Deserialize;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Node};
 use crate::recorder::Recorder;
 
 /// Tracing target of the log events in which a node reports its revision and digest.
@@ -51,7 +52,9 @@ impl Monitor {
     }
 
     pub(crate) async fn poll(&mut self, cluster: &Cluster) {
-        let leader = cluster.leader().await;
+        let members = cluster.nodes.iter().filter(|node| node.is_member);
+        let probes = join_all(members.map(|node| self.probe(node)));
+        let (leader, _) = tokio::join!(cluster.leader(), probes);
         if leader != self.leader {
             self.leader = leader;
             self.recorder.record(Event::Leader {
@@ -60,6 +63,13 @@ impl Monitor {
             });
         }
         self.read_views(cluster);
+    }
+
+    async fn probe(&self, node: &Node) {
+        if node.is_ready().await {
+            let node = node.name.clone();
+            self.recorder.record(Event::Ready { node });
+        }
     }
 
     /// Records the views that members have logged since the last call.

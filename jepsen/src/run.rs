@@ -21,6 +21,7 @@ use crate::cluster::{Cluster, Node};
 use crate::console;
 use crate::monitor::Monitor;
 use crate::nemesis::ActiveFault;
+use crate::noise;
 use crate::objects;
 use crate::operator::{ABUSER, Operator, SUPERUSER};
 use crate::plan::fault::PlannedFault;
@@ -40,6 +41,8 @@ struct Run<'a> {
     cluster: &'a mut Cluster,
     recorder: &'a Recorder,
     monitor: Monitor,
+    /// One task, which ends only if it fails.
+    noise: JoinSet<anyhow::Result<()>>,
     clients: JoinSet<()>,
     /// One task for each right that is still to be granted or revoked.
     changes: JoinSet<()>,
@@ -70,6 +73,12 @@ pub(crate) async fn run(
         recorder.record(Event::ObjectCreated(object));
     }
     let endpoints = Arc::new(cluster.mqtt_endpoints());
+    let mut noise = JoinSet::new();
+    noise.spawn(noise::measure(cluster.dir().to_owned(), recorder.clone()));
+    let topics = retained_topics(plan);
+    if !topics.is_empty() {
+        client::publish_markers(recorder, &endpoints[0], default_user(plan), &topics).await?;
+    }
     let (phase_tx, phase_rx) = watch::channel(Phase::Load);
     recorder.record(Event::Phase(Phase::Load));
     let mut clients = JoinSet::new();
@@ -92,6 +101,7 @@ pub(crate) async fn run(
     }
     let mut run = Run {
         monitor: Monitor::new(cluster, recorder),
+        noise,
         clients,
         changes,
         plan,
@@ -121,6 +131,21 @@ pub(crate) async fn run(
 /// The user of a client that has none of its own.
 fn default_user(plan: &Plan) -> Option<String> {
     (!plan.rights.is_empty()).then(|| SUPERUSER.to_owned())
+}
+
+/// The topics on which the plan writes or reads retained messages.
+fn retained_topics(plan: &Plan) -> BTreeSet<String> {
+    let steps = plan.scripts.iter().flat_map(|script| &script.steps);
+    let topics = steps.filter_map(|step| match &step.op {
+        Op::Publish {
+            topic,
+            retain: true,
+            ..
+        }
+        | Op::ReadRetained { topic } => Some(topic.clone()),
+        _ => None,
+    });
+    topics.collect()
 }
 
 impl Run<'_> {
@@ -224,6 +249,9 @@ impl Run<'_> {
             sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
             self.recorder.check()?;
             self.monitor.poll(self.cluster).await;
+            if let Some(result) = self.noise.try_join_next() {
+                result?.context("cannot measure the machine's load")?;
+            }
             while let Some(result) = self.clients.try_join_next() {
                 result.context("a client task panicked; this is a bug in the harness")?;
             }
@@ -293,12 +321,7 @@ impl Run<'_> {
 
     /// Reads every retained topic of the plan from each node that serves MQTT, using a new client.
     async fn read_retained(&self, endpoints: &[MqttEndpoint]) {
-        let steps = self.plan.scripts.iter().flat_map(|script| &script.steps);
-        let topics = steps.filter_map(|step| match &step.op {
-            Op::Publish { topic, retain, .. } if *retain => Some(topic.clone()),
-            _ => None,
-        });
-        let topics: BTreeSet<String> = topics.collect();
+        let topics = retained_topics(self.plan);
         if !topics.is_empty() {
             let reads = endpoints.iter().map(|endpoint| {
                 client::read_retained(self.recorder, endpoint, default_user(self.plan), &topics)

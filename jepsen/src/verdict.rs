@@ -17,6 +17,8 @@ use crate::plan::{Op, Plan, workload};
 
 /// A run is inconclusive if less than this percentage of its planned operations succeeded.
 const MIN_SUCCESS_PERCENT: usize = 50;
+/// A run is inconclusive if the machine was starved for more than this percentage of its load.
+const MAX_STARVED_PERCENT: f64 = 50.0;
 /// The property that only a run with a full message log can test.
 const DROP_PROPERTY: &str = "largest holder pays";
 
@@ -50,6 +52,8 @@ pub(crate) struct RunTotals {
     /// Messages received by clients.
     pub(crate) received: usize,
     pub(crate) faults: usize,
+    #[serde(default)]
+    pub(crate) starved_percent: f64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -125,8 +129,22 @@ impl RunTotals {
             operations: history.operations_invoked,
             received: received_counts.sum(),
             faults: history.faults.len(),
+            starved_percent: starved_percent(history),
         }
     }
+}
+
+/// The share of the load's duration for which the machine was starved.
+fn starved_percent(history: &IndexedHistory) -> f64 {
+    let start = history.phase(Phase::Load).unwrap_or(0);
+    let end = history
+        .phase(Phase::Healed)
+        .unwrap_or(history.end)
+        .max(start + 1);
+    let periods = history.starved.iter();
+    let overlaps =
+        periods.map(|period| period.end.clamp(start, end) - period.start.clamp(start, end));
+    100.0 * overlaps.sum::<u64>() as f64 / (end - start) as f64
 }
 
 /// Returns the reasons why the run is inconclusive even if it has no violations.
@@ -138,6 +156,13 @@ fn inconclusive_reasons(
     let mut reasons = Vec::new();
     if history.phase(Phase::Finished).is_none() {
         reasons.push("The run did not finish.".to_owned());
+    }
+    let starved = starved_percent(history);
+    if starved > MAX_STARVED_PERCENT {
+        reasons.push(format!(
+            "The machine was starved for {starved:.0}% of the load; stop other programs, lower \
+             --rate or test a release build."
+        ));
     }
     for fault in history
         .faults

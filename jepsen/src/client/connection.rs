@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::driver::{ConnectOptions, ConnectionState, Request, StateReporter, to_qos};
 use super::raw::{self, SessionState};
-use super::tracker::{PendingRequest, RequestTracker};
+use super::tracker::{PendingRequest, RequestTracker, marker_of};
 use super::{payload, rumqttc_driver};
 use crate::recorder::Recorder;
 
@@ -172,16 +172,16 @@ impl Connection {
         if !tracker.can_start_read(topic) {
             return;
         }
-        let operation = tracker.recorder.invoke(Action::ReadRetained {
-            connection: self.connection_id,
-            topic: topic.to_owned(),
-        });
-        tracker.start_read(topic, operation);
-        let filter = topic.to_owned();
-        let topic = topic.to_owned();
-        let pending = PendingRequest::ReadRetained { topic };
-        let request = Request::Subscribe { filter, qos: 1 };
-        self.submit(&mut tracker, pending, request);
+        for topic in [topic.to_owned(), marker_of(topic)] {
+            let operation = tracker.recorder.invoke(Action::ReadRetained {
+                connection: self.connection_id,
+                topic: topic.clone(),
+            });
+            tracker.start_read(&topic, operation);
+            let filter = topic.clone();
+            let pending = PendingRequest::ReadRetained { topic };
+            self.submit(&mut tracker, pending, Request::Subscribe { filter, qos: 1 });
+        }
     }
 
     /// Passes a request to the driver, or records it as failed if the driver's queue is full or

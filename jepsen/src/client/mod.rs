@@ -26,6 +26,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 use quorate_checkers::history::{Access, Message, Phase, Right};
 use rustls::ClientConfig;
@@ -46,7 +47,7 @@ const MAX_STEP_DELAY: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A ready client waits for events instead, so that thousands of them need little CPU.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// A topic is assumed to have no retained message if none arrives within this time.
+/// Limits the publishing of the markers, and the final reads of retained messages.
 const RETAINED_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Final publishes are staggered like the first connects, but this many times further apart.
 const FINAL_PUBLISH_STRETCH: u64 = 3;
@@ -390,19 +391,7 @@ pub(crate) async fn read_retained(
     user: Option<String>,
     topics: &BTreeSet<String>,
 ) {
-    let options = ConnectOptions {
-        client_id: format!("reader-at-{}", endpoint.node),
-        user,
-        node: endpoint.node.clone(),
-        address: endpoint.address,
-        tls: None,
-        is_mqtt3: false,
-        uses_object: false,
-        keep_alive_s: default_keep_alive_s(),
-        will: None,
-        connect_timeout: RETAINED_READ_TIMEOUT,
-    };
-    let Some(connection) = Connection::open(recorder, options, None).await else {
+    let Some(connection) = connect_once("reader", recorder, endpoint, user).await else {
         return;
     };
     for topic in topics {
@@ -413,4 +402,56 @@ pub(crate) async fn read_retained(
         sleep(Duration::from_millis(20)).await;
     }
     connection.disconnect().await;
+}
+
+/// Retains the marker of each topic, which shows a reader that the topic's replay is over.
+pub(crate) async fn publish_markers(
+    recorder: &Recorder,
+    endpoint: &MqttEndpoint,
+    user: Option<String>,
+    topics: &BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let connection = connect_once("marker", recorder, endpoint, user).await;
+    let connection = connection.context("cannot connect to publish the markers")?;
+    let mut messages = MessageGenerator {
+        run_id: recorder.run_id().to_owned(),
+        client_id: "marker".to_owned(),
+        sequence: 0,
+        padding: 0,
+    };
+    for topic in topics {
+        connection.publish(messages.next_message(tracker::marker_of(topic), 1, true));
+    }
+    let deadline = Instant::now() + RETAINED_READ_TIMEOUT;
+    while !connection.is_idle(true) {
+        ensure!(
+            Instant::now() < deadline,
+            "the markers were not acknowledged"
+        );
+        sleep(Duration::from_millis(20)).await;
+    }
+    connection.disconnect().await;
+    Ok(())
+}
+
+/// Opens a clean session for a client that has no script.
+async fn connect_once(
+    role: &str,
+    recorder: &Recorder,
+    endpoint: &MqttEndpoint,
+    user: Option<String>,
+) -> Option<Connection> {
+    let options = ConnectOptions {
+        client_id: format!("{role}-at-{}", endpoint.node),
+        user,
+        node: endpoint.node.clone(),
+        address: endpoint.address,
+        tls: None,
+        is_mqtt3: false,
+        uses_object: false,
+        keep_alive_s: default_keep_alive_s(),
+        will: None,
+        connect_timeout: RETAINED_READ_TIMEOUT,
+    };
+    Connection::open(recorder, options, None).await
 }

@@ -351,9 +351,9 @@ impl Driver {
             _ => {}
         }
         drop(session);
-        let finished_read = self.reporter.tracker.lock().handle_packet(&packet);
+        let finished_reads = self.reporter.tracker.lock().handle_packet(&packet);
         drop(awaiting_rel);
-        if let Some(filter) = finished_read {
+        for filter in finished_reads {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
             self.reporter
                 .tracker

@@ -48,7 +48,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, reporter: StateRe
             }
             Ok(Event::Incoming(packet)) => {
                 let mut tracker = reporter.tracker.lock();
-                if let Some(filter) = tracker.handle_packet(&packet) {
+                for filter in tracker.handle_packet(&packet) {
                     tracker.enqueue(PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {
                         tracker.reject_last();

@@ -1,7 +1,9 @@
 //! Tracks the pending requests of one connection and records their outcomes in the history.
 //!
 //! A *read* fetches a topic's retained message by subscribing, waiting for the message and
-//! unsubscribing. The *driver* is the task that does the connection's I/O.
+//! unsubscribing. MQTT does not signal that there is none, so the client then reads the topic's
+//! *marker*, which is always retained. A node replays a session's subscriptions one at a time: if
+//! the marker arrives first, the topic is empty.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,6 +15,13 @@ use rumqttc::v5::mqttbytes::v5::{
 
 use super::payload;
 use crate::recorder::Recorder;
+
+/// Sorts after every topic, because subscriptions that are made together are replayed by filter.
+const MARKER_PREFIX: &str = "~marker/";
+
+pub(super) fn marker_of(topic: &str) -> String {
+    format!("{MARKER_PREFIX}{topic}")
+}
 
 pub(super) struct RequestTracker {
     pub(super) recorder: Recorder,
@@ -117,7 +126,7 @@ impl RequestTracker {
     }
 
     pub(super) fn can_start_read(&self, topic: &str) -> bool {
-        !self.reads.contains_key(topic)
+        !self.reads.contains_key(topic) && !self.reads.contains_key(&marker_of(topic))
     }
 
     pub(super) fn reads_complete(&self) -> bool {
@@ -164,9 +173,9 @@ impl RequestTracker {
         self.connection_id
     }
 
-    /// Handles an incoming packet. If it completes a retained read, returns the filter that the
+    /// Handles an incoming packet. If it completes retained reads, returns the filters that the
     /// caller must unsubscribe from.
-    pub(super) fn handle_packet(&mut self, packet: &Packet) -> Option<String> {
+    pub(super) fn handle_packet(&mut self, packet: &Packet) -> Vec<String> {
         match packet {
             Packet::Publish(publish) => return self.handle_publish(publish),
             Packet::PubAck(ack) => match ack.reason {
@@ -194,7 +203,7 @@ impl RequestTracker {
             }
             _ => {}
         }
-        None
+        Vec::new()
     }
 
     /// Records a publish rejected with Quota Exceeded, which definitely had no effect.
@@ -221,8 +230,8 @@ impl RequestTracker {
         }
     }
 
-    /// Records a received message. If it completes a read, returns the topic of that read.
-    fn handle_publish(&mut self, publish: &Publish) -> Option<String> {
+    /// Records a received message. Returns the topics of the reads that it completes.
+    fn handle_publish(&mut self, publish: &Publish) -> Vec<String> {
         let topic = String::from_utf8_lossy(&publish.topic).into_owned();
         let message_id = payload::decode(&publish.payload);
         let message = ReceivedMessage {
@@ -235,7 +244,9 @@ impl RequestTracker {
         };
         self.recorder
             .record(Event::received(message, source(publish)));
-        let operation = self.reads.remove(&topic)?;
+        let Some(operation) = self.reads.remove(&topic) else {
+            return Vec::new();
+        };
         if publish.retain {
             self.recorder
                 .ok(operation, Response::Retained { message_id });
@@ -243,7 +254,13 @@ impl RequestTracker {
             // A live message, not a retained one: it reveals nothing about the retained value.
             self.recorder.ok(operation, Response::Done);
         }
-        Some(topic)
+        if let Some(marked) = topic.strip_prefix(MARKER_PREFIX)
+            && let Some(operation) = self.reads.remove(marked)
+        {
+            self.recorder.ok(operation, Response::NothingRetained);
+            return vec![marked.to_owned(), topic];
+        }
+        vec![topic]
     }
 
     /// Records all pending operations as `info` (outcome unknown), and the connection as lost

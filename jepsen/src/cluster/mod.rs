@@ -122,6 +122,11 @@ impl Cluster {
         endpoints.collect()
     }
 
+    /// The directory that holds the nodes' data.
+    pub(crate) fn dir(&self) -> &Path {
+        self.work_dir.path()
+    }
+
     /// The address at which every node reaches the harness, whatever the network faults.
     pub(crate) const fn harness_ip(&self) -> Ipv4Addr {
         match self.layout.network_mode {

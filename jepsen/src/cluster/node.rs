@@ -228,7 +228,10 @@ impl Node {
     }
 
     /// Whether the node passes its readiness probe.
-    pub(super) async fn is_ready(&self) -> bool {
+    pub(crate) async fn is_ready(&self) -> bool {
+        if self.is_paused() {
+            return false;
+        }
         let client = self.admin_client();
         let readiness = timeout(STATUS_TIMEOUT, client.readiness()).await;
         matches!(readiness, Ok(Ok((true, _))))

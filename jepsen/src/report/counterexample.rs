@@ -132,6 +132,7 @@ fn response_suffix(response: &Response) -> String {
                 String::new()
             }
         }
+        Response::NothingRetained => ": nothing".to_owned(),
         Response::Done => String::new(),
     }
 }

@@ -79,6 +79,11 @@ impl Page<'_> {
         )?;
         let configuration = Escaped(overrides::describe_configuration(settings));
         write!(html, "<p class='faint'>Configuration: {configuration}.</p>")?;
+        let starved = self.verdict.totals.starved_percent;
+        write!(
+            html,
+            "<p class='faint'>Noise: the machine was starved for {starved:.0}% of the load.</p>"
+        )?;
         self.write_reason(html)?;
         self.write_properties(html)?;
         self.write_faults(html)?;
@@ -134,7 +139,9 @@ impl Page<'_> {
 
     fn write_properties(&self, html: &mut String) -> std::fmt::Result {
         html.write_str(
-            "<h2>Properties</h2><table><tr><th>Property</th><th></th><th class='number'>Checked</th>\
+            "<h2>Properties</h2><p class='faint'>A case is excused if a fault would have explained a \
+             violation, whether or not one occurred.</p><table><tr><th>Property</th><th></th>\
+             <th class='number'>Checked</th><th class='number'>Excused</th>\
              <th class='number'>Violations</th></tr>",
         )?;
         for property in &self.verdict.properties {
@@ -160,8 +167,10 @@ impl Page<'_> {
             }
             write!(
                 html,
-                "</td><td class='number'>{checked}</td><td class='number {class}'>{violation_count}\
-                 </td></tr>"
+                "</td><td class='number'>{checked}</td><td class='number'>{}&nbsp;({:.0}%)</td>\
+                 <td class='number {class}'>{violation_count}</td></tr>",
+                result.excused,
+                result.excused_percent()
             )?;
         }
         html.write_str("</table>")
@@ -199,8 +208,8 @@ impl Page<'_> {
     fn write_stalls(&self, html: &mut String) -> std::fmt::Result {
         html.write_str(
             "<h2>Availability</h2><p class='faint'>Delays for clients of healthy nodes, against \
-             the availability table. A delay fails the run only if a busy machine cannot explain \
-             it.</p><table><tr><th>Faults</th><th>Operation</th><th class='number'>Limit</th>\
+             the availability table. Time in which the machine was starved does not count towards \
+             a violation.</p><table><tr><th>Faults</th><th>Operation</th><th class='number'>Limit</th>\
              <th class='number'>Longest delay</th><th class='number'>Operations</th>\
              <th class='number'>Over the limit</th></tr>",
         )?;

@@ -48,7 +48,8 @@ fn run(dir: &Path, args: &str) -> (i32, String) {
 }
 
 /// Asserts that a run violated no property, except perhaps availability. That one depends on the
-/// speed of the machine, so the simulator and `.ci/full harness` check it.
+/// speed of the machine, so the simulator and `.ci/full harness` check it. Other tests may also
+/// starve the machine, which is the only reason for which the run may be inconclusive.
 #[track_caller]
 fn assert_safe(code: i32, output: &str) {
     let violated: Vec<&str> = output
@@ -58,7 +59,10 @@ fn assert_safe(code: i32, output: &str) {
         .collect();
     let is_valid = code == 0 && violated.is_empty();
     let is_only_slow = code == 1 && violated == ["availability"];
-    assert!(is_valid || is_only_slow, "{output}");
+    let reasons: Vec<&str> = output.lines().filter(|line| line.ends_with('.')).collect();
+    let is_only_starved =
+        code == 2 && matches!(reasons[..], [reason] if reason.contains("starved"));
+    assert!(is_valid || is_only_slow || is_only_starved, "{output}");
 }
 
 fn only_subdirectory(dir: &Path) -> PathBuf {

@@ -15,6 +15,9 @@ use crate::objects::{Object, QueueDump, SinkDelivery, Source};
 /// Microseconds since the start of the run, measured by one monotonic clock.
 pub type Micros = u64;
 
+/// The interval at which the harness measures whether its machine is starved.
+pub const NOISE_SAMPLE: Micros = 100_000;
+
 /// An event and the time at which it was recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
@@ -60,6 +63,10 @@ pub enum Event {
     Down { node: String },
     /// A node's process exited unexpectedly.
     Crashed { node: String, cause: String },
+    /// A periodic probe found the node ready.
+    Ready { node: String },
+    /// For the last `duration`, the test machine had no CPU to spare, or its disk was stalled.
+    Starved { duration: Micros },
     /// An injected fault reached a new stage.
     Fault { fault_id: u32, stage: FaultStage },
     /// The digest of a node's replicated state at a revision.
@@ -177,8 +184,14 @@ impl fmt::Display for Right {
 #[serde(rename_all = "snake_case")]
 pub enum Response {
     Done,
-    Connected { session_present: bool },
-    Retained { message_id: String },
+    Connected {
+        session_present: bool,
+    },
+    Retained {
+        message_id: String,
+    },
+    /// A marker showed that the replay of retained messages was over, and none had arrived.
+    NothingRetained,
 }
 
 /// A published message or a will. Its `id` is unique within the run, even across restarts.

@@ -260,10 +260,11 @@ impl Script {
         script.complete(Response::Retained { message_id })
     }
 
-    /// Reads the retained message of `topic` and gets none, so the operation stays pending.
+    /// Reads the retained message of `topic` and gets none before the marker.
     pub(crate) fn read_nothing(self, connection: u32, topic: &str) -> Self {
         let topic = topic.to_owned();
         self.invoke(Action::ReadRetained { connection, topic })
+            .complete(Response::NothingRetained)
     }
 
     pub(crate) fn receive(self, connection: u32, id: &str) -> Self {
@@ -362,6 +363,17 @@ impl Script {
         let fault_id = self.last_fault;
         let stage = FaultStage::Healed;
         self.record(Event::Fault { fault_id, stage })
+    }
+
+    /// Heals the most recently injected fault, and finds `node` ready a second later.
+    pub(crate) fn recover(self, node: &str) -> Self {
+        let node = node.to_owned();
+        self.heal().wait(1_000_000).record(Event::Ready { node })
+    }
+
+    /// Like `wait`, on a machine that has no CPU to spare.
+    pub(crate) fn starve(self, duration: Micros) -> Self {
+        self.wait(duration).record(Event::Starved { duration })
     }
 
     /// Records that the process of `node` aborted by itself.

@@ -10,6 +10,7 @@ mod records;
 mod rights;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 pub(crate) use self::by_topic::MessagesByTopic;
 pub use self::records::{
@@ -40,6 +41,10 @@ pub struct IndexedHistory {
     pub queue_dumps: Vec<QueueDump>,
     pub sink_deliveries: Vec<(Micros, SinkDelivery)>,
     pub faults: Vec<Fault>,
+    /// For each node, the times at which a probe found it ready, in ascending order.
+    pub ready_at: BTreeMap<String, Vec<Micros>>,
+    /// The periods in which the test machine was starved. Ordered and disjoint.
+    pub starved: Vec<Range<Micros>>,
     /// When cores first became voters. Any other core has been one from the start.
     pub promotions: BTreeMap<String, Micros>,
     pub views: Vec<View>,
@@ -165,6 +170,14 @@ impl IndexedHistory {
             Event::QueueDump(dump) => self.queue_dumps.push(dump.clone()),
             Event::ConnectionLost { connection, .. } => {
                 self.close_connection(at, *connection, CloseReason::Lost);
+            }
+            Event::Ready { node } => self.ready_at.entry(node.clone()).or_default().push(at),
+            Event::Starved { duration } => {
+                let since = at.saturating_sub(*duration);
+                match self.starved.last_mut() {
+                    Some(last) if since <= last.end => last.end = at,
+                    _ => self.starved.push(since..at),
+                }
             }
             Event::Fault { fault_id, stage } => self.apply_fault_stage(at, *fault_id, stage),
             Event::View {
@@ -414,7 +427,10 @@ impl IndexedHistory {
                 }
             }
             (Operation::Read(read), Response::Retained { message_id }) => {
-                self.reads[*read].response = Some((at, message_id.clone()));
+                self.reads[*read].response = Some((at, Some(message_id.clone())));
+            }
+            (Operation::Read(read), Response::NothingRetained) => {
+                self.reads[*read].response = Some((at, None));
             }
             (Operation::ChangeRight(index, change), _) => self.rights.complete(at, *index, *change),
             _ => {}
@@ -544,10 +560,6 @@ impl IndexedHistory {
             Some(connection) => (&connection.client, &connection.node),
             None => ("?", "?"),
         }
-    }
-
-    pub fn client_count(&self) -> usize {
-        self.latest_attempts.len()
     }
 
     /// The client's attempts before `connection`, latest first, back to one that succeeded.

@@ -141,8 +141,8 @@ pub struct RetainedRead {
     pub connection: u32,
     pub topic: String,
     pub sent_at: Micros,
-    /// The arrival time and ID of the retained message, if one was received.
-    pub response: Option<(Micros, String)>,
+    /// When the read completed, and the ID of the retained message if the topic had one.
+    pub response: Option<(Micros, Option<String>)>,
 }
 
 #[derive(Debug)]

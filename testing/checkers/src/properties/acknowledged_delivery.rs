@@ -9,7 +9,12 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
 }
 
 /// A message is owed from its acknowledgement on.
-pub(super) fn rule(sent: &SentMessage, _: &Session, subscription: &Subscription) -> Option<Micros> {
+pub(super) fn rule(
+    _: &Tolerance,
+    sent: &SentMessage,
+    _: &Session,
+    subscription: &Subscription,
+) -> Option<Micros> {
     sent.acknowledged_at.filter(|_| subscription.qos > 0)
 }
 
@@ -136,5 +141,23 @@ mod tests {
             .resume(3, "subscriber", "rep1")
             .finish();
         assert_eq!(script.violations(check), 1);
+    }
+
+    #[test]
+    fn failed_core_holds_up_a_stored_message_for_only_one_failover() {
+        for (stays_for, violations, excused) in [(5 * SECOND, 1, 0), (2 * SECOND, 0, 1), (0, 0, 0)]
+        {
+            let script = Script::new()
+                .connect_persistent(1, "subscriber", "rep1")
+                .subscribe(1, "t", 1)
+                .inject_fault("killed", &["core1"], FaultEffect::Crash)
+                .publish(1, "m1", "t", 1)
+                .acknowledge("m1")
+                .wait(stays_for)
+                .abort(1);
+            let result = script.finish().check(check);
+            assert_eq!(result.violations.len(), violations);
+            assert_eq!(result.excused, excused);
+        }
     }
 }

@@ -76,10 +76,11 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
     }
     for request in requests::all(history, tolerance) {
         let Some(allowance) = allowance(tolerance, &request) else {
+            result.excused += 1;
             continue;
         };
-        result.checked += 1;
-        let deadline = request.since + allowance.limit + tolerance.noise;
+        result.count(allowance.waits);
+        let deadline = tolerance.noise.after(request.since, allowance.limit);
         if request.until > deadline {
             let Connection { client, node, .. } = request.connection;
             let operation = request.operation;
@@ -169,7 +170,9 @@ fn allowance(tolerance: &Tolerance, request: &Request<'_>) -> Option<Allowance> 
     let mut limit = UNAFFECTED;
     // Each round adds at least one outage, or is the last.
     loop {
-        let until = request.until.min(request.since + limit + tolerance.noise);
+        let until = request
+            .until
+            .min(tolerance.noise.after(request.since, limit));
         if tolerance.is_faulty(&request.connection.node, request.since, until) {
             return None;
         }
@@ -367,17 +370,19 @@ mod tests {
     }
 
     #[test]
-    fn noisy_run_reports_every_stall_but_fails_only_on_long_ones() {
-        for (delay, expected) in [(2_000_000, 0), (5_500_000, 1)] {
+    fn noisy_run_reports_every_stall_but_excuses_only_measured_starvation() {
+        let delay = 2_000_000;
+        for (starved, expected) in [(1_500_000, 0), (500_000, 1), (0, 1)] {
             let script = cluster(&[("rep2", Crash)]).publish(1, "m1", "plain", 1);
-            let history = script.wait(delay).answer().finish().to_history();
+            let script = script.starve(starved).wait(delay - starved);
+            let history = script.answer().finish().to_history();
             let result = check(&history, &Tolerance::noisy(&history, &[]));
             assert_eq!(result.violations.len(), expected);
             let mut found = stalls(&history, &Tolerance::exact(&history, &[]));
             found.retain(|stall| stall.over_limit > 0);
             assert_eq!(found.len(), 1);
             assert_eq!(found[0].limit, Some(1_000_000));
-            assert_eq!(found[0].longest, delay + 1_000);
+            assert_eq!(found[0].longest, delay + 2_000);
         }
     }
 
@@ -396,5 +401,32 @@ mod tests {
         }
         let taken_over = cluster(&[]).connect(3, "client", "rep2").lose_connection(1);
         assert_eq!(taken_over.violations(check), 0);
+    }
+
+    #[test]
+    fn cores_that_fail_one_after_the_other_are_no_lost_majority() {
+        let violations = |script: Script| {
+            script
+                .inject_fault("killed", &["core2"], Crash)
+                .publish(1, "m1", "stored", 1)
+                .wait(4_000_000)
+                .answer()
+                .finish()
+                .violations(check)
+        };
+        let first_down = cluster(&[("core1", Crash)]);
+        assert_eq!(violations(first_down.clone().recover("core1")), 1);
+        assert_eq!(violations(first_down.heal().wait(1_000_000)), 0);
+    }
+
+    #[test]
+    fn number_of_clients_excuses_no_delay() {
+        let script = (3..10_000).fold(cluster(&[]), |script, id| {
+            script.connect(id, &format!("device{id}"), "rep2")
+        });
+        let script = script.publish(1, "m1", "plain", 1).wait(400_000).answer();
+        let history = script.finish().to_history();
+        let result = check(&history, &Tolerance::noisy(&history, &[]));
+        assert_eq!(result.violations.len(), 1);
     }
 }

@@ -9,6 +9,7 @@ use crate::topics;
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
+    let fault_free = tolerance.without_faults();
     for session in &history.sessions {
         let shared = session.shared_filters();
         let mut seen_ids = BTreeSet::new();
@@ -29,11 +30,15 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             // Only a message's first arrival is checked. Shared subscriptions are exempt, because a
             // member may be sent older messages that another member left.
             if !is_new
-                || may_be_reordered(history, tolerance, delivery)
+                || may_be_reordered(history, &fault_free, delivery)
                 || shared
                     .iter()
                     .any(|filter| topics::matches(filter, &received.topic))
             {
+                continue;
+            }
+            if delivery.may_be_rerouted(history, tolerance) {
+                result.excused += 1;
                 continue;
             }
             result.checked += 1;
@@ -88,6 +93,7 @@ fn may_be_reordered(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -110,5 +116,20 @@ mod tests {
                 .fold(script(), |script, id| script.receive(1, id));
             assert_eq!(script.finish().violations(check), expected, "{order:?}");
         }
+    }
+
+    #[test]
+    fn fault_of_an_uninvolved_node_excuses_no_reordering_long_after_a_move() {
+        let script = Script::new()
+            .connect_persistent(1, "subscriber", "rep1")
+            .subscribe(1, "t", 0)
+            .inject_fault("killed", &["rep3"], FaultEffect::Crash)
+            .resume(2, "subscriber", "rep2")
+            .wait(5_000_000)
+            .publish(2, "m1", "t", 0)
+            .publish(2, "m2", "t", 0)
+            .receive(2, "m2")
+            .receive(2, "m1");
+        assert_eq!(script.violations(check), 1);
     }
 }

@@ -45,6 +45,8 @@ impl<'a> Missing<'a> {
 pub(super) struct Findings<'a> {
     /// The number of messages that were owed and arrived.
     delivered: u64,
+    /// The number of messages that would have been owed but for a fault.
+    excused: u64,
     pub(super) missing: Vec<Missing<'a>>,
 }
 
@@ -52,12 +54,13 @@ pub(super) struct Findings<'a> {
 pub(super) fn check(
     history: &IndexedHistory,
     tolerance: &Tolerance,
-    required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
+    required_since: impl Fn(&Tolerance, &SentMessage, &Session, &Subscription) -> Option<Micros>,
 ) -> CheckResult {
     let findings = find(history, tolerance, required_since);
     let backlogs = Backlogs::new(history);
     let mut result = CheckResult {
         checked: findings.delivered,
+        excused: findings.excused,
         violations: Vec::new(),
     };
     for Missing { owed, gone_at } in &findings.missing {
@@ -80,9 +83,10 @@ pub(super) fn check(
 pub(super) fn find<'a>(
     history: &'a IndexedHistory,
     tolerance: &Tolerance,
-    required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
+    required_since: impl Fn(&Tolerance, &SentMessage, &Session, &Subscription) -> Option<Micros>,
 ) -> Findings<'a> {
     let messages = MessagesByTopic::new(history.messages.values().filter(|sent| !sent.is_will));
+    let fault_free = tolerance.without_faults();
     let mut findings = Findings::default();
     for session in &history.sessions {
         let received = session.received.iter();
@@ -92,30 +96,24 @@ pub(super) fn find<'a>(
         for subscription in subscriptions.filter(|subscription| subscription.group().is_none()) {
             let matching = messages.matching(&subscription.filter).into_iter();
             for sent in matching.flat_map(|(_, sent)| published_during(sent, subscription)) {
-                let Some(required_at) = required_since(sent, session, subscription) else {
-                    continue;
-                };
                 let allowed = allowed_period(history, sent, session);
-                if sent.sent_at < allowed.start
-                    || tolerance.is_rolled_back(required_at, required_at)
-                {
+                if sent.sent_at < allowed.start {
                     continue;
                 }
-                let owed = Owed {
-                    session,
-                    subscription,
-                    sent,
-                    required_at,
-                    until: allowed.end.min(subscription.until.unwrap_or(Micros::MAX)),
+                let if_absent = |tolerance: &Tolerance| {
+                    let owed = Owed {
+                        session,
+                        subscription,
+                        sent,
+                        required_at: required_since(tolerance, sent, session, subscription)?,
+                        until: allowed.end.min(subscription.until.unwrap_or(Micros::MAX)),
+                    };
+                    owed.into_missing(history, tolerance, &arrivals)
                 };
-                if received_ids.contains(sent.message.id.as_str()) {
-                    findings.delivered += 1;
-                    continue;
-                }
-                let skipped_at = owed.skipped_at(history, tolerance, &arrivals);
-                if skipped_at.is_some() || owed.is_overdue(history, tolerance) {
-                    let gone_at = skipped_at.unwrap_or(Micros::MAX);
-                    findings.missing.push(Missing { owed, gone_at });
+                match if_absent(tolerance) {
+                    Some(_) if received_ids.contains(&*sent.message.id) => findings.delivered += 1,
+                    Some(missing) => findings.missing.push(missing),
+                    None => findings.excused += u64::from(if_absent(&fault_free).is_some()),
                 }
             }
         }
@@ -123,12 +121,33 @@ pub(super) fn find<'a>(
     findings
 }
 
-impl Owed<'_> {
+impl<'a> Owed<'a> {
+    /// Returns `None` if the message's absence would prove nothing.
+    fn into_missing(
+        self,
+        history: &IndexedHistory,
+        tolerance: &Tolerance,
+        arrivals: &Arrivals<'_>,
+    ) -> Option<Missing<'a>> {
+        if tolerance.is_rolled_back(self.required_at, self.required_at) {
+            return None;
+        }
+        let gone_at = match self.skipped_at(history, tolerance, arrivals) {
+            Some(skipped_at) => skipped_at,
+            None if self.is_overdue(history, tolerance) => Micros::MAX,
+            None => return None,
+        };
+        Some(Missing {
+            owed: self,
+            gone_at,
+        })
+    }
+
     fn qos(&self) -> u8 {
         self.sent.message.qos.min(self.subscription.qos)
     }
 
-    fn nodes<'a>(&'a self, history: &'a IndexedHistory) -> [&'a str; 2] {
+    fn nodes<'b>(&'b self, history: &'b IndexedHistory) -> [&'b str; 2] {
         let (_, publisher_node) = history.client_and_node(self.sent.connection);
         [publisher_node, self.session.node.as_str()]
     }
@@ -143,9 +162,10 @@ impl Owed<'_> {
             let since = self.required_at.max(connection.connected_at.unwrap_or(0));
             // Only a persistent session's messages pass through the cores.
             let due_at = if self.session.is_persistent {
-                tolerance.done_by(since)
+                let [publisher_node, _] = self.nodes(history);
+                tolerance.committed_by(&[publisher_node, &connection.node], since)
             } else {
-                tolerance.done_between(self.nodes(history), since)
+                tolerance.forwarded_by(&self.nodes(history), since)
             };
             due_at < connection.ended_at().min(self.until).min(history.end)
         })

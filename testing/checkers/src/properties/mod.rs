@@ -22,6 +22,7 @@ mod missing_deliveries;
 mod no_crash;
 mod no_duplicates;
 mod no_stale_entries;
+mod noise;
 mod objects;
 mod one_owner;
 mod recovery;
@@ -61,6 +62,10 @@ pub struct Property {
 pub struct CheckResult {
     /// Number of cases examined that could have violated the property.
     pub checked: u64,
+    /// Number of further cases in which a fault would have excused a violation, whether or not one
+    /// occurred.
+    #[serde(default)]
+    pub excused: u64,
     pub violations: Vec<Violation>,
 }
 
@@ -87,11 +92,30 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     /// A QoS 0 message may travel through both the old and the new node of a reconnecting client.
     fn may_be_rerouted(&self, history: &IndexedHistory, tolerance: &Tolerance) -> bool {
-        let connection = history.connections.get(&self.received.connection);
-        let resumed = connection.filter(|connection| connection.session_present);
-        let resumed_at = resumed.and_then(|connection| connection.connected_at);
-        self.received.qos == 0
-            && resumed_at.is_some_and(|at| self.sent.sent_at < tolerance.done_by(at))
+        let connection = &history.connections[&self.received.connection];
+        let Some(resumed_at) = connection.connected_at else {
+            return false;
+        };
+        if self.received.qos > 0 || !connection.session_present {
+            return false;
+        }
+        let (_, publisher_node) = history.client_and_node(self.sent.first_connection);
+        let mut nodes = vec![publisher_node, &connection.node];
+        nodes.extend(
+            history
+                .earlier_attempts(connection)
+                .map(|old| old.node.as_str()),
+        );
+        self.sent.sent_at < tolerance.committed_by(&nodes, resumed_at)
+    }
+
+    /// Whether a fault may have made the cluster forget this delivery: the publisher's node failed
+    /// while the message was on its way, or the subscriber's before it could commit the ack.
+    fn may_be_forgotten(&self, history: &IndexedHistory, tolerance: &Tolerance) -> bool {
+        let (_, publisher_node) = history.client_and_node(self.sent.first_connection);
+        let (_, subscriber_node) = history.client_and_node(self.received.connection);
+        tolerance.is_faulty(publisher_node, self.sent.sent_at, self.received_at)
+            || tolerance.may_not_commit(subscriber_node, self.received_at)
     }
 }
 
@@ -110,6 +134,19 @@ impl CheckResult {
     /// Whether the run contained nothing that could have violated the property.
     pub const fn is_untested(&self) -> bool {
         self.checked == 0 && self.violations.is_empty()
+    }
+
+    /// The share of all cases that faults excused.
+    pub fn excused_percent(&self) -> f64 {
+        100.0 * self.excused as f64 / (self.checked + self.excused).max(1) as f64
+    }
+
+    const fn count(&mut self, is_excused: bool) {
+        if is_excused {
+            self.excused += 1;
+        } else {
+            self.checked += 1;
+        }
     }
 
     fn add_violation(&mut self, span: Range<Micros>, subjects: &[&str], description: String) {
@@ -137,7 +174,7 @@ pub const ALL: &[Property] = &[
     Property {
         name: "no duplicates",
         description: "A QoS 2 message is delivered once; a QoS 1 message is repeated only with \
-                      the DUP flag, or after a retransmission or a fault.",
+                      the DUP flag, or if it was retransmitted or a node on its way failed.",
         checker: no_duplicates::check,
     },
     Property {

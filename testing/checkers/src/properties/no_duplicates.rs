@@ -1,8 +1,8 @@
 //! Checks that no session receives a message twice.
 //!
 //! Below QoS 2, a second copy is allowed if it has the DUP flag, or if a retransmission or a fault
-//! explains it. At any QoS, it is allowed if the client read the original only after it had
-//! reconnected. Wills are left to the `will delivery` property.
+//! of a node on its way explains it. At any QoS, it is allowed if the client read the original only
+//! after it had reconnected. Wills are left to the `will delivery` property.
 
 use std::collections::BTreeMap;
 
@@ -17,32 +17,30 @@ const LATE_READ_GRACE: Micros = SECOND;
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
-        let mut received_times = BTreeMap::new();
+        // For each message, when its latest copy arrived, and whether a fault excuses another.
+        let mut copies = BTreeMap::new();
         // Retained messages are legitimately sent again for each new subscription.
         for (received_at, received) in session.live_messages() {
-            result.checked += 1;
-            let Some(previous_at) = received_times.insert(received.id.as_str(), *received_at)
-            else {
+            // `message integrity` reports a message that was never sent.
+            let sent = history.messages.get(&received.id);
+            let Some(sent) = sent.filter(|sent| !sent.is_will) else {
                 continue;
             };
-            let sent = history.messages.get(&received.id);
-            let is_excused = sent.is_some_and(|sent| {
-                let delivery = Delivery {
-                    session,
-                    sent,
-                    received,
-                    received_at: previous_at.max(*received_at),
-                };
-                // A backup lacks the latest progress of sessions, and their QoS 2 exchanges.
-                let first_at = previous_at.min(*received_at);
-                let second_at = delivery.received_at;
-                let is_restored = tolerance
-                    .is_rolled_back(first_at, second_at.min(first_at + tolerance.drain()))
-                    || sent
-                        .retransmitted_at
-                        .is_some_and(|at| tolerance.is_rolled_back(sent.sent_at, at));
-                sent.is_will || is_restored || may_be_duplicate(history, tolerance, delivery)
-            });
+            let delivery = Delivery {
+                session,
+                sent,
+                received,
+                received_at: *received_at,
+            };
+            let may_repeat = may_repeat_after_fault(history, tolerance, delivery);
+            result.count(may_repeat);
+            let previous = copies.insert(received.id.as_str(), (*received_at, may_repeat));
+            let Some((previous_at, is_due_to_fault)) = previous else {
+                continue;
+            };
+            let is_retransmitted = received.qos < EXACTLY_ONCE && sent.retransmitted_at.is_some();
+            let is_excused =
+                is_due_to_fault || is_retransmitted || delivery.may_be_rerouted(history, tolerance);
             let is_marked_duplicate = received.duplicate && received.qos == 1;
             // `session.received` is ordered by connection, not by time. If the previous copy has
             // the later time, the client read it from its old connection only after this copy had
@@ -73,18 +71,21 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
     result
 }
 
-fn may_be_duplicate(
+fn may_repeat_after_fault(
     history: &IndexedHistory,
     tolerance: &Tolerance,
     delivery: Delivery<'_>,
 ) -> bool {
-    if delivery.received.qos == EXACTLY_ONCE {
-        return false;
-    }
-    let sent = delivery.sent;
-    tolerance.has_fault(sent.sent_at, delivery.received_at)
-        || sent.retransmitted_at.is_some()
-        || delivery.may_be_rerouted(history, tolerance)
+    let Delivery {
+        sent, received_at, ..
+    } = delivery;
+    // A backup lacks the latest progress of sessions, and their QoS 2 exchanges.
+    let is_restored = tolerance.is_rolled_back(received_at, tolerance.drained_by(received_at))
+        || sent
+            .retransmitted_at
+            .is_some_and(|at| tolerance.is_rolled_back(sent.sent_at, at));
+    is_restored
+        || delivery.received.qos < EXACTLY_ONCE && delivery.may_be_forgotten(history, tolerance)
 }
 
 #[cfg(test)]
@@ -170,6 +171,27 @@ mod tests {
             assert_eq!(late_read.violations(check), 0);
             let redelivered = script.receive(1, "m1").receive_duplicate(2, "m1");
             assert_eq!(redelivered.violations(check), expected, "{qos}");
+        }
+    }
+
+    #[test]
+    fn only_a_fault_on_its_way_excuses_an_unmarked_duplicate() {
+        for (node, is_excused) in [
+            ("rep1", true),
+            ("rep2", true),
+            ("rep3", false),
+            ("core1", false),
+        ] {
+            let once = Script::new()
+                .connect(1, "subscriber", "rep1")
+                .subscribe(1, "t", 1)
+                .connect(2, "publisher", "rep2")
+                .inject_fault("partition", &[node], FaultEffect::Unreachable)
+                .publish(2, "m1", "t", 1)
+                .receive(1, "m1");
+            let twice = once.clone().receive(1, "m1");
+            assert_eq!(twice.violations(check) == 0, is_excused, "{node}");
+            assert_eq!(once.check(check).excused == 1, is_excused, "{node}");
         }
     }
 }

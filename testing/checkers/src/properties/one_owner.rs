@@ -24,6 +24,7 @@ struct ServedMessage<'a> {
 }
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
+    let mut result = CheckResult::default();
     let mut clients = BTreeMap::<&str, RegisterHistory<u32>>::new();
     for (id, connection) in &history.connections {
         let invoked = connection.connect_sent_at;
@@ -44,8 +45,11 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
     for served in acknowledgements(history).chain(deliveries(history)) {
         if let Some(connection) = history.connections.get(&served.connection)
             && let Some(client) = clients.get_mut(connection.client.as_str())
-            && !is_excused(tolerance, connection, &served)
         {
+            if is_excused(tolerance, connection, &served) {
+                result.excused += 1;
+                continue;
+            }
             let node = &connection.node;
             let id = served.message_id;
             let span = &served.span;
@@ -59,7 +63,6 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             client.add(span.start, Some(span.end), read, description);
         }
     }
-    let mut result = CheckResult::default();
     for (name, client) in clients {
         let problem = format!("{name} was served on two connections at once");
         client.check(&mut result, name, &problem);
@@ -144,5 +147,18 @@ mod tests {
             .publish(1, "m1", "t", 1);
         assert_eq!(partitioned.clone().receive(1, "m1").violations(check), 0);
         assert_eq!(partitioned.acknowledge("m1").violations(check), 1);
+    }
+
+    #[test]
+    fn node_that_is_ready_again_serves_no_superseded_connection() {
+        let script = Script::new()
+            .connect(1, "client", "rep1")
+            .subscribe(1, "t", 1)
+            .inject_fault("partition", &["rep1"], FaultEffect::Unreachable)
+            .connect(2, "client", "rep2")
+            .recover("rep1")
+            .publish(2, "m1", "t", 1)
+            .receive(1, "m1");
+        assert_eq!(script.violations(check), 1);
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
 
 /// The ID of the retained message that `read` received, or `None` if it received none.
 fn returned_id(read: &RetainedRead) -> Option<&str> {
-    read.response.as_ref().map(|(_, id)| id.as_str())
+    read.response.as_ref().and_then(|(_, id)| id.as_deref())
 }
 
 /// Finds a write that should have replaced the retained message `retained_id`: one that is

@@ -9,18 +9,18 @@ use crate::indexed::IndexedHistory;
 use crate::linearizable::unique::Access;
 
 pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
-    // A value is the ID of a message.
-    let mut topics = BTreeMap::<&str, RegisterHistory<&str>>::new();
+    // A value is the ID of a message, or `None` before the first write.
+    let mut topics = BTreeMap::<&str, RegisterHistory<Option<&str>>>::new();
     for read in &history.reads {
         let topic = topics.entry(&read.topic).or_default();
-        // Only a read that received a retained message is checked.
         if let Some((received_at, id)) = &read.response {
             let invoked = read.sent_at;
             let completed = Some(*received_at);
             let (client, node) = history.client_and_node(read.connection);
             let interval = format_interval(invoked, completed);
-            let description = format!("{client} on {node} read {id} from {interval}");
-            topic.add(invoked, completed, Access::Read(id.as_str()), description);
+            let value = id.as_deref().unwrap_or("nothing");
+            let description = format!("{client} on {node} read {value} from {interval}");
+            topic.add(invoked, completed, Access::Read(id.as_deref()), description);
         }
     }
     for sent in history.messages.values().filter(|sent| sent.message.retain) {
@@ -32,11 +32,12 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
             let (client, node) = history.client_and_node(sent.connection);
             let interval = format_interval(invoked, completed);
             let description = format!("{client} on {node} wrote {id} from {interval}");
-            topic.add(invoked, completed, Access::Write(id.as_str()), description);
+            topic.add(invoked, completed, Access::Write(Some(id)), description);
         }
     }
     let mut result = CheckResult::default();
-    for (name, topic) in topics {
+    for (name, mut topic) in topics {
+        topic.add(0, Some(0), Access::Write(None), "it began empty".to_owned());
         let problem = format!("The retained message of {name} is not linearizable");
         topic.check(&mut result, name, &problem);
     }
@@ -78,5 +79,20 @@ mod tests {
         );
         let non_monotonic = script().read(2, "r", "m2").read(2, "r", "m1");
         assert_eq!(non_monotonic.violations(check), 1);
+    }
+
+    #[test]
+    fn empty_read_is_a_violation_once_a_write_has_taken_effect() {
+        let writing = Script::new()
+            .connect(1, "writer", "rep1")
+            .connect(2, "reader", "rep2")
+            .publish_retained(1, "m1", "r");
+        for (script, expected) in [
+            (writing.clone(), 0),
+            (writing.clone().acknowledge("m1"), 1),
+            (writing.read(2, "r", "m1"), 1),
+        ] {
+            assert_eq!(script.read_nothing(2, "r").violations(check), expected);
+        }
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
         let rolled_back_at = session.and_then(|session| session.rolled_back_at);
         // A session that has been resumed since the restore was in the backup after all.
         if rolled_back_at.is_some_and(|at| previous.connected_at < Some(at)) {
+            result.excused += 1;
             continue;
         }
         let previous_at = previous.connected_at.unwrap_or(previous.connect_sent_at);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::backlogs::{Backlogs, Consumer};
+use super::limits::Row;
 use super::{CheckResult, Delivery, Tolerance, format_seconds};
 use crate::history::{Access, Micros};
 use crate::indexed::{CloseReason, IndexedHistory, MessagesByTopic, SentMessage, Session};
@@ -85,9 +86,12 @@ impl<'a> Group<'a> {
         matching.retain(|(topic, _)| !ambiguous.contains(topic));
         for sent in matching.into_iter().flat_map(|(_, messages)| messages) {
             if let Some(deliveries) = deliveries.get(sent.message.id.as_str()) {
-                result.checked += 1;
+                let may_repeat = deliveries
+                    .iter()
+                    .any(|copy| self.may_repeat_after_fault(copy));
+                result.count(may_repeat);
                 let receivers = self.unexplained_receivers(deliveries);
-                if receivers.len() > 1 {
+                if !may_repeat && receivers.len() > 1 {
                     report_violation(result, self.filter, sent, &receivers);
                 }
             } else if let Some(acknowledged_at) = sent.acknowledged_at
@@ -134,24 +138,25 @@ impl<'a> Group<'a> {
             .min()
     }
 
-    /// The clients that received a message as if for the first time. Empty if a retransmission or a
-    /// fault can explain a second copy. Repeats to one client are left to `no duplicates`.
+    fn may_repeat_after_fault(&self, delivery: &Delivery<'_>) -> bool {
+        let may_be_sent_twice =
+            delivery.received.qos < 2 || delivery.sent.retransmitted_at.is_some();
+        if may_be_sent_twice {
+            return delivery.may_be_forgotten(self.history, self.tolerance);
+        }
+        let (_, node) = self.history.client_and_node(delivery.received.connection);
+        self.tolerance.may_not_commit(node, delivery.received_at)
+    }
+
+    /// The clients that received a message as if for the first time. Empty if a retransmission can
+    /// explain a second copy. Repeats to one client are left to `no duplicates`.
     fn unexplained_receivers(&self, deliveries: &[Delivery<'a>]) -> Vec<&'a str> {
         let mut receivers = BTreeSet::new();
-        let last_at = deliveries.iter().map(|delivery| delivery.received_at).max();
         for delivery in deliveries {
             let sent = delivery.sent;
             let received = delivery.received;
-            let (client, node) = self.history.client_and_node(received.connection);
-            let from = sent.sent_at;
-            let to = last_at.unwrap_or(delivery.received_at);
-            let has_fault = self.tolerance.has_fault(from, to);
-            let is_retransmitted = sent.retransmitted_at.is_some();
-            let may_repeat = match sent.message.qos.min(received.qos) {
-                2 => has_fault && is_retransmitted || self.tolerance.is_faulty(node, from, to),
-                _ => has_fault || is_retransmitted,
-            };
-            if may_repeat {
+            let (client, _) = self.history.client_and_node(received.connection);
+            if sent.retransmitted_at.is_some() && received.qos < 2 {
                 return Vec::new();
             }
             // A message that a member left unacknowledged goes to another with the DUP flag, which
@@ -190,8 +195,10 @@ impl<'a> Group<'a> {
                     && (from <= ended_at || from <= self.tolerance.done_by(ended_at));
                 let has_left = ended_at <= to;
                 let is_dropped = matches!(connection.closed, Some((_, CloseReason::Lost)));
+                let is_cut_off = self.tolerance.is_faulty(&connection.node, from, to)
+                    || self.tolerance.has_failover(Row::Replicant, from, to);
                 is_in_use
-                    && (has_qos(0) && (has_left || self.tolerance.has_fault(from, to))
+                    && (has_qos(0) && (has_left || is_cut_off)
                         || has_qos(2) && has_left && !is_dropped && !member.is_persistent)
             })
         })
@@ -294,5 +301,20 @@ mod tests {
         for (script, expected) in [(lost, 1), (delivered_once, 0), (duplicated, 1)] {
             assert_eq!(script.finish().violations(check), expected);
         }
+    }
+
+    #[test]
+    fn fault_of_an_uninvolved_node_excuses_no_delivery_to_two_members() {
+        let script = Script::new()
+            .connect(1, "first", "rep1")
+            .subscribe(1, "$share/g/s", 1)
+            .connect(2, "second", "rep2")
+            .subscribe(2, "$share/g/s", 1)
+            .inject_fault("killed", &["rep3"], FaultEffect::Crash)
+            .wait(5_000_000)
+            .publish(1, "m1", "s", 1)
+            .receive(1, "m1")
+            .receive(2, "m1");
+        assert_eq!(script.finish().violations(check), 1);
     }
 }

@@ -1,24 +1,24 @@
 //! What the faults of a run excuse, and for how long.
 //!
 //! The harness and the simulator apply the same rules. They differ only in the *noise*: the delay
-//! that the test machine itself may add to anything, which is zero in simulated time.
+//! that the test machine itself has added, which is zero in simulated time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::SECOND;
-use super::limits::Row;
+use super::limits::{FAILOVER, Row};
+use super::noise::Noise;
 use crate::history::{FaultEffect, Micros};
 use crate::indexed::{Connection, Fault, IndexedHistory};
 
 /// Time in which a healthy cluster delivers an accepted message, or commits a DISCONNECT.
-const DRAIN: Micros = SECOND;
-/// Time in which a node restarts, or reconnects and learns that it was marked down.
-const RECOVERY: Micros = 6 * SECOND;
-/// Low enough that an operation fails if it waits for a node to be marked down.
-const NOISE: Micros = 3 * SECOND;
-/// All clients may connect at once, and they share the CPUs with the nodes.
-const NOISE_PER_CLIENT: Micros = 1_000;
+pub(super) const DRAIN: Micros = SECOND;
+/// A node that has not been seen ready this long after its fault has healed is excused no further.
+const MAX_RECOVERY: Micros = 6 * SECOND;
+/// A probe counts only this long after a fault has healed. Until then, the node may not have learnt
+/// that it was suspended or deposed.
+const MIN_RECOVERY: Micros = SECOND / 2;
 /// A shard of the message log has three replicas by default, however many cores there are.
 const SHARD_MAJORITY: usize = 2;
 
@@ -29,7 +29,7 @@ pub(super) struct Outage {
     /// The rows of the availability table that apply, each with its node. A row that concerns the
     /// whole cluster has none.
     pub(super) rows: Vec<(Row, Option<String>)>,
-    /// Lasts until the cluster must have recovered.
+    /// Lasts until its nodes have been seen ready.
     pub(super) span: Range<Micros>,
     effect: FaultEffect,
     healed_at: Micros,
@@ -38,7 +38,7 @@ pub(super) struct Outage {
 /// The outages of one run. The methods take periods that include both `from` and `to`.
 #[derive(Debug, Default)]
 pub struct Tolerance {
-    pub(super) noise: Micros,
+    pub(super) noise: Noise,
     /// Ordered by start.
     pub(super) outages: Vec<Outage>,
     /// The periods that a restore has undone, each from the start of its backup.
@@ -48,16 +48,23 @@ pub struct Tolerance {
 impl Tolerance {
     /// Allows for no noise. `cores` are the names of the cores.
     pub fn exact(history: &IndexedHistory, cores: &[String]) -> Self {
-        Self::new(history, cores, 0)
+        Self::new(history, cores, Noise::default())
     }
 
-    /// For real processes on a busy machine.
+    /// Allows for the periods in which the history records a starved machine.
     pub fn noisy(history: &IndexedHistory, cores: &[String]) -> Self {
-        let noise = NOISE + NOISE_PER_CLIENT * history.client_count() as Micros;
-        Self::new(history, cores, noise)
+        Self::new(history, cores, Noise::measured(&history.starved))
     }
 
-    fn new(history: &IndexedHistory, cores: &[String], noise: Micros) -> Self {
+    /// A case counts as excused by a fault if only this tolerance would have it checked.
+    pub(super) fn without_faults(&self) -> Self {
+        Self {
+            noise: self.noise.clone(),
+            ..Self::default()
+        }
+    }
+
+    fn new(history: &IndexedHistory, cores: &[String], noise: Noise) -> Self {
         let connections = history.connections.values();
         let serving: BTreeSet<&String> = connections.map(|connection| &connection.node).collect();
         let mut outages = Vec::new();
@@ -83,7 +90,7 @@ impl Tolerance {
                 outages.push(Outage {
                     description: fault.description.clone(),
                     rows,
-                    span: fault.span.start..fault.span.end + RECOVERY + noise,
+                    span: fault.span.start..recovered_at(history, fault, &noise),
                     effect,
                     healed_at: fault.span.end,
                 });
@@ -123,8 +130,9 @@ impl Tolerance {
         }
     }
 
-    pub(super) const fn drain(&self) -> Micros {
-        DRAIN + self.noise
+    /// When a healthy cluster has finished the work that it accepted at `at`.
+    pub(super) fn drained_by(&self, at: Micros) -> Micros {
+        self.noise.after(at, DRAIN)
     }
 
     fn during(&self, from: Micros, to: Micros) -> impl Iterator<Item = &Outage> {
@@ -132,8 +140,19 @@ impl Tolerance {
         outages.filter(move |outage| outage.overlaps(from, to))
     }
 
-    pub(super) fn has_fault(&self, from: Micros, to: Micros) -> bool {
-        self.during(from, to).next().is_some()
+    /// Whether a node of the kind `row` may have lost work in progress, or handed it over, in the
+    /// period. Once a failed node has been replaced, its absence interrupts nothing more.
+    pub(super) fn has_failover(&self, row: Row, from: Micros, to: Micros) -> bool {
+        self.during(from, to).any(|outage| {
+            let replaced_at = self.noise.after(outage.span.start, FAILOVER);
+            let is_of_kind = outage.has_row(row) || outage.has_row(Row::PlannedStop);
+            outage.is_cluster_wide() || is_of_kind && from <= replaced_at
+        })
+    }
+
+    /// Whether `node` may have failed before it could commit what a client sent it at `at`.
+    pub(super) fn may_not_commit(&self, node: &str, at: Micros) -> bool {
+        self.is_faulty(node, at, self.committed_by(&[node], at))
     }
 
     /// Whether a restore may have undone something that happened in the period.
@@ -182,34 +201,60 @@ impl Tolerance {
             let Range { start, .. } = outage.span;
             outage.has_row(Row::Replicant)
                 && (outage.effect != FaultEffect::Crash
-                    || self.noise > 0
+                    || self.noise.dominates(start.saturating_sub(DRAIN), start)
                     || self.during(start, start).count() > 1)
         })
     }
 
-    /// When work that was accepted at `at` is certainly done, if any fault can delay it.
+    /// When work that was accepted at `at` is certainly done, if it may need any node.
     pub(super) fn done_by(&self, at: Micros) -> Micros {
-        self.done_despite(at, |_| true)
+        self.done_despite(at, |_| Delay::UntilRecovery)
     }
 
-    /// The same for work that needs only `nodes`, the network and a majority of the cores.
-    pub(super) fn done_between(&self, nodes: [&str; 2], at: Micros) -> Micros {
+    /// The same for work that needs only `nodes`, the network and the cores' leases.
+    pub(super) fn forwarded_by(&self, nodes: &[&str], at: Micros) -> Micros {
         self.done_despite(at, |outage| {
-            let mut rows = outage.rows.iter();
-            rows.any(|(_, node)| node.as_deref().is_none_or(|node| nodes.contains(&node)))
-        })
-    }
-
-    fn done_despite(&self, at: Micros, delays: impl Fn(&Outage) -> bool) -> Micros {
-        let outages = self.outages.iter();
-        outages.fold(at + self.drain(), |done_at, outage| {
-            if outage.overlaps(at, done_at) && delays(outage) {
-                done_at.max(outage.span.end + self.drain())
+            if outage.blocks(nodes) {
+                Delay::UntilRecovery
             } else {
-                done_at
+                Delay::None
             }
         })
     }
+
+    /// The same for work that also needs a Raft leader, and may wait for a failed node's suspension.
+    pub(super) fn committed_by(&self, nodes: &[&str], at: Micros) -> Micros {
+        self.done_despite(at, |outage| {
+            if outage.blocks(nodes) || outage.effect == FaultEffect::SlowDisk {
+                Delay::UntilRecovery
+            } else {
+                Delay::Failover
+            }
+        })
+    }
+
+    fn done_despite(&self, at: Micros, delay: impl Fn(&Outage) -> Delay) -> Micros {
+        let mut done_at = self.drained_by(at);
+        for outage in &self.outages {
+            if !outage.overlaps(at, done_at) {
+                continue;
+            }
+            let after_recovery = done_at.max(self.drained_by(outage.span.end));
+            done_at = match delay(outage) {
+                Delay::None => done_at,
+                Delay::Failover => after_recovery.min(self.noise.after(done_at, FAILOVER)),
+                Delay::UntilRecovery => after_recovery,
+            };
+        }
+        done_at
+    }
+}
+
+/// For how long an outage can hold up a piece of work.
+enum Delay {
+    None,
+    Failover,
+    UntilRecovery,
 }
 
 impl Outage {
@@ -222,9 +267,34 @@ impl Outage {
         rows.any(|(_, affected)| affected.as_deref() == Some(node))
     }
 
+    fn is_cluster_wide(&self) -> bool {
+        self.rows.iter().any(|(_, node)| node.is_none())
+    }
+
+    fn blocks(&self, nodes: &[&str]) -> bool {
+        self.is_cluster_wide() || nodes.iter().any(|node| self.affects(node))
+    }
+
     pub(super) fn has_row(&self, row: Row) -> bool {
         self.rows.iter().any(|(own, _)| *own == row)
     }
+}
+
+/// When the last of the fault's nodes was seen ready. A degraded network concerns all nodes.
+fn recovered_at(history: &IndexedHistory, fault: &Fault, noise: &Noise) -> Micros {
+    let earliest = noise.after(fault.span.end, MIN_RECOVERY);
+    let latest = noise.after(fault.span.end, MAX_RECOVERY);
+    let ready_at = |node: &String| {
+        let times = history.ready_at.get(node).map_or(&[][..], Vec::as_slice);
+        let next = times.get(times.partition_point(|at| *at < earliest));
+        next.map_or(latest, |at| latest.min(*at))
+    };
+    let last = if fault.effect == FaultEffect::Delay {
+        history.ready_at.keys().map(ready_at).max()
+    } else {
+        fault.nodes.iter().map(ready_at).max()
+    };
+    last.unwrap_or(latest)
 }
 
 /// A node that stops during another fault may be unable to tell the cluster, like a killed one.

@@ -10,14 +10,18 @@ use crate::history::Micros;
 use crate::indexed::{Connection, IndexedHistory, SentMessage, Session, Subscription};
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
-    missing_deliveries::check(history, tolerance, |sent, session, subscription| {
-        if sent.message.qos.min(subscription.qos) == 0 {
-            return qos_0_required_since(history, tolerance, sent, session, subscription);
-        }
-        // A node that lacks the route for longer is fenced. `acknowledged delivery` has the rest.
-        sent.acknowledged_at
-            .filter(|_| sent.sent_at < subscription.since + FAILOVER)
-    })
+    missing_deliveries::check(
+        history,
+        tolerance,
+        |tolerance, sent, session, subscription| {
+            if sent.message.qos.min(subscription.qos) == 0 {
+                return qos_0_required_since(history, tolerance, sent, session, subscription);
+            }
+            // A node that lacks the route for longer is fenced. `acknowledged delivery` has the rest.
+            sent.acknowledged_at
+                .filter(|_| sent.sent_at < subscription.since + FAILOVER)
+        },
+    )
 }
 
 fn qos_0_required_since(
@@ -30,14 +34,15 @@ fn qos_0_required_since(
     let sent_at = sent.sent_at;
     let publisher = history.connections.get(&sent.first_connection)?;
     let subscriber = history.connection_at(session, sent_at)?;
+    let nodes = [publisher.node.as_str(), &subscriber.node];
     // The CONNACK of a resumed session does not wait until every node has its routes.
     let routed_at = if session.is_persistent {
-        tolerance.done_by(subscription.since.max(subscriber.connected_at?))
+        tolerance.committed_by(&nodes, subscription.since.max(subscriber.connected_at?))
     } else {
         subscription.since
     };
-    // The message may wait behind a packet that any fault can delay, and is lost with a connection.
-    let done_at = tolerance.done_by(sent_at);
+    // The message may wait behind a packet that needs the cores, and is lost with a connection.
+    let done_at = tolerance.committed_by(&nodes, sent_at);
     let is_healthy = |connection: &Connection| {
         done_at < connection.ended_at() && !tolerance.is_faulty(&connection.node, sent_at, done_at)
     };
@@ -88,6 +93,17 @@ mod tests {
             .publish(2, "m1", "t", 1)
             .acknowledge("m1")
             .heal();
+        assert_eq!(script.finish().violations(check), 1);
+    }
+
+    #[test]
+    fn qos_0_flows_again_once_the_node_is_ready() {
+        let script = connected()
+            .subscribe(1, "t", 0)
+            .inject_fault("partition", &["rep1"], FaultEffect::Unreachable)
+            .recover("rep1")
+            .wait(2 * SECOND)
+            .publish(2, "m1", "t", 0);
         assert_eq!(script.finish().violations(check), 1);
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::limits::Row;
+use super::tolerance::DRAIN;
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::history::{Access, Micros, Phase};
 use crate::indexed::{
@@ -13,10 +15,19 @@ use crate::indexed::{
 #[derive(Debug, Clone, Copy)]
 enum Expectation {
     Never,
+    /// A fault may have kept the DISCONNECT from cancelling the will, from this time on.
+    Excused(Micros),
     /// The will may or may not be published, from this time on.
     Optional(Micros),
     /// The will must be published, at this time or later.
     Due(Micros),
+}
+
+/// The copies of one will that arrived on one connection.
+struct Copies {
+    /// How many lacked the DUP flag.
+    unmarked: usize,
+    first_at: Micros,
 }
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
@@ -35,26 +46,31 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
         .collect();
     let by_topic = MessagesByTopic::new(wills());
     for session in &history.sessions {
-        // For each will and connection, the number of copies without DUP and the last arrival.
-        let mut copies = BTreeMap::<(&str, u32), (usize, Micros)>::new();
+        let mut copies = BTreeMap::<(&str, u32), Copies>::new();
         for (at, received) in session.live_messages() {
             if expectations.contains_key(received.id.as_str()) {
                 let key = (received.id.as_str(), received.connection);
-                let (count, last_at) = copies.entry(key).or_default();
-                *count += usize::from(!received.duplicate);
-                *last_at = *at;
+                let copies = copies.entry(key).or_insert(Copies {
+                    unmarked: 0,
+                    first_at: *at,
+                });
+                copies.unmarked += usize::from(!received.duplicate);
             }
         }
-        for (&(id, _), &(count, last_at)) in &copies {
+        for (&(id, _), copies) in &copies {
             let (will, owner, expectation) = expectations[id];
             let is_allowed = match expectation {
                 Expectation::Never => false,
-                Expectation::Optional(since) | Expectation::Due(since) => {
-                    count <= 1 || tolerance.has_node_failure(since.min(last_at), last_at)
+                Expectation::Excused(since)
+                | Expectation::Optional(since)
+                | Expectation::Due(since) => {
+                    let may_repeat = may_repeat(tolerance, owner, since, copies.first_at);
+                    result.count(may_repeat);
+                    copies.unmarked <= 1 || may_repeat
                 }
             };
             if !is_allowed {
-                report_violation(&mut result, session, owner, will, count.max(1));
+                report_violation(&mut result, session, owner, will, copies.unmarked.max(1));
             }
         }
         let received: BTreeSet<&str> = copies.keys().map(|(id, _)| *id).collect();
@@ -72,6 +88,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
                 let held = history.rights.held(user, Access::Subscribe, topic);
                 match expectations.get(id) {
                     Some((_, _, Expectation::Never)) => result.checked += 1,
+                    Some((_, _, Expectation::Excused(_))) => result.excused += 1,
                     Some((_, owner, Expectation::Due(since)))
                         if subscription.since.max(held.start) <= *since
                             && held.end == Micros::MAX =>
@@ -87,6 +104,16 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
         }
     }
     result
+}
+
+/// Whether the node that published a will may have failed before the cluster had removed that will.
+/// That is the owner's node, or any node that serves clients.
+fn may_repeat(tolerance: &Tolerance, owner: &Connection, due_at: Micros, first_at: Micros) -> bool {
+    let from = due_at.min(first_at);
+    let to = tolerance.committed_by(&[&owner.node], first_at);
+    let may_be_publisher = tolerance.is_faulty(&owner.node, from, to)
+        || tolerance.has_failover(Row::Replicant, from, to);
+    may_be_publisher && tolerance.has_node_failure(from, to)
 }
 
 fn expectation(
@@ -108,11 +135,12 @@ fn expectation(
     let since = match owner.closed {
         // A DISCONNECT has no effect if its node fails before it has been read and committed.
         Some((closed_at, CloseReason::Disconnected)) if closed_at == ended_at => {
-            let failed_at = tolerance.dropped_since(owner, closed_at, tolerance.done_by(closed_at));
-            return failed_at.map_or(Expectation::Never, |_| Expectation::Optional(since));
+            let committed_at = tolerance.committed_by(&[&owner.node], closed_at);
+            let failed_at = tolerance.dropped_since(owner, closed_at, committed_at);
+            return failed_at.map_or(Expectation::Never, |_| Expectation::Excused(since));
         }
         // The client notices a closed connection with some delay.
-        Some((_, CloseReason::Lost)) => since.saturating_sub(tolerance.drain()),
+        Some((_, CloseReason::Lost)) => tolerance.noise.before(since, DRAIN),
         _ => since,
     };
     let user = owner.user.as_deref();
@@ -121,7 +149,7 @@ fn expectation(
         .held(user, Access::Publish, &will.message.topic);
     let is_due = will.message.qos > 0
         && held.end == Micros::MAX
-        && ended_at + tolerance.drain() <= history.end;
+        && tolerance.drained_by(ended_at) <= history.end;
     if is_due {
         Expectation::Due(since)
     } else {
@@ -164,21 +192,22 @@ mod tests {
     use crate::history::FaultEffect::{Crash, Stop};
     use crate::script::Script;
 
+    fn watched() -> Script {
+        Script::new()
+            .connect(1, "subscriber", "rep1")
+            .subscribe(1, "w/#", 1)
+            .wait(2_000_000)
+            .connect_with_will(2, "device", "rep2", "w1", "w/device")
+    }
+
     #[test]
     fn missing_duplicate_or_unexpected_will_is_a_violation() {
-        let script = || {
-            Script::new()
-                .connect(1, "subscriber", "rep1")
-                .subscribe(1, "w/#", 1)
-                .wait(2_000_000)
-                .connect_with_will(2, "device", "rep2", "w1", "w/device")
-        };
         let fail =
             |script: Script, node: &str, effect| script.inject_fault("fault", &[node], effect);
-        let killed = || fail(script(), "rep2", Crash).lose_connection(2);
-        let stopped = || fail(script(), "rep2", Stop).lose_connection(2);
-        let aborted = || script().abort(2);
-        let disconnected = || script().disconnect(2);
+        let killed = || fail(watched(), "rep2", Crash).lose_connection(2);
+        let stopped = || fail(watched(), "rep2", Stop).lose_connection(2);
+        let aborted = || watched().abort(2);
+        let disconnected = || watched().disconnect(2);
         let reconnected = |node| disconnected().connect(3, "device", node);
         for (case, script, deliveries, expected) in [
             ("aborted", aborted(), 1, 0),
@@ -188,8 +217,8 @@ mod tests {
             ("disconnected", disconnected(), 1, 1),
             ("back on the same node", reconnected("rep2"), 1, 1),
             ("back on another node", reconnected("rep1"), 1, 1),
-            ("still connected", script(), 1, 1),
-            ("taken over", script().connect(3, "device", "rep1"), 0, 1),
+            ("still connected", watched(), 1, 1),
+            ("taken over", watched().connect(3, "device", "rep1"), 0, 1),
             ("node killed", killed(), 0, 1),
             ("node killed", killed(), 2, 0),
             ("node stopped", stopped(), 0, 1),
@@ -207,5 +236,27 @@ mod tests {
             let violations = script.finish().violations(check);
             assert_eq!(violations, expected, "{case}, {deliveries} deliveries");
         }
+    }
+
+    #[test]
+    fn much_later_failure_of_its_node_excuses_no_will_after_a_disconnect() {
+        let script = watched()
+            .inject_fault("killed", &["core1"], Crash)
+            .disconnect(2)
+            .wait(10_000_000)
+            .inject_fault("killed", &["rep2"], Crash)
+            .receive(1, "w1");
+        assert_eq!(script.finish().violations(check), 1);
+    }
+
+    #[test]
+    fn node_that_failed_long_before_excuses_no_repeated_will() {
+        let script = watched()
+            .inject_fault("killed", &["rep3"], Crash)
+            .wait(5_000_000)
+            .abort(2)
+            .receive(1, "w1")
+            .receive(1, "w1");
+        assert_eq!(script.finish().violations(check), 1);
     }
 }

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::must_be_stored;
+use super::{count_rolled_back, must_be_stored};
 use crate::indexed::IndexedHistory;
 use crate::objects::split_delayed;
 use crate::properties::{CheckResult, Tolerance, format_seconds};
 
 pub(crate) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
+    let messages = history.messages.values();
+    let delayed = messages.filter(|sent| split_delayed(&sent.message.topic).is_some());
+    result.excused = count_rolled_back(delayed, tolerance);
     let mut required = Vec::new();
     for sent in history.messages.values() {
         if let Some((_, topic)) = split_delayed(&sent.message.topic)

@@ -40,6 +40,17 @@ fn must_be_stored(sent: &SentMessage, tolerance: &Tolerance) -> bool {
         .is_some_and(|at| !tolerance.is_rolled_back(sent.sent_at, at))
 }
 
+/// The number of acknowledged `messages` that a restore may have undone.
+fn count_rolled_back<'a>(
+    messages: impl Iterator<Item = &'a SentMessage>,
+    tolerance: &Tolerance,
+) -> u64 {
+    let acknowledged = messages.filter(|sent| sent.acknowledged_at.is_some());
+    acknowledged
+        .filter(|sent| !must_be_stored(sent, tolerance))
+        .count() as u64
+}
+
 /// A backup lacks the QoS 2 exchanges of sessions.
 fn may_be_stored_twice(sent: &SentMessage, tolerance: &Tolerance) -> bool {
     sent.retransmitted_at
@@ -55,7 +66,6 @@ const fn order_key(sent: &SentMessage) -> (u32, u8) {
 fn check_integrity(result: &mut CheckResult, history: &IndexedHistory, object: &Object) {
     for (session, filter) in subscribers(history, object) {
         for ObjectDelivery { at, message, .. } in &session.from_object {
-            result.checked += 1;
             let id = &message.id;
             let topic = &message.topic;
             let sent = history.messages.get(id);

@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 
 use super::{
-    check_integrity, is_subscribed_at_end, may_be_stored_twice, must_be_stored, order_key,
-    published_to, subscribers,
+    check_integrity, count_rolled_back, is_subscribed_at_end, may_be_stored_twice, must_be_stored,
+    order_key, published_to, subscribers,
 };
 use crate::history::Micros;
 use crate::indexed::{Connection, IndexedHistory, SentMessage};
 use crate::objects::{
     ACK_TIMEOUT_MS, Attempt, Kind, MAX_ATTEMPTS, Object, QueueDump, Reaction, Source,
 };
+use crate::properties::limits::Row;
 use crate::properties::{CheckResult, Tolerance};
 
 const ACK_TIMEOUT: Micros = ACK_TIMEOUT_MS * 1_000;
@@ -45,6 +46,7 @@ pub(crate) fn check_delivery(history: &IndexedHistory, tolerance: &Tolerance) ->
     for object in history.objects.iter().filter(|object| object.is_queue()) {
         let queue = Queue::new(history, tolerance, object);
         check_integrity(&mut result, history, object);
+        result.excused += count_rolled_back(published_to(history, object), tolerance);
         queue.check_ids(&mut result);
         for job in &queue.jobs {
             queue.check_attempts(&mut result, job);
@@ -134,7 +136,9 @@ impl<'a> Queue<'a> {
 
     fn check_attempts(&self, result: &mut CheckResult, job: &Job<'_>) {
         let max_attempts = u64::from(MAX_ATTEMPTS);
-        for (index, Delivery { at, attempt, .. }) in job.deliveries.iter().enumerate() {
+        for (index, delivery) in job.deliveries.iter().enumerate() {
+            let Delivery { at, attempt, .. } = delivery;
+            result.count(attempt.reaction == Reaction::Acknowledge && self.may_lose_ack(delivery));
             let earlier = &job.deliveries[..index];
             let failures = self.max_failures(job, earlier, *at);
             if !(1..=max_attempts.min(failures + 1)).contains(&attempt.number) {
@@ -144,7 +148,7 @@ impl<'a> Queue<'a> {
             let is_done = earlier.iter().any(|earlier| {
                 earlier.attempt.stable_id == attempt.stable_id
                     && !self.may_have_failed(earlier)
-                    && !self.tolerance.has_fault(earlier.at, *at)
+                    && !self.may_lose_ack(earlier)
             });
             if is_done {
                 self.report(
@@ -167,11 +171,20 @@ impl<'a> Queue<'a> {
         }
     }
 
+    /// Whether the worker's node or the shard's leader may have failed before the ack was committed.
+    fn may_lose_ack(&self, delivery: &Delivery<'_>) -> bool {
+        let tolerance = self.tolerance;
+        tolerance.may_not_commit(&delivery.connection.node, delivery.at)
+            || tolerance.has_failover(Row::Core, delivery.at, tolerance.drained_by(delivery.at))
+    }
+
     /// An ack may be lost with its connection, or reach a stalled node too late.
     fn may_have_failed(&self, delivery: &Delivery<'_>) -> bool {
         let connection = delivery.connection;
         let deadline = delivery.at + ACK_TIMEOUT;
-        let may_be_late = self.tolerance.noise >= ACK_TIMEOUT
+        let noise = &self.tolerance.noise;
+        let may_be_late = noise.dominates(delivery.at.saturating_sub(ACK_TIMEOUT), delivery.at)
+            || noise.dominates(delivery.at, deadline)
             || self
                 .tolerance
                 .is_faulty(&connection.node, delivery.at, deadline);
@@ -185,7 +198,7 @@ impl<'a> Queue<'a> {
             .iter()
             .filter(|delivery| self.may_have_failed(delivery));
         let unseen = self.disconnects.iter().filter(|ended_at| {
-            **ended_at <= at + self.tolerance.noise
+            **ended_at <= self.tolerance.noise.after(at, 0)
                 && job.sent.sent_at <= self.tolerance.done_by(**ended_at)
         });
         (seen.count() + unseen.count()) as u64
@@ -255,6 +268,7 @@ impl<'a> Queue<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     /// Publishes `a` and `b` to an ordered queue. A delivery such as `a7+` has the message, its
@@ -314,6 +328,27 @@ mod tests {
         ] {
             let script = run(deliveries, 0, dead_letters);
             assert_eq!(script.violations(check_order), expected, "{deliveries}");
+        }
+    }
+
+    #[test]
+    fn core_excuses_a_delivery_after_its_ack_only_until_it_is_replaced() {
+        let source = Source::Queue(Attempt {
+            stable_id: 1,
+            number: 1,
+            reaction: Reaction::Acknowledge,
+        });
+        for (down_for, expected) in [(0, 0), (5_000_000, 1)] {
+            let script = Script::new()
+                .create(Object::queues())
+                .connect(1, "client", "rep1")
+                .subscribe(1, "$queue/steps", 1)
+                .inject_fault("killed", &["core1"], FaultEffect::Crash)
+                .wait(down_for)
+                .publish(1, "a", "steps/0", 1)
+                .receive_from(1, "a", source)
+                .receive_from(1, "a", source);
+            assert_eq!(script.finish().violations(check_delivery), expected);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{may_be_stored_twice, must_be_stored, order_key, published_to};
+use super::{count_rolled_back, may_be_stored_twice, must_be_stored, order_key, published_to};
 use crate::history::Micros;
 use crate::indexed::IndexedHistory;
 use crate::objects::{Object, SinkDelivery, SinkOutcome};
@@ -21,6 +21,7 @@ pub(crate) fn check_delivery(history: &IndexedHistory, tolerance: &Tolerance) ->
     let mut result = CheckResult::default();
     for object in history.objects.iter().filter(|object| object.is_sink()) {
         let sink = Sink::new(history, object);
+        result.excused += count_rolled_back(published_to(history, object), tolerance);
         sink.check_ids(&mut result, tolerance);
         sink.check_drained(&mut result, tolerance);
     }

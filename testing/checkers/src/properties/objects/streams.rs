@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{
-    check_integrity, is_subscribed_at_end, may_be_stored_twice, must_be_stored, order_key,
-    published_to, subscribers,
+    check_integrity, count_rolled_back, is_subscribed_at_end, may_be_stored_twice, must_be_stored,
+    order_key, published_to, subscribers,
 };
 use crate::history::Micros;
 use crate::indexed::{IndexedHistory, SentMessage, Session};
@@ -97,6 +97,7 @@ pub(crate) fn check_offsets(history: &IndexedHistory, tolerance: &Tolerance) -> 
         check_integrity(&mut result, history, stream.object);
         for (session, _) in subscribers(history, stream.object) {
             for read in reads(history, session) {
+                result.checked += 1;
                 let stored = &stream.contents[&read.offset];
                 let expected = &stored.sent.message.id;
                 let id = &read.sent.message.id;
@@ -136,6 +137,7 @@ pub(crate) fn check_capture(history: &IndexedHistory, tolerance: &Tolerance) -> 
     let mut result = CheckResult::default();
     for stream in streams(history, tolerance) {
         if stream.is_replayed() {
+            result.excused += count_rolled_back(published_to(history, stream.object), tolerance);
             stream.check_contents(&mut result);
         }
     }
@@ -236,8 +238,11 @@ impl Reader<'_> {
         let mut seen = BTreeMap::<u64, Read<'_>>::new();
         let mut previous: Option<Read<'_>> = None;
         let mut unread_from = self.first_required();
+        let tolerance = self.stream.tolerance;
+        let fault_free = tolerance.without_faults();
         for read in reads(history, self.session) {
-            result.checked += 1;
+            let may_repeat = !self.is_checkpointed(read, tolerance);
+            result.count(may_repeat && self.is_checkpointed(read, &fault_free));
             let on_connection = previous.filter(|previous| previous.connection == read.connection);
             let expected = on_connection.map_or(unread_from, |previous| previous.offset + 1);
             self.check_skipped(result, expected..read.offset, read.at);
@@ -246,7 +251,7 @@ impl Reader<'_> {
                 self.report(result, read.offset, read.at, "went back to");
             } else if self.is_before_start(read) {
                 self.report(result, read.offset, read.at, "started too early, with");
-            } else if earlier.is_some_and(|earlier| self.is_checkpointed(earlier, read.at)) {
+            } else if earlier.is_some_and(|earlier| self.is_checkpointed(earlier, tolerance)) {
                 self.report(
                     result,
                     read.offset,
@@ -284,11 +289,12 @@ impl Reader<'_> {
         }
     }
 
-    /// Whether the session must have stored the acknowledgement of `read` by `at`.
-    fn is_checkpointed(&self, read: Read<'_>, at: Micros) -> bool {
-        let tolerance = self.stream.tolerance;
-        let ended_at = self.stream.history.connections[&read.connection].ended_at();
-        read.at + tolerance.drain() < ended_at && !tolerance.has_fault(read.at, at)
+    /// Whether the session must have stored the acknowledgement of `read` before its connection
+    /// ended. A clean session has nothing to store, and is never resumed.
+    fn is_checkpointed(&self, read: Read<'_>, tolerance: &Tolerance) -> bool {
+        let connection = &self.stream.history.connections[&read.connection];
+        !connection.is_persistent
+            || tolerance.committed_by(&[&connection.node], read.at) < connection.ended_at()
     }
 
     fn check_skipped(&self, result: &mut CheckResult, offsets: Range<u64>, at: Micros) {
@@ -421,5 +427,23 @@ mod tests {
             assert_eq!(jumped.violations(check), 0);
         }
         assert_eq!(read(script, 3, "a0 b1 c2 e3").violations(check_offsets), 1);
+    }
+
+    #[test]
+    fn fault_long_after_a_read_does_not_excuse_repeating_it() {
+        let source = Source::Stream { offset: 0 };
+        for (age, expected) in [(0, 0), (5_000_000, 1)] {
+            let script = Script::new()
+                .create(Object::streams())
+                .connect_persistent(1, "reader", "rep1")
+                .subscribe(1, "$stream/events@earliest", 1)
+                .publish(1, "a", "events/0", 1)
+                .receive_from(1, "a", source)
+                .wait(age)
+                .inject_fault("killed", &["rep1"], FaultEffect::Crash)
+                .resume(2, "reader", "rep2")
+                .receive_from(2, "a", source);
+            assert_eq!(script.finish().violations(check_continuity), expected);
+        }
     }
 }

@@ -51,6 +51,23 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
     problems
 }
 
+/// Whether the machine's node would pass its readiness probe.
+pub(super) fn is_ready(machine: &Machine) -> bool {
+    let is_node_ready = match machine.node() {
+        None => false,
+        Some(ClusterHandle::Core(node)) => {
+            let metrics = node.core().map(|core| core.metrics());
+            let has_leader = metrics
+                .is_some_and(|metrics| metrics.leader.is_some() && !metrics.has_lost_quorum());
+            has_leader && node.is_up() && node.is_message_log_open()
+        }
+        Some(ClusterHandle::Replicant(node)) => {
+            *node.watch_readiness().borrow() == Readiness::Ready
+        }
+    };
+    is_node_ready && check_broker(machine).is_ok()
+}
+
 /// Samples the owners of a core's routes, or the hash of a replicant's view. Returns `None` if the
 /// node has no cluster state yet.
 pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {

@@ -15,6 +15,8 @@ pub type Event = event::Event<Observation>;
 pub enum Observation {
     Host(HostEvent),
     Phase(Phase),
+    /// A periodic probe found the node ready.
+    Ready,
     /// A core applied a Raft entry or installed a snapshot.
     Applied(AppliedState),
     /// A periodic sample of a replicant's copy of the cluster view.
@@ -89,7 +91,10 @@ impl Observation {
             | Self::ServedOnOldConnection { .. } => {
                 format!("{self:?}")
             }
-            Self::Applied(_) | Self::ReplicantView { .. } | Self::RouteOwners { .. } => {
+            Self::Ready
+            | Self::Applied(_)
+            | Self::ReplicantView { .. }
+            | Self::RouteOwners { .. } => {
                 return None;
             }
         })

@@ -43,6 +43,9 @@ impl Record {
                 return;
             }
             Observation::Applied(state) => return self.failures.update(&state.members, at),
+            Observation::Ready => history::Event::Ready {
+                node: node_name(event.machine),
+            },
             Observation::Phase(phase) => history::Event::Phase(*phase),
             Observation::Operator(event) => event.clone(),
             Observation::Sink(delivery) => history::Event::SinkDelivery(delivery.clone()),

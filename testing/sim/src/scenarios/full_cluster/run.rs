@@ -321,6 +321,9 @@ impl Stepper for Cluster {
                 && let Some(sample) = convergence::sample_node(&handle)
             {
                 self.world.observe(machine.id, sample);
+                if convergence::is_ready(machine) {
+                    self.world.observe(machine.id, Observation::Ready);
+                }
             }
         }
         if let Some(stage) = self.stage {

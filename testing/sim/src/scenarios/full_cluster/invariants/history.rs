@@ -80,7 +80,7 @@ impl RunSummary {
                     connection: received.connection,
                     topic: received.topic.clone(),
                     sent_at: *times.rfind(|sent_at| *sent_at < at)?,
-                    response: Some((*at, received.id.clone())),
+                    response: Some((*at, Some(received.id.clone()))),
                 })
             });
         reads.collect()
@@ -102,7 +102,7 @@ impl RunSummary {
                     connection,
                     topic: (*topic).to_owned(),
                     sent_at: self.history.connections[&connection].connect_sent_at,
-                    response: response.map(|(at, received)| (*at, received.id.clone())),
+                    response: response.map(|(at, received)| (*at, Some(received.id.clone()))),
                 });
             }
         }

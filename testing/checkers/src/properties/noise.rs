@@ -1,0 +1,75 @@
+//! The delay that the test machine itself has added to a run, as the harness measured it.
+
+use std::ops::Range;
+
+use crate::history::{Micros, NOISE_SAMPLE};
+
+/// The default is no noise at all, as in simulated time.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Noise {
+    /// A delay of up to this length can have escaped the measurement.
+    resolution: Micros,
+    /// The periods in which the machine was starved. Ordered and disjoint.
+    starved: Vec<Range<Micros>>,
+}
+
+impl Noise {
+    pub(super) fn measured(starved: &[Range<Micros>]) -> Self {
+        Self {
+            resolution: NOISE_SAMPLE,
+            starved: starved.to_vec(),
+        }
+    }
+
+    /// When `duration` has passed since `from`, on a clock that stops while the machine is starved.
+    pub(super) fn after(&self, from: Micros, duration: Micros) -> Micros {
+        let mut end = from + duration + self.resolution;
+        let first = self.starved.partition_point(|period| period.end <= from);
+        for period in &self.starved[first..] {
+            if end < period.start {
+                break;
+            }
+            end += period.end - period.start.max(from);
+        }
+        end
+    }
+
+    /// The reverse of [`Self::after`].
+    pub(super) fn before(&self, to: Micros, duration: Micros) -> Micros {
+        let mut start = to.saturating_sub(duration + self.resolution);
+        let count = self.starved.partition_point(|period| period.start < to);
+        for period in self.starved[..count].iter().rev() {
+            if period.end < start {
+                break;
+            }
+            start = start.saturating_sub(period.end.min(to) - period.start);
+        }
+        start
+    }
+
+    /// Whether the machine was starved for more than half of the period, so that a timeout of that
+    /// length may have expired without any fault.
+    pub(super) fn dominates(&self, from: Micros, to: Micros) -> bool {
+        self.after(from, (to - from) / 2) > to
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_stops_only_while_the_machine_is_starved() {
+        let noise = Noise {
+            resolution: 0,
+            starved: vec![10..20, 25..30],
+        };
+        for (from, duration, to) in [(0, 5, 5), (5, 7, 22), (5, 12, 32), (31, 5, 36)] {
+            assert_eq!(noise.after(from, duration), to);
+            assert_eq!(noise.before(to, duration), from);
+        }
+        assert_eq!(noise.after(15, 1), 21);
+        assert_eq!(noise.before(15, 1), 9);
+        assert!(noise.dominates(8, 22) && !noise.dominates(0, 40));
+    }
+}
