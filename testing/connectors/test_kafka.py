@@ -201,7 +201,7 @@ class KafkaConnectors(ConnectorTest):
         self.assertEqual(subscriber.receive_until(b"end"), numbered(10))
 
     def test_source_continues_after_an_aborted_transaction(self):
-        """The aborted record is published too, which docs/guides/kafka.md lists as a limit."""
+        """The aborted record is published too: docs/defects.md#kafka-aborted."""
         subscriber = self.subscriber(self.name)
         self.source(self.create_topic())
         self.transact((["aborted"], False), (["committed", "end"], True))

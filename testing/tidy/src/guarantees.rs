@@ -1,5 +1,5 @@
-//! The tests that `docs/guarantees.md` names as evidence exist, and so does the code that the pages
-//! in `docs/design/` refer to.
+//! The tests that `docs/guarantees.md` and `docs/defects.md` name as evidence exist, and so do the
+//! defects that other files link to and the code that the pages in `docs/design/` refer to.
 
 use std::collections::BTreeSet;
 
@@ -17,25 +17,60 @@ fn test_names() -> BTreeSet<&'static str> {
     names.map(|name| name.as_str()).collect()
 }
 
+fn python_test_names() -> BTreeSet<&'static str> {
+    let test = Regex::new(r"\bdef (test_[a-z0-9_]+)").unwrap();
+    let tests = files_ending_with(".py").flat_map(|(_, text)| test.captures_iter(text));
+    tests.map(|test| test.get(1).unwrap().as_str()).collect()
+}
+
 #[test]
-fn guarantees_name_existing_tests() {
-    let tests = test_names();
+fn guarantees_and_defects_name_existing_tests() {
+    let mut tests = test_names();
+    tests.extend(python_test_names());
     // A test's name is a sentence, so it has at least three words.
     let snake_case = Regex::new(r"^[a-z0-9]+(_[a-z0-9]+){2,}$").unwrap();
     let mut violations = Vec::new();
-    for code in FILES["docs/guarantees.md"].split('`').skip(1).step_by(2) {
-        let is_missing = if code.contains("/tests/") {
-            !FILES.keys().any(|path| path.starts_with(code))
-        } else {
-            // Metrics start with `quorate_`, and configuration keys contain a dot.
-            snake_case.is_match(code) && !code.starts_with("quorate_") && !tests.contains(code)
-        };
-        if is_missing {
-            violations.push(code.to_owned());
+    for page in ["docs/guarantees.md", "docs/defects.md"] {
+        for code in FILES[page].split('`').skip(1).step_by(2) {
+            let is_missing = if code.contains("/tests/") {
+                !FILES.keys().any(|path| path.starts_with(code))
+            } else {
+                // Metrics start with `quorate_`, and configuration keys contain a dot.
+                snake_case.is_match(code) && !code.starts_with("quorate_") && !tests.contains(code)
+            };
+            if is_missing {
+                violations.push(format!("{page}: {code}"));
+            }
+        }
+    }
+    assert_none("these tests do not exist", &violations);
+}
+
+#[test]
+fn links_to_defects_resolve() {
+    let anchor = Regex::new(r#"^\| <a id="([a-z0-9-]+)"></a>"#).unwrap();
+    let lines = FILES["docs/defects.md"].lines();
+    let mut ids = BTreeSet::new();
+    let mut violations = Vec::new();
+    // The table's header takes two lines.
+    for row in lines.filter(|line| line.starts_with('|')).skip(2) {
+        let id = anchor.captures(row).and_then(|found| found.get(1));
+        let is_unique = id.is_some_and(|id| ids.insert(id.as_str()));
+        if !is_unique {
+            violations.push(format!("docs/defects.md: {row}"));
+        }
+    }
+    let link = Regex::new(r"\bdefects\.md#([\w-]+)").unwrap();
+    for (path, text) in FILES.iter() {
+        for found in link.captures_iter(text) {
+            let id = found.get(1).unwrap().as_str();
+            if !ids.contains(id) {
+                violations.push(format!("{path}: {id}"));
+            }
         }
     }
     assert_none(
-        "docs/guarantees.md names tests that do not exist",
+        "each defect needs an ID of its own, and each link an existing ID",
         &violations,
     );
 }
