@@ -1,5 +1,6 @@
 //! Copies a cluster's data out of its Raft groups, and builds new stores from such a copy. Backup,
-//! restore and recovery from a lost quorum all use these steps (ADR 0066):
+//! restore and recovery from a lost quorum all use these steps
+//! (`docs/design/backup-and-recovery.md`):
 //!
 //! ```text
 //! cores --export--> Record stream --+--> backup file --+--> rebuild --> stores of a single voter

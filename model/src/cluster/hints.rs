@@ -1,6 +1,6 @@
 //! Records which nodes hold *hints* for another node: messages that have been acknowledged to their
 //! publishers although that node has not received them yet. If a holder fails, the record tells the
-//! other node that its subscribers have missed messages. See ADR 0051.
+//! other node that its subscribers have missed messages. See `docs/design/forwarding.md`.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
 //! Whether this node is in contact with a quorum, which decides how far it trusts the API keys in
-//! its view. Also holds the logins that were made without one. See ADR 0058.
+//! its view. Also holds the logins that were made without one. See `docs/design/authorization.md`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -45,7 +45,8 @@ pub(crate) enum Diagnosis {
     Isolated,
     /// All nodes respond, and none is having its lease renewed.
     Outage,
-    /// Probably an outage, but the silent nodes may be serving behind a partition (ADR 0047).
+    /// Probably an outage, but the silent nodes may be serving behind a partition
+    /// (`docs/design/authorization.md`).
     Ambiguous,
 }
 

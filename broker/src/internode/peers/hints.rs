@@ -2,7 +2,7 @@
 //!
 //! The batches of such publishes are *hints*. A link may keep hints only while the cluster state
 //! records that it does, so that the peer finds out if they are lost. A *report* is a command that
-//! changes this record. See ADR 0051.
+//! changes this record. See `docs/design/forwarding.md`.
 
 use quorate_model::cluster::hints::HintStatus;
 

@@ -11,7 +11,7 @@
 //! the session's QoS 2 will, which must not overtake it.
 //!
 //! Every temporary failure is reported to the session as Server Busy, which makes it close the
-//! connection without an ack, so that the client retransmits. See ADR 0057.
+//! connection without an ack, so that the client retransmits. See `docs/design/overload.md`.
 
 mod detached;
 mod objects;

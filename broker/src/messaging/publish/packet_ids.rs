@@ -1,7 +1,7 @@
 //! Completes the QoS 2 exchanges that wait for the log to release or look up a packet ID.
 //!
 //! The log may have stored an earlier transmission of a message that this node would refuse, such as
-//! the one that has filled a queue. A lookup finds that out. See ADR 0091.
+//! the one that has filled a queue. A lookup finds that out. See `docs/design/durable-delivery.md`.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
