@@ -8,20 +8,27 @@
 //! | Anything else | A failure of the backend, which denies |
 
 use bytes::Bytes;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
-use hyper::{Method as Verb, Request, Response, StatusCode};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{Method as Verb, Request, Response, StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quorate_conf::{HttpAuthConfig, HttpMethod};
 use quorate_model::access::{Grant, Method, Principal, UserName};
 use quorate_model::ids::Timestamp;
+use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
 use crate::acl;
-use crate::client::HttpClient;
 use crate::error::SetupError;
 use crate::login::{Login, timestamp, wall_clock};
+use crate::server::{ConfigKeys, Server};
 use crate::template::{Field, Template};
 
+const CONFIG_KEYS: ConfigKeys = ConfigKeys {
+    url: "auth.http.url",
+    ca: "auth.http.ca",
+    cert: "auth.http.cert",
+    key: "auth.http.key",
+};
 const JSON: &str = "application/json";
 const FORM: &str = "application/x-www-form-urlencoded";
 /// The characters to percent-encode in a URL or form: all but the unreserved ones of RFC 3986.
@@ -32,7 +39,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 pub(crate) struct Backend {
-    client: HttpClient,
+    server: Server,
     url: Template,
     headers: Vec<(HeaderName, Template)>,
     fields: Vec<(String, Template)>,
@@ -87,19 +94,21 @@ impl Backend {
             fields.push((name, Template::parse("auth.http.body", &value)?));
         }
         // Escaped values cannot make a URL invalid, so it is enough to check the rest.
-        if url.contains('#') || url.replace(['{', '}'], "").parse::<hyper::Uri>().is_err() {
+        let uri = url.replace(['{', '}'], "").parse::<Uri>().ok();
+        let Some(uri) = uri.filter(|_| !url.contains('#')) else {
             let reason = "not a valid URL; percent-encode spaces, `#` and other special characters";
-            return Err(SetupError::new("auth.http.url", reason));
-        }
+            return Err(SetupError::new(CONFIG_KEYS.url, reason));
+        };
         let max_requests = usize::from(config.max_requests);
-        let ca = ("auth.http.ca", config.ca.as_deref());
-        let client = HttpClient::new(url, ca, config.timeout.get(), max_requests)?;
-        let url = Template::parse("auth.http.url", url)?;
+        let identity = config.cert.as_deref().zip(config.key.as_deref());
+        let tls = TlsOptions::from_files(config.ca.as_deref(), identity);
+        let server = Server::new(&uri, &tls, config.timeout.get(), &CONFIG_KEYS)?;
+        let url = Template::parse(CONFIG_KEYS.url, url)?;
         let sees_user_name = url.uses(Field::UserName)
             || headers.iter().any(|header| header.1.uses(Field::UserName))
             || fields.iter().any(|field| field.1.uses(Field::UserName));
         Ok(Some(Self {
-            client,
+            server,
             url,
             headers,
             fields,
@@ -118,7 +127,7 @@ impl Backend {
         let (Some(name), Some(request)) = (self.principal_name(login), self.request(login)) else {
             return Ok(Answer::Pass);
         };
-        let response = self.client.send(request).await?;
+        let response = self.server.send(request).await?;
         interpret(&response, name, wall_clock())
     }
 
@@ -255,6 +264,7 @@ fn parse_grant(fields: &Map<String, Value>) -> Result<Grant, &'static str> {
 #[cfg(test)]
 mod tests {
     use quorate_conf::Secret;
+    use quorate_test_support::ca::TestCa;
 
     use super::*;
     use crate::login::Certificate;
@@ -285,6 +295,28 @@ mod tests {
             name: UserName::new("alice").unwrap(),
             method: Method::Http(Box::new(grant)),
         }))
+    }
+
+    #[test]
+    fn unusable_tls_file_is_reported_with_its_key() {
+        let test_ca = TestCa::generate();
+        let [ca, cert, key] = test_ca.files();
+        for (files, expected) in [
+            ([&ca, &cert, &key], None),
+            ([&key, &cert, &key], Some("auth.http.ca")),
+            ([&ca, &key, &key], Some("auth.http.cert")),
+            ([&ca, &cert, &cert], Some("auth.http.key")),
+        ] {
+            let [ca, cert, key] = files.map(|file| Some(file.clone()));
+            let config = HttpAuthConfig {
+                url: Some("https://backend/auth".to_owned()),
+                ca,
+                cert,
+                key,
+                ..HttpAuthConfig::default()
+            };
+            assert_eq!(Backend::new(&config).err().map(|error| error.key), expected);
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@
 //! | `scheduler` | The order in which waiting logins are served. |
 //! | `chain` | Which checks a login needs on its listener. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
-//! | `acl`, `template`, `client` | Rules in JSON, placeholders and the HTTP client. |
+//! | `acl`, `template`, `server` | Rules in JSON, placeholders and HTTP requests. |
 //! | `login`, `error` | The input and the results. |
 //! | [`import`] | Parsers for users and rules in files. |
 
@@ -26,7 +26,6 @@ mod acl;
 mod authenticator;
 mod backend;
 mod chain;
-mod client;
 mod error;
 #[cfg(test)]
 mod fixture;
@@ -37,6 +36,7 @@ pub mod password;
 mod queue;
 mod scheduler;
 pub mod scram;
+mod server;
 mod template;
 mod workers;
 

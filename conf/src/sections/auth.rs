@@ -90,6 +90,15 @@ section! {
         #[key(path().optional(), example = "/etc/quorate/id-ca.pem")]
         pub ca: Option<PathBuf>,
 
+        /// PEM file with the client certificate to present to the server of jwks_url. Requires
+        /// auth.jwt.key. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/id-client.pem")]
+        pub cert: Option<PathBuf>,
+
+        /// PEM file with the private key of auth.jwt.cert. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/id-client.key")]
+        pub key: Option<PathBuf>,
+
         /// Required value of the iss claim. By default, it is not checked.
         #[key(string(non_empty).optional(), example = "https://id.example.com")]
         pub issuer: Option<String>,
@@ -157,6 +166,15 @@ section! {
         /// root certificates are used.
         #[key(path().optional(), example = "/etc/quorate/backend-ca.pem")]
         pub ca: Option<PathBuf>,
+
+        /// PEM file with the client certificate to present to the backend. Requires
+        /// auth.http.key. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/backend-client.pem")]
+        pub cert: Option<PathBuf>,
+
+        /// PEM file with the private key of auth.http.cert. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/backend-client.key")]
+        pub key: Option<PathBuf>,
     }
 }
 

@@ -115,8 +115,8 @@ section! {
         #[key(secret().optional(), example = "file:///etc/quorate/etcd-password")]
         pub password: Option<Secret>,
 
-        /// PEM file with the CA certificate that verifies the etcd servers. Required for `https://`
-        /// URLs. Unset by default.
+        /// PEM file with the CA certificate that verifies the etcd servers. By default, the
+        /// system's root certificates are used.
         #[key(path().optional(), example = "/etc/quorate/etcd-ca.pem")]
         pub ca: Option<PathBuf>,
 

@@ -53,6 +53,10 @@ fn incomplete_or_unsafe_settings_are_rejected() {
         ("auth.http.body.user=${username}", "set auth.http.url"),
         ("auth.http.url=http://${username}/a", "placeholders"),
         ("auth.http.url=http://user:hunter2@host/a", "credentials"),
+        ("auth.http.cert=/c", "also requires auth.http.key"),
+        ("auth.http.cert=/c", "set auth.http.url"),
+        ("auth.jwt.key=/k", "also requires auth.jwt.cert"),
+        ("auth.jwt.key=/k", "cannot read /k"),
         ("auth.jwt.jwks_url=issuer/jwks", "must start with http"),
     ] {
         let problems = fixture().set(setting).problems().join("\n");

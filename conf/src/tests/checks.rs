@@ -163,10 +163,6 @@ fn selected_strategy_requires_its_settings() {
             "etcd.server: at least one server is required",
         ),
         (
-            "etcd.server=https://etcd",
-            "etcd.server: an https:// server requires a CA certificate",
-        ),
-        (
             "etcd.user=root",
             "etcd.user: also requires cluster.etcd.password",
         ),

@@ -1,7 +1,7 @@
 //! The HTTP sink: webhooks with Standard Webhooks signatures.
 //!
-//! Each *lane* is one connection with one request at a time. A publisher's messages all take the same
-//! lane, which keeps them in order.
+//! Each *lane* makes one request at a time, and so needs one connection. A publisher's messages all
+//! take the same lane, which keeps them in order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,17 +9,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::future::join_all;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use quorate_client::Endpoint;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_model::stable_hash::stable_hash;
+use quorate_outbound::{HttpClient, HttpError, Proxies};
 use quorate_rules::{Template, Value};
 use ring::hmac;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::contract::{
     Attempt, Delivery, Encoded, Kind, Open, OpenedSink, Outcome, Requests, Sink, Unavailable,
@@ -86,13 +82,13 @@ const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 struct HttpSink<'a> {
     target: Target<'a>,
     max_lanes: usize,
-    /// At least one.
-    lanes: Vec<Lane>,
+    /// One permit for each lane, and at least one.
+    lanes: Vec<SocketPermit>,
 }
 
 struct Target<'a> {
     context: &'a Context,
-    endpoint: Endpoint,
+    client: HttpClient,
     method: Method,
     path: Uri,
     headers: HeaderMap,
@@ -100,16 +96,6 @@ struct Target<'a> {
     body: Option<Template>,
     batch_size: usize,
     rejections: Vec<StatusCode>,
-}
-
-struct Lane {
-    connection: Option<Connection>,
-    _permit: SocketPermit,
-}
-
-struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    _driver: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 fn open(settings: &Settings) -> OpenedSink<'_> {
@@ -120,7 +106,7 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
     ];
     let target = Target {
         context: &settings.context,
-        endpoint: settings.endpoint(80, ("https", 443))?,
+        client: client(settings)?,
         method: settings.choice(METHOD, &methods)?.clone(),
         path: path_and_query(settings)?,
         headers: headers(settings)?,
@@ -143,17 +129,26 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
         None => 1,
     };
     Ok(Box::pin(async move {
-        let lane = Lane {
-            _permit: settings.context.sockets.acquire()?,
-            connection: Some(Connection::open(&target.endpoint).await?),
-        };
+        let permit = settings.context.sockets.acquire()?;
+        target.client.connect().await?;
         let sink: Box<dyn Sink> = Box::new(HttpSink {
             target,
             max_lanes,
-            lanes: vec![lane],
+            lanes: vec![permit],
         });
         Ok(sink)
     }))
+}
+
+fn client(settings: &Settings) -> Result<HttpClient, InvalidSetting> {
+    let url = format!("{}://{}", settings.url.scheme, settings.only_host()?);
+    let url = url.parse::<Uri>().map_err(InvalidSetting::new)?;
+    settings.check_tls_scheme("https")?;
+    let tls = settings.tls_options()?;
+    HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(|error| match error {
+        HttpError::InvalidTls(error) => InvalidSetting::from(error),
+        error => InvalidSetting::new(error),
+    })
 }
 
 fn path_and_query(settings: &Settings) -> Result<Uri, InvalidSetting> {
@@ -189,7 +184,6 @@ fn headers(settings: &Settings) -> Result<HeaderMap, InvalidSetting> {
             .map_err(|error| HEADER.invalid(error))?;
     }
     let mut defaults = vec![
-        (header::HOST, settings.url.hosts[0].to_string()),
         (header::CONTENT_TYPE, String::from("application/json")),
         (
             header::USER_AGENT,
@@ -228,8 +222,9 @@ impl Sink for HttpSink<'_> {
         Box::pin(async move {
             let shares = self.divide(batch);
             let has_failed = AtomicBool::new(false);
-            let lanes = self.lanes.iter_mut().zip(&shares);
-            let sends = lanes.map(|(lane, share)| lane.send(&self.target, share, &has_failed));
+            let sends = shares
+                .iter()
+                .map(|share| self.target.send_lane(share, &has_failed));
             let results = join_all(sends).await;
             let errors = results.into_iter().filter_map(Result::err);
             match errors.max_by_key(|error| error.retry_after) {
@@ -253,10 +248,7 @@ impl HttpSink<'_> {
         while self.lanes.len() < self.max_lanes.min(publishers.len())
             && let Some(permit) = self.target.context.sockets.acquire_spare()
         {
-            self.lanes.push(Lane {
-                connection: None,
-                _permit: permit,
-            });
+            self.lanes.push(permit);
         }
         let mut shares = vec![Vec::new(); self.lanes.len()];
         for delivery in batch {
@@ -267,21 +259,20 @@ impl HttpSink<'_> {
     }
 }
 
-impl Lane {
+impl Target<'_> {
     /// Starts no request once any lane `has_failed`.
-    async fn send<'a>(
-        &mut self,
-        target: &Target<'_>,
+    async fn send_lane<'a>(
+        &self,
         share: &[&'a Delivery<'a>],
         has_failed: &AtomicBool,
     ) -> Result<(), Unavailable> {
-        let bodies = encode_all(share, |delivery| target.encode(delivery));
-        let mut requests = Requests::new(&bodies, target.batch_size);
+        let bodies = encode_all(share, |delivery| self.encode(delivery));
+        let mut requests = Requests::new(&bodies, self.batch_size);
         while !has_failed.load(Ordering::Relaxed)
-            && !target.context.stop.is_cancelled()
+            && !self.context.stop.is_cancelled()
             && let Some(messages) = requests.pop()
         {
-            match self.request(target, messages).await {
+            match self.deliver(messages).await {
                 Ok(outcome) => requests.settle(messages, &outcome),
                 Err(error) => {
                     has_failed.store(true, Ordering::Relaxed);
@@ -292,45 +283,18 @@ impl Lane {
         Ok(())
     }
 
-    async fn request(
-        &mut self,
-        target: &Target<'_>,
-        messages: &[Encoded<'_, Vec<u8>>],
-    ) -> Result<Outcome, Unavailable> {
-        let mut connection = self.ready_connection(&target.endpoint).await?;
-        let request = target.request(messages)?;
-        let (head, body) = connection.sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect();
+    async fn deliver(&self, messages: &[Encoded<'_, Vec<u8>>]) -> Result<Outcome, Unavailable> {
+        let request = self.request(messages)?;
+        let (head, body) = self.client.send(request).await?.into_parts();
         let mut response = Response::from_parts(head, Bytes::new());
-        if let Ok(Ok(body)) = timeout(RESPONSE_BODY_TIMEOUT, body).await {
-            *response.body_mut() = body.to_bytes();
-            self.connection = Some(connection);
-        }
-        target.interpret(&response)
-    }
-
-    async fn ready_connection(&mut self, endpoint: &Endpoint) -> Result<Connection, Unavailable> {
-        if let Some(mut connection) = self.connection.take()
-            && connection.sender.ready().await.is_ok()
+        if let Ok(Ok(body)) =
+            timeout(RESPONSE_BODY_TIMEOUT, body.read_all(MAX_RESPONSE_BYTES)).await
         {
-            return Ok(connection);
+            *response.body_mut() = body;
         }
-        Connection::open(endpoint).await
+        self.interpret(&response)
     }
-}
 
-impl Connection {
-    async fn open(endpoint: &Endpoint) -> Result<Self, Unavailable> {
-        let stream = endpoint.open().await?;
-        let (sender, driver) = handshake(TokioIo::new(stream)).await?;
-        Ok(Self {
-            sender,
-            _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
-        })
-    }
-}
-
-impl Target<'_> {
     fn encode(&self, delivery: &Delivery<'_>) -> Result<Vec<u8>, Outcome> {
         if let Some(template) = &self.body {
             return delivery.render(template);
@@ -346,10 +310,7 @@ impl Target<'_> {
         Ok(delivery.json())
     }
 
-    fn request(
-        &self,
-        messages: &[Encoded<'_, Vec<u8>>],
-    ) -> Result<Request<Full<Bytes>>, Unavailable> {
+    fn request(&self, messages: &[Encoded<'_, Vec<u8>>]) -> Result<Request<Bytes>, Unavailable> {
         let parts: Vec<&[u8]> = messages.iter().map(|(_, body)| body.as_slice()).collect();
         let body = if self.batch_size > 1 && self.body.is_none() {
             [b"[", parts.join(&b',').as_slice(), b"]"].concat()
@@ -369,7 +330,7 @@ impl Target<'_> {
         }
         headers.insert("webhook-id", id.try_into()?);
         headers.insert("webhook-timestamp", now.into());
-        let mut request = Request::new(Full::from(body));
+        let mut request = Request::new(Bytes::from(body));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.path.clone();
         *request.headers_mut() = headers;

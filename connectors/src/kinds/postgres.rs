@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use data_encoding::{BASE64, HEXLOWER};
 use futures::future::BoxFuture;
 use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
+use quorate_outbound::Trust;
 use quorate_rules::{Rule, Value, format_rfc3339};
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::types::{ToSql, Type};
@@ -20,9 +21,7 @@ use crate::contract::{
     encode_all,
 };
 use crate::message::payload_encoding;
-use crate::settings::{
-    InvalidSetting, OptionSpec, PASSWORD, Settings, TIMEOUT, TLS_CA, USERNAME, tls,
-};
+use crate::settings::{InvalidSetting, OptionSpec, PASSWORD, Settings, TIMEOUT, TLS_CA, USERNAME};
 use crate::sockets::SocketPermit;
 
 const TABLE: OptionSpec = OptionSpec::new(
@@ -184,9 +183,9 @@ fn connection_config(settings: &Settings) -> Result<(Config, MakeRustlsConnect),
         }
         mode = SslMode::Require;
     }
-    let mut tls = tls::client_config(settings)?;
+    let mut tls = settings.tls_options()?;
     if !verifies && settings.get(TLS_CA).is_none() {
-        tls::accept_any_certificate(&mut tls);
+        tls.trust = Trust::AnyCertificate;
     }
     let mut config = Config::new();
     config
@@ -204,7 +203,7 @@ fn connection_config(settings: &Settings) -> Result<(Config, MakeRustlsConnect),
     for (host, port) in settings.url.addresses(5432) {
         config.host(host.trim_matches(['[', ']'])).port(port);
     }
-    Ok((config, MakeRustlsConnect::new(tls)))
+    Ok((config, MakeRustlsConnect::new(tls.client_config()?)))
 }
 
 /// Returns the columns to fill, and the statement that fills them.

@@ -1,6 +1,5 @@
 //! Typed access to a connector's settings, and the options that all kinds share.
 
-pub(crate) mod tls;
 mod url;
 
 use std::fmt::Display;
@@ -8,10 +7,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::uri::Authority;
 use quorate_client::Endpoint;
 use quorate_conf::HumanDuration;
 use quorate_model::object::{ConnectorSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
+use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
 use quorate_rules::{Rule, Template};
 use rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
@@ -102,6 +103,17 @@ pub struct InvalidSetting(String);
 impl InvalidSetting {
     pub(crate) fn new(reason: impl Display) -> Self {
         Self(reason.to_string())
+    }
+}
+
+impl From<TlsError> for InvalidSetting {
+    fn from(error: TlsError) -> Self {
+        let option = match error.part {
+            TlsPart::Ca => TLS_CA,
+            TlsPart::Cert => TLS_CERT,
+            TlsPart::Key => TLS_KEY,
+        };
+        option.invalid(error)
     }
 }
 
@@ -306,20 +318,47 @@ impl Settings {
             .any(|option| self.get(option).is_some())
     }
 
+    pub(crate) fn tls_options(&self) -> Result<TlsOptions<'_>, InvalidSetting> {
+        let [ca, cert, key] =
+            [TLS_CA, TLS_CERT, TLS_KEY].map(|option| self.get(option).map(Pem::Text));
+        if cert.is_some() != key.is_some() {
+            return Err(InvalidSetting::new(
+                "give both `tls_cert` and `tls_key`, or neither",
+            ));
+        }
+        Ok(TlsOptions {
+            trust: ca.map_or(Trust::SystemRoots, Trust::Ca),
+            identity: cert.zip(key).map(|(cert, key)| Identity { cert, key }),
+        })
+    }
+
+    /// Rejects TLS options unless the URL has the `secure_scheme`.
+    pub(crate) fn check_tls_scheme(&self, secure_scheme: &str) -> Result<(), InvalidSetting> {
+        if self.url.scheme != secure_scheme && self.has_tls_options() {
+            return Err(InvalidSetting(format!(
+                "the TLS options need a URL that starts with {secure_scheme}://"
+            )));
+        }
+        Ok(())
+    }
+
     /// `None` unless the URL has the `secure_scheme`.
     pub(crate) fn tls(
         &self,
         secure_scheme: &str,
     ) -> Result<Option<Arc<ClientConfig>>, InvalidSetting> {
-        if self.url.scheme == secure_scheme {
-            return Ok(Some(Arc::new(tls::client_config(self)?)));
+        self.check_tls_scheme(secure_scheme)?;
+        if self.url.scheme != secure_scheme {
+            return Ok(None);
         }
-        if self.has_tls_options() {
-            return Err(InvalidSetting(format!(
-                "the TLS options need a URL that starts with {secure_scheme}://"
-            )));
+        Ok(Some(Arc::new(self.tls_options()?.client_config()?)))
+    }
+
+    pub(crate) fn only_host(&self) -> Result<&Authority, InvalidSetting> {
+        match self.url.hosts.as_slice() {
+            [host] => Ok(host),
+            _ => Err(InvalidSetting::new("the URL must name one host")),
         }
-        Ok(None)
     }
 
     /// For a kind that has one host.
@@ -328,9 +367,7 @@ impl Settings {
         plain_port: u16,
         (secure_scheme, secure_port): (&str, u16),
     ) -> Result<Endpoint, InvalidSetting> {
-        let [host] = self.url.hosts.as_slice() else {
-            return Err(InvalidSetting::new("the URL must name one host"));
-        };
+        let host = self.only_host()?;
         let tls = self.tls(secure_scheme)?;
         let default_port = if tls.is_some() {
             secure_port

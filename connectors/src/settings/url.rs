@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use hyper::http::uri::Authority;
+use http::uri::Authority;
 use percent_encoding::percent_decode_str;
 
 pub(crate) struct Url {

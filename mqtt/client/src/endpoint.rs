@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::error::Error;
 
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -30,7 +30,7 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    pub async fn open(&self) -> Result<Box<dyn Stream>, Error> {
+    pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, Error> {
         let host = self.host.trim_matches(['[', ']']);
         let stream = TcpStream::connect((host, self.port)).await;
         let stream = stream.map_err(|error| Error::Connect(self.to_string(), error))?;

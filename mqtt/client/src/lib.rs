@@ -9,5 +9,5 @@ mod endpoint;
 mod error;
 
 pub use self::connection::{Connection, MAX_PACKET_BYTES, Message};
-pub use self::endpoint::{Endpoint, Stream};
+pub use self::endpoint::Endpoint;
 pub use self::error::Error;

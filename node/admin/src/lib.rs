@@ -13,7 +13,7 @@
 //! - `client`: [`AdminClient`], with one method per endpoint.
 //! - [`api`]: the JSON types of each resource.
 //! - `problem`, `secret`, `socket_path`, `tls`: the error type, redacted strings, the length limit
-//!   of a Unix socket path, and the TLS configuration of both sides.
+//!   of a Unix socket path, and the server's TLS configuration.
 
 pub mod api;
 mod client;

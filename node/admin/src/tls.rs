@@ -1,11 +1,11 @@
-//! The TLS configuration of the admin API's server and client.
+//! The TLS configuration of the admin API's server.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::ServerConfig;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
@@ -95,24 +95,6 @@ fn load_files(cert: &Path, key: &Path) -> Result<Loaded, TlsError> {
         .with_single_cert(chain.clone(), private_key)?;
     let config = Arc::new(config);
     Ok(Loaded { config, chain })
-}
-
-/// Trusts the certificates in `ca`, or the system's roots if it is `None`.
-pub(crate) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    match ca {
-        Some(ca) => {
-            for certificate in read_certificates(ca)? {
-                roots.add(certificate)?;
-            }
-        }
-        None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
-    }
-    let config = ClientConfig::builder_with_provider(quorate_outbound::provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -11,16 +11,16 @@
 //! | `strategy`, `error` | The trait that strategies implement, and their error type. |
 //! | `static_seeds`, `dns`, `k8s` | Strategies that read a list maintained elsewhere. |
 //! | `mcast`, `etcd` | Strategies in which each core registers itself. |
-//! | `http` | The HTTP client for etcd and Kubernetes. |
+//! | `server` | Requests to an etcd or Kubernetes API server. |
 
 mod dns;
 mod error;
 mod etcd;
-mod http;
 mod interval;
 mod k8s;
 mod mcast;
 mod search;
+mod server;
 mod static_seeds;
 mod strategy;
 

@@ -64,7 +64,13 @@ const FOR_ALL: &str = "outbound";
 const FOR_TESTS: &str = "checkers faults test-support";
 
 /// External crates, and the only workspace crates that may use them outside tests.
-const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core"), ("sled", "raft-store")];
+const CONFINED: &[(&str, &str)] = &[
+    ("openraft", "raft-store core"),
+    ("sled", "raft-store"),
+    // Only `outbound` has an HTTP client; the others have servers.
+    ("hyper", "outbound admin test-support"),
+    ("rustls-native-certs", "outbound"),
+];
 
 /// Crates without clocks, randomness, I/O or tasks, and the external crates that provide those.
 const PURE: &str = "model mqtt rules checkers";

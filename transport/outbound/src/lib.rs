@@ -1,15 +1,24 @@
-//! Selects the cryptography behind every TLS and QUIC connection, so that all crates use the same.
+//! Calls to servers outside the cluster: one TLS client configuration and one HTTP client.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `tls` | [`TlsOptions`], and the [`provider`] behind every TLS and QUIC connection. |
+//! | `proxy` | [`Proxies`]: which forward proxy, if any, leads to a server. |
+//! | `connector` | Opens a stream to a server: directly, through a proxy or over a Unix socket. |
+//! | `client`, `error` | [`HttpClient`] and its failures. |
+//!
+//! Nothing here is generic and every future is boxed, so that hyper's client is compiled once, in
+//! this crate. No error quotes a request, a PEM file or a proxy's credentials.
 
-use std::sync::Arc;
+mod client;
+mod connector;
+mod error;
+mod proxy;
+#[cfg(test)]
+mod tests;
+mod tls;
 
-use rustls::crypto::CryptoProvider;
-
-/// The cipher suites, key exchanges and signature algorithms of *ring*.
-#[expect(
-    deprecated,
-    reason = "rustls deprecates ring for its lack of post-quantum key exchange, but changing the \
-              provider changes what clients negotiate, and lengthens every build"
-)]
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
+pub use self::client::{Body, HttpClient, HttpFuture};
+pub use self::error::HttpError;
+pub use self::proxy::Proxies;
+pub use self::tls::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, provider};

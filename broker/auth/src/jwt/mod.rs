@@ -9,23 +9,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
-use hyper::{Request, StatusCode, Uri};
+use http::{Request, StatusCode, Uri};
 use keys::Key;
 use parking_lot::Mutex;
 use quorate_conf::{JwtConfig, TokenField};
 use quorate_model::access::{Grant, Method, Principal, UserName};
 use quorate_model::ids::Timestamp;
+use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
 use crate::acl;
-use crate::client::HttpClient;
 use crate::error::SetupError;
 use crate::login::{Login, timestamp};
+use crate::server::{ConfigKeys, Server};
 use crate::template::Template;
 
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
 const LEEWAY_MS: u64 = 10_000;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const CONFIG_KEYS: ConfigKeys = ConfigKeys {
+    url: "auth.jwt.jwks_url",
+    ca: "auth.jwt.ca",
+    cert: "auth.jwt.cert",
+    key: "auth.jwt.key",
+};
 
 type Object = Map<String, Value>;
 
@@ -35,7 +42,7 @@ pub(crate) struct Jwt {
     configured_keys: Vec<Key>,
     /// The last key set that was fetched successfully.
     fetched_keys: Mutex<Arc<Vec<Key>>>,
-    key_server: Option<(HttpClient, Uri)>,
+    key_server: Option<(Server, Uri)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,9 +78,10 @@ impl Jwt {
         let mut key_server = None;
         if let Some(url) = &config.jwks_url {
             let uri = url.parse::<Uri>();
-            let uri = uri.map_err(|error| SetupError::new("auth.jwt.jwks_url", error))?;
-            let ca = ("auth.jwt.ca", config.ca.as_deref());
-            key_server = Some((HttpClient::new(url, ca, FETCH_TIMEOUT, 0)?, uri));
+            let uri = uri.map_err(|error| SetupError::new(CONFIG_KEYS.url, error))?;
+            let identity = config.cert.as_deref().zip(config.key.as_deref());
+            let tls = TlsOptions::from_files(config.ca.as_deref(), identity);
+            key_server = Some((Server::new(&uri, &tls, FETCH_TIMEOUT, &CONFIG_KEYS)?, uri));
         }
         let mut claims = Vec::new();
         for (name, value) in &config.claims {
@@ -96,12 +104,14 @@ impl Jwt {
 
     /// Fetches the key set from `auth.jwt.jwks_url`. On error, the previous keys stay in effect.
     pub(crate) async fn fetch_keys(&self) -> Result<(), String> {
-        let Some((client, uri)) = &self.key_server else {
+        let Some((server, uri)) = &self.key_server else {
             return Ok(());
         };
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = uri.clone();
-        let response = client.send(request).await?;
+        let response = server.send(request).await?;
+        // The next fetch is usually minutes away.
+        server.client.close_idle();
         if response.status() != StatusCode::OK {
             return Err(format!("unexpected status {}", response.status()));
         }

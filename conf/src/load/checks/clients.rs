@@ -119,21 +119,27 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
         ("auth.file", &config.auth.file),
         ("auth.jwt.public_key", &jwt.public_key),
         ("auth.jwt.ca", &jwt.ca),
+        ("auth.jwt.cert", &jwt.cert),
+        ("auth.jwt.key", &jwt.key),
         ("auth.http.ca", &http.ca),
+        ("auth.http.cert", &http.cert),
+        ("auth.http.key", &http.key),
     ] {
         if let Some(file) = file {
             findings.require_readable(key, file);
         }
     }
+    findings.require_both_or_neither("auth.jwt.cert", "auth.jwt.key");
+    findings.require_both_or_neither("auth.http.cert", "auth.http.key");
     // A partly configured section enables no authenticator, so clients might connect
     // unauthenticated although the operator expects them to be checked.
     let has_jwt_settings = jwt.issuer.is_some() || jwt.audience.is_some() || !jwt.claims.is_empty();
-    if !jwt.is_enabled() && (has_jwt_settings || jwt.ca.is_some()) {
+    if !jwt.is_enabled() && (has_jwt_settings || jwt.ca.is_some() || jwt.cert.is_some()) {
         let problem = Problem::new("there is no key to verify tokens with").for_key("auth.jwt");
         findings.errors.push(problem.with_hint(JWT_KEY_HINT));
     }
     let has_http_settings = !http.headers.is_empty() || !http.body.is_empty();
-    if http.url.is_none() && (has_http_settings || http.ca.is_some()) {
+    if http.url.is_none() && (has_http_settings || http.ca.is_some() || http.cert.is_some()) {
         let problem = Problem::new("there is no backend to ask").for_key("auth.http");
         findings.errors.push(problem.with_hint(HTTP_URL_HINT));
     }

@@ -54,6 +54,15 @@ impl<'a> Findings<'a> {
         self.warnings.push(problem.at(key, self.origins));
     }
 
+    fn require_both_or_neither(&mut self, first: &str, second: &str) {
+        for (key, other) in [(first, second), (second, first)] {
+            if self.origins.contains(key) && !self.origins.contains(other) {
+                let message = format!("also requires {other}");
+                self.reject(key, &message, "set both or neither");
+            }
+        }
+    }
+
     /// Rejects `key` if it is set and `path` is not a readable file.
     fn require_readable(&mut self, key: &str, path: &Path) {
         if !self.origins.contains(key) {

@@ -121,25 +121,8 @@ fn check_etcd(etcd: &EtcdConfig, findings: &mut Findings<'_>) {
             "remove this key to use http://127.0.0.1:2379",
         );
     }
-    if etcd.servers.iter().any(|server| server.is_tls) && etcd.ca.is_none() {
-        findings.reject(
-            "cluster.etcd.server",
-            "an https:// server requires a CA certificate",
-            "set cluster.etcd.ca to the CA that signed the server's certificate",
-        );
-    }
-    for pair in [["user", "password"], ["cert", "key"]] {
-        let [first, second] = pair.map(|name| format!("cluster.etcd.{name}"));
-        for (key, other) in [(&first, &second), (&second, &first)] {
-            if findings.origins.contains(key) && !findings.origins.contains(other) {
-                findings.reject(
-                    key,
-                    &format!("also requires {other}"),
-                    "set both or neither",
-                );
-            }
-        }
-    }
+    findings.require_both_or_neither("cluster.etcd.user", "cluster.etcd.password");
+    findings.require_both_or_neither("cluster.etcd.cert", "cluster.etcd.key");
 }
 
 /// Keeps the cookie from replicants, and rejects weak secrets unless the transport is
@@ -244,6 +227,7 @@ fn check_secret_files(config: &Config, findings: &mut Findings<'_>) {
         .flat_map(|listener| &listener.tls);
     let mut files: BTreeSet<_> = tls.map(|tls| &tls.key).collect();
     files.extend(config.transport.key.iter().chain(&config.auth.file));
+    files.extend(config.auth_jwt.key.iter().chain(&config.auth_http.key));
     if let Discovery::Etcd(etcd) = &config.discovery {
         files.extend(etcd.key.iter());
     }

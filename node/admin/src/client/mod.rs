@@ -10,27 +10,21 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::body::Bytes;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use hyper::{Method, Request, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls_pki_types::ServerName;
+use quorate_outbound::{Body, HttpClient, HttpError, Proxies, TlsOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 pub use self::error::ClientError;
 use self::url::AdminUrl;
 pub use self::url::UrlError;
 use crate::problem::{Code, Problem};
 use crate::secret::Secret;
-use crate::{socket_path, tls};
+use crate::socket_path;
 
 /// Large enough for the longest membership history (1,000 events), or for the status of a cluster
 /// with tens of thousands of nodes.
@@ -212,118 +206,90 @@ impl AdminClient {
         time_limit: Duration,
         sink: Option<Sink<'_>>,
     ) -> Result<RawResponse, ClientError> {
-        let host = match &self.target {
-            Target::Unix(_) => "localhost".to_owned(),
-            Target::Tcp(url) => url.authority(),
-        };
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(HOST, host)
             .header(CONTENT_TYPE, content_type)
-            .body(Full::from(body))
+            .body(Bytes::from(body))
             .map_err(|error| self.invalid_response(error))?;
         if let Some(key) = &self.api_key {
             request.headers_mut().insert(AUTHORIZATION, bearer(key)?);
         }
-        // Boxed, because the state of a TLS connection is large.
-        let response = timeout(time_limit, Box::pin(self.send(request, sink))).await;
+        // A new client has no idle connection, so it never repeats the request.
+        let client = self.http_client()?;
+        // Boxed, to keep the future of every call small.
+        let response = timeout(time_limit, Box::pin(self.send(&client, request, sink))).await;
         response.map_err(|_| ClientError::TimedOut {
-            target: self.address(),
+            target: client.to_string(),
             after: time_limit,
         })?
     }
 
-    async fn send(
-        &self,
-        request: Request<Full<Bytes>>,
-        sink: Option<Sink<'_>>,
-    ) -> Result<RawResponse, ClientError> {
+    fn http_client(&self) -> Result<HttpClient, ClientError> {
         match &self.target {
             Target::Unix(path) => {
                 socket_path::check_length(path)?;
-                let stream = UnixStream::connect(path).await;
-                let stream = stream.map_err(|error| self.target.connect_error(error))?;
-                self.send_over(stream, request, sink).await
+                Ok(HttpClient::unix(path))
             }
             Target::Tcp(url) => {
-                let stream = TcpStream::connect(url.authority()).await;
-                let stream = stream.map_err(|error| self.target.connect_error(error))?;
-                if !url.is_https {
-                    return self.send_over(stream, request, sink).await;
-                }
-                let config = tls::client_config(self.ca.as_deref()).map_err(usage_error)?;
-                let host = url.host.trim_matches(['[', ']']).to_owned();
-                let name = ServerName::try_from(host).map_err(usage_error)?;
-                let stream = TlsConnector::from(config).connect(name, stream).await;
-                let stream = stream.map_err(|source| ClientError::Handshake {
-                    target: self.address(),
-                    source,
-                })?;
-                self.send_over(Box::new(stream), request, sink).await
+                let url = Uri::try_from(url.to_string()).map_err(usage_error)?;
+                let tls = TlsOptions::from_files(self.ca.as_deref(), None);
+                HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(usage_error)
             }
         }
     }
 
-    async fn send_over<S>(
+    async fn send(
         &self,
-        stream: S,
-        request: Request<Full<Bytes>>,
+        client: &HttpClient,
+        request: Request<Bytes>,
         sink: Option<Sink<'_>>,
-    ) -> Result<RawResponse, ClientError>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.invalid_response(error))?;
-        let read_response = async {
-            let response = sender
-                .send_request(request)
-                .await
-                .map_err(|error| self.invalid_response(error))?;
-            let (head, mut body) = response.into_parts();
-            if let Some(sink) = sink.filter(|_| head.status.is_success()) {
-                self.download(&mut body, sink).await?;
+    ) -> Result<RawResponse, ClientError> {
+        let failed = |error: HttpError| self.classify(client, error);
+        let (head, body) = client.send(request).await.map_err(failed)?.into_parts();
+        let body = match sink {
+            Some(sink) if head.status.is_success() => {
+                self.download(body, sink).await?;
+                Bytes::new()
             }
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            Ok(RawResponse {
-                status: head.status,
-                has_retry_after: head.headers.contains_key(RETRY_AFTER),
-                body: body
-                    .map_err(|error| self.invalid_response(error))?
-                    .to_bytes(),
-            })
+            _ => body.read_all(MAX_RESPONSE_BYTES).await.map_err(failed)?,
         };
-        // The connection future performs the I/O and must be polled. Its result is ignored because
-        // the response future reports failures more precisely.
-        let drive_connection = async {
-            let _ = connection.await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            result = read_response => result,
-            () = drive_connection => Err(self.invalid_response("connection closed")),
-        }
+        Ok(RawResponse {
+            status: head.status,
+            has_retry_after: head.headers.contains_key(RETRY_AFTER),
+            body,
+        })
     }
 
-    async fn download(&self, body: &mut Incoming, sink: Sink<'_>) -> Result<(), ClientError> {
+    async fn download(&self, mut body: Body, sink: Sink<'_>) -> Result<(), ClientError> {
         loop {
-            let frame =
-                timeout(STALL_TIMEOUT, body.frame())
-                    .await
-                    .map_err(|_| ClientError::TimedOut {
-                        target: self.address(),
-                        after: STALL_TIMEOUT,
-                    })?;
-            let Some(frame) = frame else {
-                return Ok(());
-            };
-            let frame = frame.map_err(|error| ClientError::Unreachable {
+            let chunk = timeout(STALL_TIMEOUT, body.chunk()).await;
+            let chunk = chunk.map_err(|_| ClientError::TimedOut {
+                target: self.address(),
+                after: STALL_TIMEOUT,
+            })?;
+            let chunk = chunk.map_err(|error| ClientError::Unreachable {
                 target: self.address(),
                 source: io::Error::other(error),
             })?;
-            sink(frame.data_ref().map_or(&[], |data| data)).map_err(ClientError::Problem)?;
+            let Some(chunk) = chunk else {
+                return Ok(());
+            };
+            sink(&chunk).map_err(ClientError::Problem)?;
+        }
+    }
+
+    fn classify(&self, client: &HttpClient, error: HttpError) -> ClientError {
+        let target = client.to_string();
+        match error {
+            // The failure may be the proxy's, so it does not show that the node is down.
+            HttpError::Connect { source, .. } if client.is_proxied() => {
+                ClientError::Unreachable { target, source }
+            }
+            HttpError::Connect { source, .. } => self.target.connect_error(source),
+            HttpError::Handshake { source, .. } => ClientError::Handshake { target, source },
+            HttpError::Exchange { reason, .. } => ClientError::InvalidResponse { target, reason },
+            HttpError::InvalidUrl | HttpError::InvalidTls(_) => usage_error(error),
         }
     }
 

@@ -14,22 +14,16 @@ pub struct UrlError(String);
 
 #[derive(Debug, Clone)]
 pub(super) struct AdminUrl {
-    pub(super) is_https: bool,
+    is_https: bool,
     /// An IPv6 address is in brackets.
-    pub(super) host: String,
+    host: String,
     port: u16,
-}
-
-impl AdminUrl {
-    pub(super) fn authority(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
 }
 
 impl fmt::Display for AdminUrl {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.is_https { "https" } else { "http" };
-        write!(formatter, "{scheme}://{}", self.authority())
+        write!(formatter, "{scheme}://{}:{}", self.host, self.port)
     }
 }
 

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use hyper::{Method, StatusCode};
+use http::{Method, StatusCode};
 use quorate_conf::{EtcdConfig, Secret};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use crate::http::{HttpError, HttpRequest, Server};
+use crate::server::{HttpRequest, RequestError, Server};
 
 pub(super) struct EtcdClient {
     pub(super) config: EtcdConfig,
@@ -257,11 +257,11 @@ impl EtcdClient {
                     EtcdError::Unreachable(reason) => format!("{}: {reason}", servers[index]),
                     error => return Err(error),
                 },
-                Err(error @ HttpError::File { .. }) => {
+                Err(error @ RequestError::File(_)) => {
                     return Err(EtcdError::Denied(error.to_string()));
                 }
                 Err(error) => {
-                    has_tls_error |= matches!(error, HttpError::Tls { .. });
+                    has_tls_error |= matches!(error, RequestError::Tls(_));
                     error.to_string()
                 }
             };

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hyper::{Method, StatusCode};
+use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_conf::{K8sConfig, PodAddress};
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use self::objects::{Endpoint, EndpointSlice, EndpointSliceList, Endpoints, Lease, Port, Status};
 use crate::error::DiscoveryError;
-use crate::http::{HttpError, HttpRequest, HttpResponse, Server, file_error};
+use crate::server::{HttpRequest, HttpResponse, RequestError, Server, file_error};
 use crate::strategy::{LookupResult, Strategy};
 
 const PAGE_SIZE: u32 = 500;
@@ -284,17 +284,13 @@ impl K8s {
         }
     }
 
-    fn to_discovery_error(&self, error: &HttpError) -> DiscoveryError {
+    fn to_discovery_error(&self, error: &RequestError) -> DiscoveryError {
         DiscoveryError::new(error.to_string()).with_hint(match error {
-            HttpError::File { .. } => {
+            RequestError::File(_) => {
                 "outside of a pod, set cluster.k8s.ca and cluster.k8s.token to files"
             }
-            HttpError::Tls { .. } => "check that cluster.k8s.ca is the API server's CA certificate",
-            HttpError::Unreachable { .. }
-            | HttpError::Timeout { .. }
-            | HttpError::InvalidResponse { .. } => {
-                "check cluster.k8s.apiserver and any network policies"
-            }
+            RequestError::Tls(_) => "check that cluster.k8s.ca is the API server's CA certificate",
+            RequestError::Server(_) => "check cluster.k8s.apiserver and any network policies",
         })
     }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hyper::StatusCode;
+use http::StatusCode;
 use quorate_conf::{K8sConfig, PodAddress};
 use quorate_discovery::{DiscoveryError, K8s, Strategy};
 use quorate_test_support::servers::api_server::{ApiServer, endpoint_slice};

@@ -4,19 +4,19 @@
 mod error;
 pub(super) mod publish;
 pub(super) mod subscribe;
-mod tls;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
-use quorate_admin::api::Secret;
+use quorate_admin::api::{Problem, Secret};
 use quorate_client::{Connection, Endpoint};
 use quorate_model::retained::QoS;
 use quorate_model::text::{self, TextError};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
+use quorate_outbound::TlsOptions;
 
-use self::tls::tls_config;
 use crate::platform::random_seed;
 use crate::terminal::Failure;
 
@@ -69,12 +69,17 @@ impl ConnectionArgs {
     async fn open(&self, session_expiry_s: Option<u32>) -> Result<Connection, Failure> {
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let is_tls = self.tls || self.ca.is_some() || identity.is_some();
-        let tls = is_tls.then(|| tls_config(self.ca.as_deref(), identity));
+        let tls = if is_tls {
+            let options = TlsOptions::from_files(self.ca.as_deref(), identity);
+            Some(Arc::new(options.client_config().map_err(Problem::usage)?))
+        } else {
+            None
+        };
         let default_port = if is_tls { TLS_PORT } else { TCP_PORT };
         let endpoint = Endpoint {
             host: self.host.clone(),
             port: self.port.unwrap_or(default_port),
-            tls: tls.transpose()?,
+            tls,
         };
         let random_id = format!("quorate-{:012x}", random_seed() >> 16);
         let client_id = self.client_id.as_deref().unwrap_or(&random_id);

@@ -1,0 +1,219 @@
+//! An HTTP/1.1 client for one server, which keeps its connections alive.
+
+use std::fmt;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::connector::Connector;
+use crate::error::{HttpError, flatten};
+use crate::proxy::Proxies;
+use crate::tls::TlsOptions;
+
+/// A connection that was idle for longer is not reused, because a firewall may have forgotten it.
+const MAX_IDLE: Duration = Duration::from_secs(30);
+
+pub type HttpFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, HttpError>> + Send + 'a>>;
+
+/// A client for one server, displayed as that server and its proxy. It follows no redirects, and
+/// leaves timeouts to its caller: dropping a request's future or its [`Body`] closes the
+/// connection.
+///
+/// A request opens a connection only if none is idle, or to replace one. So a caller that makes at
+/// most N requests at a time holds at most N connections. hyper-util's pool has no such bound: it
+/// keeps connecting in the background.
+pub struct HttpClient {
+    pool: Arc<Pool>,
+}
+
+struct Pool {
+    connector: Connector,
+    /// Each with the time at which it became idle, the latest last.
+    idle: Mutex<Vec<(Connection, Instant)>>,
+}
+
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    _driver: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// The body of a response. Reading it to the end frees its connection for another request.
+pub struct Body {
+    incoming: Incoming,
+    /// `None` after the end.
+    connection: Option<Connection>,
+    pool: Arc<Pool>,
+}
+
+impl HttpClient {
+    /// Uses only the scheme, host and port of `url`, and reads `tls` only for `https`.
+    pub fn new(url: &Uri, tls: &TlsOptions<'_>, proxies: &Proxies) -> Result<Self, HttpError> {
+        Connector::new(url, tls, proxies).map(Self::with_connector)
+    }
+
+    pub fn unix(socket: &Path) -> Self {
+        Self::with_connector(Connector::unix(socket))
+    }
+
+    fn with_connector(connector: Connector) -> Self {
+        let idle = Mutex::default();
+        let pool = Arc::new(Pool { connector, idle });
+        Self { pool }
+    }
+
+    pub fn is_proxied(&self) -> bool {
+        self.pool.connector.is_proxied()
+    }
+
+    /// Makes sure that a connection is open for the next request.
+    pub fn connect(&self) -> HttpFuture<'_, ()> {
+        Box::pin(async move {
+            let connection = match self.pool.reuse().await {
+                Some(connection) => connection,
+                None => self.pool.open().await?,
+            };
+            self.pool.release(connection);
+            Ok(())
+        })
+    }
+
+    pub fn close_idle(&self) {
+        self.pool.idle.lock().clear();
+    }
+
+    /// Uses only the path and query of the request's URI.
+    ///
+    /// A server may close an idle connection just as it is reused, so a request that fails on one
+    /// is repeated once on a new connection. Use a new client for a request that must not be.
+    pub fn send(&self, mut request: Request<Bytes>) -> HttpFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            self.pool.connector.address(&mut request)?;
+            if let Some(connection) = self.pool.reuse().await
+                && let Ok(response) = self.exchange(connection, request.clone()).await
+            {
+                return Ok(response);
+            }
+            let connection = self.pool.open().await?;
+            self.exchange(connection, request).await
+        })
+    }
+
+    /// Like [`Self::send`], but also reads a body of at most `max_bytes`.
+    pub fn fetch(
+        &self,
+        request: Request<Bytes>,
+        max_bytes: usize,
+    ) -> HttpFuture<'_, Response<Bytes>> {
+        Box::pin(async move {
+            let (head, body) = self.send(request).await?.into_parts();
+            let body = body.read_all(max_bytes).await?;
+            Ok(Response::from_parts(head, body))
+        })
+    }
+
+    async fn exchange(
+        &self,
+        mut connection: Connection,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, HttpError> {
+        let response = connection.sender.send_request(request.map(Full::new)).await;
+        let response = response.map_err(|error| self.pool.exchange_error(&error))?;
+        Ok(response.map(|incoming| Body {
+            incoming,
+            connection: Some(connection),
+            pool: Arc::clone(&self.pool),
+        }))
+    }
+}
+
+impl fmt::Display for HttpClient {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}", self.pool.connector)
+    }
+}
+
+impl Pool {
+    async fn open(&self) -> Result<Connection, HttpError> {
+        let stream = self.connector.open().await?;
+        let parts = handshake(TokioIo::new(stream)).await;
+        let (sender, driver) = parts.map_err(|error| self.exchange_error(&error))?;
+        Ok(Connection {
+            sender,
+            _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+        })
+    }
+
+    /// Closes the idle connections that it finds unusable.
+    async fn reuse(&self) -> Option<Connection> {
+        loop {
+            let mut connection = self.pop_idle()?;
+            if connection.sender.ready().await.is_ok() {
+                return Some(connection);
+            }
+        }
+    }
+
+    fn pop_idle(&self) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        let expired = idle.partition_point(|(_, since)| since.elapsed() > MAX_IDLE);
+        idle.drain(..expired);
+        idle.pop().map(|(connection, _)| connection)
+    }
+
+    fn release(&self, connection: Connection) {
+        self.idle.lock().push((connection, Instant::now()));
+    }
+
+    fn exchange_error(&self, error: &hyper::Error) -> HttpError {
+        HttpError::Exchange {
+            server: self.connector.to_string(),
+            reason: flatten(error).to_string(),
+        }
+    }
+}
+
+impl Body {
+    /// The next part of the body, or `None` at its end.
+    pub fn chunk(&mut self) -> HttpFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            while let Some(frame) = self.incoming.frame().await {
+                let frame = frame.map_err(|error| self.pool.exchange_error(&error))?;
+                if let Ok(data) = frame.into_data() {
+                    return Ok(Some(data));
+                }
+            }
+            if let Some(connection) = self.connection.take() {
+                self.pool.release(connection);
+            }
+            Ok(None)
+        })
+    }
+
+    /// Fails if the rest of the body is longer than `max_bytes`.
+    pub fn read_all(mut self, max_bytes: usize) -> HttpFuture<'static, Bytes> {
+        Box::pin(async move {
+            let mut bytes: Vec<u8> = Vec::new();
+            while let Some(chunk) = self.chunk().await? {
+                if bytes.len() + chunk.len() > max_bytes {
+                    return Err(HttpError::Exchange {
+                        server: self.pool.connector.to_string(),
+                        reason: format!("the response is longer than {max_bytes} bytes"),
+                    });
+                }
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(Bytes::from(bytes))
+        })
+    }
+}

@@ -1,0 +1,185 @@
+//! The route to one server: opens streams to it, and addresses requests for it.
+
+use std::future::poll_fn;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use http::header::{HOST, HeaderValue};
+use http::{Request, Uri};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::proxy::matcher::Intercept;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tower_service::Service;
+
+use crate::error::{HttpError, flatten};
+use crate::proxy::{InvalidProxy, Proxies, bare_host};
+use crate::tls::TlsOptions;
+
+/// For connecting to a proxy and opening a tunnel. Shorter than the default timeout of a sink,
+/// whose error would not name the proxy.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+pub(crate) struct Connector {
+    /// Has a scheme and an authority without credentials. Its path is not used.
+    url: Uri,
+    host: HeaderValue,
+    route: Route,
+    /// Set if and only if the scheme is `https`.
+    tls: Option<(TlsConnector, ServerName<'static>)>,
+}
+
+enum Route {
+    Unix(PathBuf),
+    Direct,
+    /// A CONNECT tunnel, even for plain HTTP. If the proxy forwarded requests instead, its own
+    /// responses would look like the server's: a 403 would skip an authenticator, and a 200 with a
+    /// block page would count as a delivery.
+    Tunnel(Box<Intercept>),
+    /// Every connection fails, but whatever does not need this server keeps working.
+    Unusable(InvalidProxy),
+}
+
+impl Connector {
+    pub(crate) fn new(
+        url: &Uri,
+        tls: &TlsOptions<'_>,
+        proxies: &Proxies,
+    ) -> Result<Self, HttpError> {
+        let authority = url.authority().ok_or(HttpError::InvalidUrl)?.as_str();
+        if authority.contains('@') {
+            return Err(HttpError::InvalidUrl);
+        }
+        let tls = match url.scheme_str() {
+            Some("http") => None,
+            Some("https") => {
+                let name = ServerName::try_from(bare_host(url).to_owned());
+                let name = name.map_err(|_| HttpError::InvalidUrl)?;
+                Some((TlsConnector::from(Arc::new(tls.client_config()?)), name))
+            }
+            _ => return Err(HttpError::InvalidUrl),
+        };
+        let route = match proxies.select(url) {
+            Ok(None) => Route::Direct,
+            Ok(Some(proxy)) => Route::Tunnel(Box::new(proxy)),
+            Err(error) => Route::Unusable(error),
+        };
+        Ok(Self {
+            url: url.clone(),
+            host: HeaderValue::from_str(authority).map_err(|_| HttpError::InvalidUrl)?,
+            route,
+            tls,
+        })
+    }
+
+    pub(crate) fn unix(socket: &Path) -> Self {
+        Self {
+            url: Uri::from_static("http://localhost"),
+            host: HeaderValue::from_static("localhost"),
+            route: Route::Unix(socket.to_owned()),
+            tls: None,
+        }
+    }
+
+    pub(crate) fn is_proxied(&self) -> bool {
+        matches!(self.route, Route::Tunnel(_))
+    }
+
+    pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, HttpError> {
+        let stream = self
+            .open_route()
+            .await
+            .map_err(|source| HttpError::Connect {
+                server: self.to_string(),
+                source,
+            })?;
+        let Some((tls, name)) = &self.tls else {
+            return Ok(stream);
+        };
+        match tls.connect(name.clone(), stream).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(source) => Err(HttpError::Handshake {
+                server: self.to_string(),
+                source,
+            }),
+        }
+    }
+
+    async fn open_route(&self) -> io::Result<Box<dyn Stream>> {
+        let stream = match &self.route {
+            Route::Unix(socket) => return Ok(Box::new(UnixStream::connect(socket).await?)),
+            Route::Direct => open_tcp(&self.url).await?,
+            Route::Tunnel(proxy) => timeout(PROXY_TIMEOUT, open_tunnel(proxy, &self.url)).await??,
+            Route::Unusable(error) => return Err(io::Error::other(*error)),
+        };
+        Ok(Box::new(stream))
+    }
+
+    /// Reduces the URI to its path and query, and adds a `Host` header unless there is one.
+    pub(crate) fn address(&self, request: &mut Request<Bytes>) -> Result<(), HttpError> {
+        let path = request.uri().path_and_query();
+        let target = path.ok_or(HttpError::InvalidUrl)?.to_string();
+        let headers = request.headers_mut();
+        headers.entry(HOST).or_insert_with(|| self.host.clone());
+        *request.uri_mut() = Uri::try_from(target).map_err(|_| HttpError::InvalidUrl)?;
+        Ok(())
+    }
+}
+
+impl fmt::Display for Connector {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let server = origin(&self.url);
+        match &self.route {
+            Route::Unix(socket) => write!(formatter, "{}", socket.display()),
+            Route::Direct | Route::Unusable(_) => formatter.write_str(&server),
+            Route::Tunnel(proxy) => {
+                let proxy = origin(proxy.uri());
+                write!(formatter, "{server} through the proxy {proxy}")
+            }
+        }
+    }
+}
+
+/// `SCHEME://HOST[:PORT]`.
+fn origin(url: &Uri) -> String {
+    let scheme = url.scheme_str().unwrap_or_default();
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    format!("{scheme}://{authority}")
+}
+
+fn tcp_connector() -> HttpConnector {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp
+}
+
+async fn open_tcp(url: &Uri) -> io::Result<TcpStream> {
+    let mut tcp = tcp_connector();
+    let ready = poll_fn(|context| tcp.poll_ready(context)).await;
+    ready.map_err(|error| flatten(&error))?;
+    let stream = tcp.call(url.clone()).await;
+    Ok(stream.map_err(|error| flatten(&error))?.into_inner())
+}
+
+async fn open_tunnel(proxy: &Intercept, url: &Uri) -> io::Result<TcpStream> {
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp_connector());
+    if let Some(credentials) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(credentials.clone());
+    }
+    let ready = poll_fn(|context| tunnel.poll_ready(context)).await;
+    ready.map_err(|error| flatten(&error))?;
+    let stream = tunnel.call(url.clone()).await;
+    Ok(stream.map_err(|error| flatten(&error))?.into_inner())
+}

@@ -1,0 +1,222 @@
+//! The cryptography of all connections, and the TLS configuration of a client.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
+
+/// The cipher suites, key exchanges and signature algorithms of *ring*.
+#[expect(
+    deprecated,
+    reason = "rustls deprecates ring for its lack of post-quantum key exchange, but changing the \
+              provider changes what clients negotiate, and lengthens every build"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// How a TLS client verifies its server and identifies itself.
+#[derive(Clone, Copy, Default)]
+pub struct TlsOptions<'a> {
+    pub trust: Trust<'a>,
+    pub identity: Option<Identity<'a>>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub enum Trust<'a> {
+    /// The system's root certificates, which a process reads once.
+    #[default]
+    SystemRoots,
+    /// Only these CA certificates.
+    Ca(Pem<'a>),
+    /// The connection is encrypted, but the server is not authenticated.
+    AnyCertificate,
+}
+
+/// A client certificate chain and its private key.
+#[derive(Clone, Copy)]
+pub struct Identity<'a> {
+    pub cert: Pem<'a>,
+    pub key: Pem<'a>,
+}
+
+/// Certificates or a key in PEM format. Not `Debug`, because the text may be secret.
+#[derive(Clone, Copy)]
+pub enum Pem<'a> {
+    File(&'a Path),
+    Text(&'a str),
+}
+
+/// Unusable [`TlsOptions`].
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct TlsError {
+    /// Lets the caller name the setting at fault.
+    pub part: TlsPart,
+    reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsPart {
+    Ca,
+    Cert,
+    Key,
+}
+
+impl<'a> TlsOptions<'a> {
+    /// Trusts the system's roots unless there is a `ca`. `identity` is a certificate and its key.
+    pub fn from_files(ca: Option<&'a Path>, identity: Option<(&'a Path, &'a Path)>) -> Self {
+        Self {
+            trust: ca.map(Pem::File).map_or(Trust::SystemRoots, Trust::Ca),
+            identity: identity.map(|(cert, key)| Identity {
+                cert: Pem::File(cert),
+                key: Pem::File(key),
+            }),
+        }
+    }
+
+    /// Reads the files on every call.
+    pub fn client_config(&self) -> Result<ClientConfig, TlsError> {
+        let Ok(builder) =
+            ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()
+        else {
+            unreachable!("the provider supports the default TLS versions");
+        };
+        let builder = match self.trust {
+            Trust::SystemRoots => builder.with_root_certificates(system_roots()?),
+            Trust::Ca(ca) => builder.with_root_certificates(ca.roots()?),
+            Trust::AnyCertificate => {
+                let verifier = AnyCertificate(provider().signature_verification_algorithms);
+                builder
+                    .dangerous()
+                    .with_custom_certificate_verifier(Arc::new(verifier))
+            }
+        };
+        let Some(Identity { cert, key }) = self.identity else {
+            return Ok(builder.with_no_client_auth());
+        };
+        builder
+            .with_client_auth_cert(cert.certificates(TlsPart::Cert)?, key.private_key()?)
+            .map_err(|error| TlsError {
+                part: TlsPart::Key,
+                reason: format!("cannot use {key} as the key of the certificate: {error}"),
+            })
+    }
+}
+
+fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
+    if SYSTEM_ROOTS.is_empty() {
+        return Err(TlsError {
+            part: TlsPart::Ca,
+            reason: "the system has no root certificates; install them, or give a CA".to_owned(),
+        });
+    }
+    Ok(Arc::clone(&SYSTEM_ROOTS))
+}
+
+impl Pem<'_> {
+    /// Skips certificates that rustls cannot use, which large bundles often contain.
+    fn roots(self) -> Result<Arc<RootCertStore>, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.certificates(TlsPart::Ca)?);
+        if roots.is_empty() {
+            return Err(self.malformed(TlsPart::Ca));
+        }
+        Ok(Arc::new(roots))
+    }
+
+    fn certificates(self, part: TlsPart) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let bytes = self.read(part)?;
+        let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+        match parsed {
+            Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+            _ => Err(self.malformed(part)),
+        }
+    }
+
+    fn private_key(self) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let bytes = self.read(TlsPart::Key)?;
+        PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| self.malformed(TlsPart::Key))
+    }
+
+    fn read(self, part: TlsPart) -> Result<Vec<u8>, TlsError> {
+        match self {
+            Self::Text(text) => Ok(text.as_bytes().to_vec()),
+            Self::File(path) => std::fs::read(path).map_err(|error| TlsError {
+                part,
+                reason: format!("cannot read {self}: {error}"),
+            }),
+        }
+    }
+
+    /// Omits the parser's error, which may quote a line of a private key.
+    fn malformed(self, part: TlsPart) -> TlsError {
+        let expected = match part {
+            TlsPart::Ca | TlsPart::Cert => "certificate",
+            TlsPart::Key => "unencrypted private key",
+        };
+        let reason = format!("{self} contains no valid {expected} in PEM format");
+        TlsError { part, reason }
+    }
+}
+
+/// Names the source, never the contents.
+impl fmt::Display for Pem<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => write!(formatter, "{}", path.display()),
+            Self::Text(_) => formatter.write_str("the value"),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
