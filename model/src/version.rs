@@ -7,7 +7,7 @@
 //!   decides which commands may be proposed, how they are applied, and in which format snapshots
 //!   are written. Until it is raised, every node can return to the previous release.
 //!
-//! See ADR 0065 for the rules that a format change must follow.
+//! See `docs/design/upgrades.md` for the rules that a format change must follow.
 
 /// The oldest version that this build supports.
 pub const OLDEST: u16 = 3;
