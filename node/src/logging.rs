@@ -1,12 +1,13 @@
 //! Sets up the process-wide `tracing` subscriber, which logs to stderr as text or JSON.
 
-use std::error::Error;
 use std::io::{self, IsTerminal};
 
 use quorate_conf::{LogConfig, LogFilter, LogFormat};
 use thiserror::Error;
-use tracing_subscriber::filter::ParseError;
-use tracing_subscriber::{EnvFilter, reload};
+use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
+use tracing_subscriber::{Layer, fmt, registry, reload};
 
 use crate::terminal::ColorChoice;
 
@@ -15,7 +16,7 @@ pub(crate) enum LoggingError {
     #[error("invalid log.level: {0}")]
     Filter(#[from] ParseError),
     #[error("logging is already initialised")]
-    AlreadySet(#[source] Box<dyn Error + Send + Sync>),
+    AlreadySet(#[from] TryInitError),
 }
 
 /// Default levels for verbose dependencies. openraft logs an unreachable peer as an error many
@@ -35,33 +36,24 @@ pub(crate) type SetLevel = Box<dyn Fn(&LogFilter) + Send + Sync>;
 
 /// Installs the global subscriber. Fails if called more than once.
 pub(crate) fn init(config: &LogConfig) -> Result<SetLevel, LoggingError> {
-    let filter = EnvFilter::try_new(directives(&config.level))?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let targets: Targets = directives(&config.level).parse()?;
+    let (filter, handle) = reload::Layer::new(targets);
+    let output = fmt::layer()
         .with_writer(io::stderr)
         // Otherwise a failed write to stderr is reported on stderr, which would panic.
         .log_internal_errors(false);
     let palette = ColorChoice::Auto.palette(io::stderr().is_terminal());
-    let result = match config.format {
-        LogFormat::Text => {
-            let builder = builder.with_ansi(palette.enabled).with_filter_reloading();
-            let set_level = level_setter(builder.reload_handle());
-            builder.try_init().map(|()| set_level)
-        }
-        LogFormat::Json => {
-            let builder = builder.json().flatten_event(true).with_filter_reloading();
-            let set_level = level_setter(builder.reload_handle());
-            builder.try_init().map(|()| set_level)
-        }
+    let output = match config.format {
+        LogFormat::Text => output.with_ansi(palette.enabled).boxed(),
+        LogFormat::Json => output.json().flatten_event(true).boxed(),
     };
-    result.map_err(LoggingError::AlreadySet)
-}
-
-fn level_setter<S: 'static>(handle: reload::Handle<EnvFilter, S>) -> SetLevel {
-    Box::new(move |level| {
-        // This fails only once the subscriber is gone.
-        let _ = handle.reload(EnvFilter::new(directives(level)));
-    })
+    registry().with(output).with(filter).try_init()?;
+    Ok(Box::new(move |level| {
+        // Every `LogFilter` parses, and a reload fails only once the subscriber is gone.
+        if let Ok(targets) = directives(level).parse::<Targets>() {
+            let _ = handle.reload(targets);
+        }
+    }))
 }
 
 /// Builds the filter directives. `LIBRARY_LEVELS` apply only when the default level is `info`, and
@@ -107,7 +99,7 @@ mod tests {
             "warn,quorate_core::raft::group=trace",
             "quorate-x=debug",
         ] {
-            assert!(EnvFilter::try_new(directives_for(level)).is_ok(), "{level}");
+            assert!(directives_for(level).parse::<Targets>().is_ok(), "{level}");
         }
     }
 
@@ -120,5 +112,12 @@ mod tests {
         assert!(init(&config).is_ok());
         let error = init(&config).err().unwrap();
         assert!(matches!(error, LoggingError::AlreadySet(_)), "{error}");
+    }
+
+    #[test]
+    fn explicit_directive_overrides_a_library_default() {
+        let targets: Targets = directives_for("info,openraft=debug").parse().unwrap();
+        assert!(targets.would_enable("openraft::core", &tracing::Level::DEBUG));
+        assert!(!targets.would_enable("sled", &tracing::Level::INFO));
     }
 }

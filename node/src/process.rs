@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use quorate_admin::MAX_CONNECTIONS;
 use quorate_admin::api::{Code, Problem};
 use quorate_model::cluster::member::Roles;
@@ -70,9 +71,10 @@ impl NodeRuntimes {
     }
 }
 
-/// Runs a command on a single-threaded runtime.
+/// Runs a command on a single-threaded runtime. Boxing keeps the runtime from being compiled once
+/// for each command.
 pub(crate) fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    build_runtime(Builder::new_current_thread())?.block_on(command)
+    build_runtime(Builder::new_current_thread())?.block_on(command.boxed_local())
 }
 
 /// Completes when the user presses Ctrl-C.

@@ -144,7 +144,11 @@ async fn serve(
     let started = runtimes.cluster.spawn(role).await;
     let cluster = started.map_err(|panic| Problem::new(Code::Internal, panic.to_string()))??;
     if let Some(discovery) = &discovery {
-        tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
+        tokio::spawn(
+            Arc::clone(discovery)
+                .track_membership(cluster.clone())
+                .boxed(),
+        );
     }
     let local_node = Arc::new(LocalNode::new(
         cluster.clone(),
@@ -157,18 +161,20 @@ async fn serve(
     if let Some(runtime) = &runtimes.connectors {
         admin::start_workers(&local_node, runtime.handle());
     }
+    // Boxed tasks share one copy of tokio's task code.
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()));
-    tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)));
-    tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(
-        &local_node,
-    )));
-    tasks.spawn(admin::collect_stats(Arc::clone(&local_node)));
-    tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)));
-    tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)));
+    tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()).boxed());
+    tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)).boxed());
+    tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::collect_stats(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)).boxed());
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
-        tokio::spawn(tls.reload_on_change(config.cluster.timeouts().file_reload));
+        tokio::spawn(
+            tls.reload_on_change(config.cluster.timeouts().file_reload)
+                .boxed(),
+        );
     }
     let max_connections = process::admin_connection_limit(process::open_file_limit());
     let unix = serve_unix(
@@ -185,7 +191,7 @@ async fn serve(
         wait_for_stop(admin_stopping),
     );
     // Separate tasks, so that a flood of TCP connections cannot delay the Unix socket.
-    let admin = futures::future::join(tokio::spawn(unix), tokio::spawn(tcp));
+    let admin = futures::future::join(tokio::spawn(unix.boxed()), tokio::spawn(tcp.boxed()));
     tracing::info!(
         name = %config.node.name,
         transport = %config.transport.bind,
@@ -197,17 +203,13 @@ async fn serve(
     peers.set_lease(ServingLease::Expired);
     // The operator may choose to keep serving without a lease, at the risk of losing messages.
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
-    runtimes.cluster.spawn(run_fencing(
-        cluster.clone(),
-        peers.clone(),
-        serve_when_isolated,
-    ));
+    runtimes
+        .cluster
+        .spawn(run_fencing(cluster.clone(), peers.clone(), serve_when_isolated).boxed());
     let grace = config.cluster.isolation_grace.get();
-    runtimes.cluster.spawn(evict_clients_when_isolated(
-        cluster.clone(),
-        peers.clone(),
-        grace,
-    ));
+    runtimes
+        .cluster
+        .spawn(evict_clients_when_isolated(cluster.clone(), peers.clone(), grace).boxed());
     let mqtt = mqtt::serve(
         live_config,
         cluster.clone(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_model::ids::Incarnation;
 use quorate_transport::Subject;
+use tokio::sync::OwnedMutexGuard;
 
 use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
@@ -50,9 +51,17 @@ impl IdentityStore {
         modify: impl FnOnce(&mut NodeIdentity) + Send,
     ) -> Result<(), DiskError> {
         let write_guard = Arc::clone(&self.write_lock).lock_owned().await;
-        let current = self.get();
-        let mut next = current.clone();
+        let mut next = self.get();
         modify(&mut next);
+        self.replace(next, write_guard).await
+    }
+
+    async fn replace(
+        self: &Arc<Self>,
+        next: NodeIdentity,
+        write_guard: OwnedMutexGuard<()>,
+    ) -> Result<(), DiskError> {
+        let current = self.get();
         assert!(
             next.incarnation >= current.incarnation,
             "the incarnation must not decrease"

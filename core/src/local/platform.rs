@@ -99,7 +99,10 @@ pub(crate) async fn run_blocking<T: Send + 'static, E: From<DiskError> + Send + 
             operation(&*platform)
         }
         IoMode::Thread => {
-            let result = tokio::task::spawn_blocking(move || operation(&*platform)).await;
+            // Boxing instantiates tokio's task code once per output type instead of once per caller.
+            let task: Box<dyn FnOnce() -> Result<T, E> + Send> =
+                Box::new(move || operation(&*platform));
+            let result = tokio::task::spawn_blocking(task).await;
             result.unwrap_or_else(|error| match error.try_into_panic() {
                 Ok(panic) => panic::resume_unwind(panic),
                 Err(cancelled) => Err(E::from(DiskError {

@@ -5,6 +5,7 @@
 //! could not subscribe to. Only cores may send the privileged ones, which change how a node
 //! behaves. `ConnectorState` does reveal secrets, and so checks its sender itself.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -188,7 +189,7 @@ impl Members {
         let mut members = Vec::new();
         self.cluster
             .view(|view| members.extend(view.members().filter(|m| predicate(m)).cloned()));
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.sort_by(by_name);
         members
     }
 
@@ -212,18 +213,11 @@ impl Members {
         query: impl Fn(&Member) -> Query,
     ) -> Responses<T> {
         let calls = members.into_iter().map(|member| (query(&member), member));
-        let calls = calls
-            .collect::<Vec<_>>()
-            .into_iter()
-            .map(|(query, member)| async move {
-                let response = self.ask_member(&member, &query).await;
-                (member, response)
-            });
-        let mut results = stream::iter(calls).buffered(MAX_CONCURRENT_QUERIES);
+        let results = self.call_all(calls.collect()).await;
         let mut received = Vec::new();
         let mut unreachable = Vec::new();
-        while let Some((member, response)) = results.next().await {
-            match response {
+        for (member, response) in results {
+            match response.and_then(|response| decode(&response).ok()) {
                 Some(response) => received.push((member, response)),
                 None => unreachable.push(member.name.to_string()),
             }
@@ -234,7 +228,19 @@ impl Members {
         }
     }
 
-    async fn ask_member<T: DeserializeOwned>(&self, member: &Member, query: &Query) -> Option<T> {
+    /// The `call` methods leave decoding to the generic `ask` methods, and so are compiled once.
+    async fn call_all(&self, queries: Vec<(Query, Member)>) -> Vec<(Member, Option<Bytes>)> {
+        let calls = queries.into_iter().map(|(query, member)| async move {
+            let response = self.call_member(&member, &query).await;
+            (member, response)
+        });
+        stream::iter(calls)
+            .buffered(MAX_CONCURRENT_QUERIES)
+            .collect()
+            .await
+    }
+
+    async fn call_member(&self, member: &Member, query: &Query) -> Option<Bytes> {
         let is_report = matches!(query, Query::Report);
         let is_silent = is_report && {
             let mut silent_since = self.silent_since.lock();
@@ -246,7 +252,7 @@ impl Members {
         } else {
             DOWN_MEMBER_TIMEOUT
         };
-        let response = timeout(limit, self.ask(member.id, query)).await;
+        let response = timeout(limit, self.call_or_relay(member.id, query)).await;
         let response = response.ok().and_then(Result::ok);
         let mut silent_since = self.silent_since.lock();
         match response {
@@ -272,6 +278,10 @@ impl Members {
         node: NodeId,
         query: &Query,
     ) -> Result<T, Problem> {
+        decode(&self.call_or_relay(node, query).await?)
+    }
+
+    async fn call_or_relay(&self, node: NodeId, query: &Query) -> Result<Bytes, Problem> {
         let direct = self.call(node, query, QUERY_TIMEOUT);
         let relayed = async {
             sleep(RELAY_DELAY).await;
@@ -280,12 +290,11 @@ impl Members {
             self.call_any_core(&Query::Relay { node, query }).await
         };
         let is_replicant = matches!(self.cluster, ClusterHandle::Replicant(_));
-        let response = tokio::select! {
-            Ok(response) = direct => response,
-            Ok(response) = within_timeout(relayed), if is_replicant => response,
-            else => return Err(no_response()),
-        };
-        decode(&response)
+        tokio::select! {
+            Ok(response) = direct => Ok(response),
+            Ok(response) = within_timeout(relayed), if is_replicant => Ok(response),
+            else => Err(no_response()),
+        }
     }
 
     /// Sends `query` at most once.
@@ -340,6 +349,10 @@ impl Members {
             .filter(|response| !response.is_empty())
             .ok_or_else(no_response)
     }
+}
+
+fn by_name(a: &Member, b: &Member) -> Ordering {
+    a.name.cmp(&b.name)
 }
 
 async fn within_timeout(

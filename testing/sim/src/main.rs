@@ -16,6 +16,8 @@ use quorate_sim::scenarios::full_cluster::{core_load, cost, feed_lag};
 use quorate_sim::scenarios::membership::plan::MembershipPlan;
 use quorate_sim::scenarios::raft::plan::Plan;
 use quorate_sim::scenarios::raft::plan_file;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 /// The rate at which the feed lag benchmark changes the state.
 const ROUTES_PER_SECOND: u64 = 10_000;
@@ -80,16 +82,18 @@ struct Arguments {
     /// Print node logs that match this filter, such as debug or quorate_replicant=debug. Most
     /// useful with a single seed.
     #[arg(long, value_name = "FILTER")]
-    log: Option<String>,
+    log: Option<Targets>,
 }
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     if let Some(filter) = &arguments.log {
-        tracing_subscriber::fmt()
-            .with_env_filter(tracing_subscriber::EnvFilter::new(filter))
+        let output = tracing_subscriber::fmt::layer()
             .with_timer(SimulatedTime)
-            .with_writer(std::io::stderr)
+            .with_writer(std::io::stderr);
+        tracing_subscriber::registry()
+            .with(output)
+            .with(filter.clone())
             .init();
     }
     let options = Options {

@@ -20,7 +20,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Leaves the node running, so the process must exit afterwards.
 pub(crate) fn run(options: Options) -> Result<()> {
     tracing_subscriber::fmt()
-        .with_env_filter("warn")
+        .with_max_level(tracing::Level::WARN)
         .with_writer(io::stderr)
         .init();
     let directory = tempfile::tempdir()?;

@@ -299,7 +299,7 @@ pub(crate) async fn on_outcomes_committed(
 ) {
     let source = ShardSource { core, shard };
     let record = |dispatcher: &mut Dispatcher| {
-        dispatcher.on_outcomes_committed(&source, Instant::now(), outcomes)
+        dispatcher.on_outcomes_committed(&source, Instant::now(), outcomes);
     };
     // If the leader has changed, its successor starts from the shard's state.
     let _ = with_dispatcher(shard, term, record).await;
