@@ -50,7 +50,7 @@ impl Connection {
             client: options.client_id.clone(),
             user: options.user.clone(),
             node: options.node.clone(),
-            is_persistent: session.is_some(),
+            is_persistent: options.is_persistent,
             will: options.will.clone(),
         });
         let tracker = RequestTracker::new(recorder.clone(), connection_id);

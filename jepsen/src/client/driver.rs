@@ -37,6 +37,7 @@ pub(super) struct ConnectOptions {
     /// Whether the client subscribes to a stream or queue. rumqttc cannot reject a message.
     pub(super) uses_object: bool,
     pub(super) keep_alive_s: u16,
+    pub(super) is_persistent: bool,
     pub(super) will: Option<Message>,
     /// How long to wait for CONNACK. A node that is cut off from the cluster accepts no clients, so
     /// the client gives up and tries another.

@@ -255,6 +255,7 @@ impl Client {
             is_mqtt3: self.script.is_mqtt3,
             uses_object: self.script.uses_object(),
             keep_alive_s: self.script.keep_alive_s,
+            is_persistent: self.session.is_some(),
             will,
             connect_timeout: Duration::from_millis(self.script.connect_timeout_ms),
         };
@@ -450,6 +451,7 @@ async fn connect_once(
         is_mqtt3: false,
         uses_object: false,
         keep_alive_s: default_keep_alive_s(),
+        is_persistent: false,
         will: None,
         connect_timeout: RETAINED_READ_TIMEOUT,
     };

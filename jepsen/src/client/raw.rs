@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use quorate_checkers::history::{Event, Message, Response};
+use quorate_checkers::history::{Event, Response};
 use quorate_checkers::objects::Reaction;
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter, Login,
@@ -139,11 +139,11 @@ struct Driver {
 impl Driver {
     async fn handshake(&mut self, options: &ConnectOptions) -> io::Result<()> {
         let mut properties = ConnectProperties::new();
-        properties.session_expiry_interval = options.session.is_some().then_some(SESSION_EXPIRY_S);
+        properties.session_expiry_interval = options.is_persistent.then_some(SESSION_EXPIRY_S);
         let connect = Connect {
             keep_alive: options.keep_alive_s,
             client_id: options.client_id.clone(),
-            clean_start: options.session.is_none(),
+            clean_start: !options.is_persistent,
             properties: Some(properties),
         };
         let will = options.will.as_ref().map(to_last_will);
