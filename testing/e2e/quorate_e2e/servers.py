@@ -34,8 +34,7 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, NewTopic
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
-from cluster import HOST, LOG_TAIL_LINES, free_port, wait_until
+from quorate_e2e.cluster import HOST, LOG_TAIL_LINES, free_port, wait_until
 
 USERNAME = "quorate"
 TIMEOUT_SECONDS = 120

@@ -10,10 +10,11 @@ import time
 from array import array
 from contextlib import suppress
 
-import mqtt
-from cluster import wait_until
 from confluent_kafka import Producer
-from scenarios import Background
+
+from quorate_e2e import mqtt
+from quorate_e2e.cluster import wait_until
+from quorate_e2e.scenarios import Background
 
 PUBLISHERS = 6
 WINDOW = 200

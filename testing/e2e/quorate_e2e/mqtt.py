@@ -4,7 +4,7 @@ import socket
 import struct
 from collections import deque
 
-from cluster import HOST
+from quorate_e2e.cluster import HOST
 
 CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK, DISCONNECT = 1, 2, 3, 4, 8, 9, 14
 FIRST_ERROR_CODE = 0x80

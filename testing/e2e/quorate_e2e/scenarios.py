@@ -5,7 +5,7 @@ import sys
 import threading
 from pathlib import Path
 
-from cluster import TERMINATED, log
+from quorate_e2e.cluster import TERMINATED, log
 
 # The admin API does not show incarnations. The leader logs the first phrase, the node the second.
 MARKED_DOWN = "marking the node down|new incarnation"

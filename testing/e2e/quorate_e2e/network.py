@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import permutations
 
-from cluster import HOST
-from scenarios import Background
+from quorate_e2e.cluster import HOST
+from quorate_e2e.scenarios import Background
 
 CLONE_NEWNET = 0x4000_0000
 MAX_DATAGRAM_BYTES = 1 << 16

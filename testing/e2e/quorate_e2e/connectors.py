@@ -3,7 +3,7 @@
 import json
 import subprocess
 
-from cluster import wait_until
+from quorate_e2e.cluster import wait_until
 
 TIMEOUT_SECONDS = 30
 

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-from cluster import HOST, free_port, log
+from quorate_e2e.cluster import HOST, free_port, log
 
 # Seconds without progress after which a request fails.
 STALL_TIMEOUT = 120

@@ -11,8 +11,8 @@ import termios
 import time
 from collections import deque
 
-import mqtt
-from cluster import HOST
+from quorate_e2e import mqtt
+from quorate_e2e.cluster import HOST
 
 IP_BIND_ADDRESS_NO_PORT = 24
 # Keeps the loop reading responses while thousands of devices wait to dial.

@@ -20,7 +20,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from cluster import log
+from quorate_e2e.cluster import log
 
 BOOK = Path(__file__).resolve().parents[2] / "docs"
 TIMEOUT_SECONDS = 40

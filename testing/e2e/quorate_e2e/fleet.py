@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from cluster import log
+from quorate_e2e.cluster import log
 
 
 def bench_command(cluster, *arguments, **options):

@@ -7,8 +7,8 @@ import time
 from collections import Counter, defaultdict, deque
 from contextlib import contextmanager
 
-import mqtt
-from cluster import local_cluster
+from quorate_e2e import mqtt
+from quorate_e2e.cluster import local_cluster
 
 # As in the configuration.
 MB = 1 << 20
