@@ -67,7 +67,6 @@ impl Scenario {
             "subscribe" => vec![("broker_cpu_us_per_subscribe", "CPU µs per filter")],
             "million" => vec![("broker_cpu_us_per_publish", "CPU µs per publish")],
             "idle" => vec![("broker_bytes_per_connection", "bytes per connection")],
-            "soak" => vec![("broker_cpu_s", "CPU s")],
             _ => bail!("`{line}` does not start with a supported quorate-bench scenario"),
         };
         let metrics = metrics.into_iter().map(|(key, unit)| Metric { key, unit });

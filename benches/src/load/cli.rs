@@ -21,7 +21,6 @@ use super::scenario::offline_sessions::OfflineSessions;
 use super::scenario::open_suite::OpenSuite;
 use super::scenario::reconnect::Reconnect;
 use super::scenario::replay::Replay;
-use super::scenario::soak::Soak;
 use super::scenario::subscribe::Subscribe;
 use super::scenario::takeover::Takeover;
 use super::scenario::throughput::{FanIn, FanOut, Pairs, Shared};
@@ -58,7 +57,6 @@ enum Scenario {
     Reconnect(Reconnect),
     Subscribe(Subscribe),
     Million(MillionFilters),
-    Soak(Soak),
     Abuse(Abuse),
     #[command(alias = "visible")]
     Visibility(Visibility),
@@ -101,7 +99,6 @@ impl Cli {
             Scenario::Fleet(scenario) => scenario.run(target),
             Scenario::Reconnect(scenario) => scenario.run(target),
             Scenario::Million(scenario) => scenario.run(target),
-            Scenario::Soak(scenario) => scenario.run(target),
             Scenario::Abuse(scenario) => scenario.run(target),
             Scenario::Idle(scenario) => scenario.run(target),
             Scenario::Connect(scenario) => scenario.run(target),

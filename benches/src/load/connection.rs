@@ -34,8 +34,6 @@ pub(super) struct Connection {
     pub(super) is_read_closed: bool,
     /// Whether the `ConnectionPool` that owns this connection has listed it for flushing.
     pub(super) is_dirty: bool,
-    /// Simulates a slow consumer: readiness events are ignored, and only `read_limited` reads.
-    pub(super) is_slow: bool,
 }
 
 /// The state of the socket after `Connection::read`.
@@ -69,7 +67,6 @@ impl Connection {
             partial_packet: Vec::new(),
             is_read_closed: false,
             is_dirty: false,
-            is_slow: false,
         })
     }
 
@@ -123,28 +120,6 @@ impl Connection {
             }
         }
         Ok(ReadOutcome::BudgetExhausted)
-    }
-
-    /// Performs a single read of at most `max_bytes`.
-    pub(super) fn read_limited(
-        &mut self,
-        client: usize,
-        buffer: &mut Vec<u8>,
-        context: ReadContext,
-        max_bytes: usize,
-        handler: &mut impl ClientHandler,
-    ) -> Result<(), CloseCause> {
-        let partial_len = self.partial_packet.len();
-        buffer[..partial_len].copy_from_slice(&self.partial_packet);
-        let end = (partial_len + max_bytes).min(buffer.len());
-        match self.socket.read(&mut buffer[partial_len..end]) {
-            Ok(0) => Err(CloseCause::EndOfStream),
-            Ok(bytes) => {
-                self.dispatch_packets(client, buffer, partial_len + bytes, context, handler)
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-            Err(error) => Err(error.into()),
-        }
     }
 
     /// Passes each complete packet in `buffer[..end]` to `handler` and saves the incomplete rest.

@@ -154,33 +154,6 @@ impl ConnectionPool {
         Some(&mut connection.out)
     }
 
-    /// Makes the client a slow consumer that reads only through
-    /// [`read_limited`](Self::read_limited).
-    pub fn make_slow(&mut self, client: usize) {
-        if let Some(Some(connection)) = self.connections.by_client.get_mut(client) {
-            connection.is_slow = true;
-        }
-    }
-
-    /// Reads at most `max_bytes` from a slow consumer's socket.
-    pub fn read_limited(
-        &mut self,
-        client: usize,
-        max_bytes: usize,
-        handler: &mut impl ClientHandler,
-    ) {
-        let connections = &mut self.connections;
-        let Some(Some(connection)) = connections.by_client.get_mut(client) else {
-            return;
-        };
-        let buffer = &mut connections.buffer;
-        let context = connections.context;
-        match connection.read_limited(client, buffer, context, max_bytes, handler) {
-            Ok(()) => connections.mark_dirty(client),
-            Err(cause) => connections.drop_client(client, cause, handler),
-        }
-    }
-
     /// Runs one iteration of the event loop: flushes output, polls for up to `timeout`, and reads.
     pub fn turn(
         &mut self,
@@ -238,9 +211,6 @@ impl Connections {
         let Some(Some(connection)) = self.by_client.get_mut(client) else {
             return;
         };
-        if connection.is_slow {
-            return;
-        }
         match connection.read(client, &mut self.buffer, self.context, handler) {
             Ok(outcome) => {
                 if outcome == ReadOutcome::BudgetExhausted {

@@ -33,12 +33,6 @@ impl SubscribeQueue {
         }
     }
 
-    /// Starts again from the first filter, for use after a reconnect.
-    pub fn restart(&mut self) {
-        self.sent = 0;
-        self.acknowledged = 0;
-    }
-
     pub fn filter_count(&self) -> usize {
         self.filters.len()
     }

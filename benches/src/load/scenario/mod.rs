@@ -1,7 +1,7 @@
 //! The load scenarios of `quorate-bench`. Each subcommand is an options struct whose `run` method
 //! returns a report.
 //!
-//! - Messages: `throughput`, `latency`, `devices`, `million_filters`, `soak`.
+//! - Messages: `throughput`, `latency`, `devices`, `million_filters`.
 //! - Connections and subscriptions: `connect`, `login`, `idle`, `subscribe`.
 //! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`, `fleet`.
 //! - Streams: `replay`.
@@ -9,15 +9,14 @@
 //! - The Open MQTT Benchmark Suite: `open_suite`.
 //! - Isolation: `abuse`, with its well-behaved client in `victim`.
 //!
-//! The private modules are helpers: `plan` sets up publishers and subscribers, `client_group`
-//! drives clients that exchange no messages, and `faulty_subscribers` and `slope` support `soak`.
+//! The private modules are helpers: `plan` sets up publishers and subscribers, and `client_group`
+//! drives clients that exchange no messages.
 
 pub mod abuse;
 pub mod backlog;
 mod client_group;
 pub mod connect;
 pub mod devices;
-mod faulty_subscribers;
 pub mod fleet;
 pub mod idle;
 pub mod latency;
@@ -28,8 +27,6 @@ pub mod open_suite;
 mod plan;
 pub mod reconnect;
 pub mod replay;
-mod slope;
-pub mod soak;
 pub mod subscribe;
 pub mod takeover;
 pub mod throughput;

@@ -367,7 +367,7 @@ pub(in crate::load) fn acknowledge(version: Version, publish: &Publish<'_>, out:
 }
 
 /// Appends a successful acknowledgement; `packet` selects the type, such as `Packet::PubAck`.
-pub(in crate::load) fn write_ack(
+fn write_ack(
     version: Version,
     packet: impl FnOnce(Acknowledgement<'static>) -> Packet<'static>,
     id: PacketId,
