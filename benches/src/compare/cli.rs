@@ -13,7 +13,7 @@ use super::broker::{Broker, Kind, QUORATE_CONFIGURATION};
 use super::comparison::{Comparison, Row};
 use super::sample::{Runner, Sample};
 use super::scenario::{DEFAULT_SCENARIOS, Scenario};
-use super::{plot, table};
+use super::table;
 use crate::load::fd_limit::raise_fd_limit;
 
 /// The open file limit is raised to allow this many connections, enough for all default scenarios.
@@ -24,7 +24,7 @@ const GENERATOR_BINARY: &str = "quorate-bench";
 /// Run the same load scenarios against several MQTT brokers and compare their resource usage
 ///
 /// Each run starts a fresh broker. A single node is pinned to one CPU, with the load generator on
-/// another; a cluster shares all CPUs with the generator. Writes comparison.md, comparison.svg and
+/// another; a cluster shares all CPUs with the generator. Writes comparison.md and
 /// comparison.json for single nodes, and the same files named comparison-cluster for clusters.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-compare", version, args_override_self = true)]
@@ -262,15 +262,14 @@ impl Cli {
         })
     }
 
-    /// Writes the three result files and returns the Markdown table.
+    /// Writes the two result files and returns the Markdown table.
     fn write_results(&self, name: &str, comparison: &Comparison) -> Result<String> {
         let dir = &self.out;
         fs::create_dir_all(dir)
             .with_context(|| format!("cannot create directory {}", dir.display()))?;
         let markdown = table::to_markdown(comparison);
-        let svg = plot::to_svg(comparison);
         let json = format!("{:#}\n", comparison.to_json());
-        for (extension, text) in [("md", &markdown), ("svg", &svg), ("json", &json)] {
+        for (extension, text) in [("md", &markdown), ("json", &json)] {
             let file = dir.join(format!("{name}.{extension}"));
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
         }

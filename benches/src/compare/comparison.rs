@@ -8,7 +8,7 @@ use super::summary::Summary;
 
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
-    /// Broker names, in the order in which a row looks for its baseline.
+    /// Broker names, in the order of the table's columns.
     pub(super) brokers: Vec<&'static str>,
     pub(super) rows: Vec<Row>,
 }
@@ -29,15 +29,6 @@ impl Row {
         let samples = self.samples[broker].iter();
         let values: Vec<f64> = samples.filter_map(|sample| sample.metric(key)).collect();
         Summary::from_values(&values)
-    }
-
-    /// Summarises a broker's runs as fractions of a baseline: the median of the first broker that
-    /// has a positive one and did not fail.
-    pub(super) fn relative_summary(&self, broker: usize) -> Option<Summary> {
-        let passed = (0..self.samples.len()).filter(|index| self.problems(*index).is_empty());
-        let mut summaries = passed.filter_map(|index| self.summary(index));
-        let baseline = summaries.find(|summary| summary.median > 0.0)?;
-        Some(self.summary(broker)?.relative_to(baseline.median))
     }
 
     /// Returns what to show for a broker: `value`, marked if a run failed, or why there is none.
@@ -85,6 +76,7 @@ impl Comparison {
             json!({
                 "scenario": row.scenario.name(),
                 "metric": row.metric.key,
+                "unit": row.metric.unit,
                 "runs": runs.collect::<serde_json::Map<_, _>>(),
             })
         });
@@ -120,11 +112,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn summaries_are_relative_to_the_first_broker_that_passed() {
+    fn repeated_problem_is_listed_once() {
         let row = &example().rows[0];
-        assert_eq!(row.relative_summary(0).unwrap().median, 1.0);
-        let expected = Summary::from_values(&[0.25, 0.5, 0.75]);
-        assert_eq!(row.relative_summary(1), expected);
         assert_eq!(row.problems(1), ["lost: 2"]);
     }
 

@@ -24,15 +24,6 @@ impl Summary {
             max: *sorted.last()?,
         })
     }
-
-    /// Divides all three statistics by `baseline`.
-    pub(super) fn relative_to(self, baseline: f64) -> Self {
-        Self {
-            median: self.median / baseline,
-            min: self.min / baseline,
-            max: self.max / baseline,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -51,12 +42,5 @@ mod tests {
         );
         assert_eq!(Summary::from_values(&[4.0, 2.0]), summary(3.0, 2.0, 4.0));
         assert_eq!(Summary::from_values(&[]), None);
-    }
-
-    #[test]
-    fn relative_to_scales_median_and_range() {
-        let relative =
-            Summary::from_values(&[1.0, 2.0, 3.0]).map(|summary| summary.relative_to(4.0));
-        assert_eq!(relative, summary(0.5, 0.25, 0.75));
     }
 }

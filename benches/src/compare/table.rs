@@ -69,7 +69,7 @@ fn format_summary(summary: Summary) -> String {
 }
 
 /// Formats `number` with about three significant digits.
-pub(super) fn format_compact(number: f64) -> String {
+fn format_compact(number: f64) -> String {
     let decimals = match number.abs() {
         magnitude if magnitude >= 100.0 => 0,
         magnitude if magnitude >= 10.0 => 1,
