@@ -1,7 +1,7 @@
 # The admin API. It selects only cores, so that API keys do not pass through the replicants, which
 # are exposed to MQTT clients.
 #
-# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
+# Must match the output of deploy/helm/quorate with default values; .ci/full verifies this.
 apiVersion: v1
 kind: Service
 metadata:

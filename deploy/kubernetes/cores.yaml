@@ -5,7 +5,7 @@
 # Create three Secrets before applying this file; see docs/guides/deploy.md. quorate-cookie admits
 # cores, quorate-replicant-secret admits replicants, and quorate-access declares users and rules.
 #
-# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
+# Must match the output of deploy/helm/quorate with default values; .ci/full verifies this.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

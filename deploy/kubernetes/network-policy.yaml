@@ -1,6 +1,6 @@
 # Denies all incoming traffic except the following. The kubelet's probes are always allowed.
 #
-# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
+# Must match the output of deploy/helm/quorate with default values; .ci/full verifies this.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -3,7 +3,7 @@
 # the replicant secret. They never see the cookie, and need no persistent storage or Kubernetes API
 # access. A node's name has the form NAME@HOST; the pod name is used for both parts.
 #
-# Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
+# Must match the output of deploy/helm/quorate with default values; .ci/full verifies this.
 apiVersion: v1
 kind: Service
 metadata:

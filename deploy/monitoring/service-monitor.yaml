@@ -2,7 +2,7 @@
 # quorate-metrics. It requires the Prometheus operator. Apply it in the cluster's namespace, and
 # allow Prometheus in the NetworkPolicy; see docs/guides/monitor.md.
 #
-# Must match the output of deploy/helm/quorate with serviceMonitor.enabled; deploy/check verifies
+# Must match the output of deploy/helm/quorate with serviceMonitor.enabled; .ci/full verifies
 # this.
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

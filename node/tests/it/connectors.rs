@@ -1,4 +1,4 @@
-//! Sinks and sources between two real nodes. `testing/connectors` tests the other servers.
+//! Sinks and sources between two real nodes. `testing/e2e` tests the other servers.
 
 use quorate_model::retained::QoS;
 use serde_json::Value;

@@ -6,7 +6,7 @@ const readline = require('node:readline');
 const mqtt = require('mqtt');
 
 const HOST = '127.0.0.1';
-const STARTER = path.join(__dirname, '../../cluster/cluster.py');
+const STARTER = path.join(__dirname, '../../e2e/quorate_e2e/cluster.py');
 
 // Exiting stops the browser, and closes the starter's stdin, which stops the cluster.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => process.exit(1));

@@ -2,13 +2,12 @@
 
 import random
 import selectors
-import sys
 import time
 from collections import Counter, defaultdict, deque
 from contextlib import contextmanager
 
 from quorate_e2e import mqtt
-from quorate_e2e.cluster import local_cluster
+from quorate_e2e.cluster import Failure, local_cluster
 
 # As in the configuration.
 MB = 1 << 20
@@ -107,7 +106,7 @@ class Flood:
             return
         self.refusals[code] += 1
         if time.monotonic() - self.last_accepted > mqtt.TIMEOUT:
-            sys.exit(f"all messages are refused with {code:#x} after {self.progress()}")
+            raise Failure(f"all messages are refused with {code:#x} after {self.progress()}")
 
     def progress(self):
         return f"{self.acknowledged_bytes / MB:,.0f} MB, with {self.refusals.total()} refusals"
@@ -125,7 +124,7 @@ def store_telemetry(cluster, total_bytes, payload_bytes, subscribers):
     flood = Flood(cluster, "sensor", topics, payload_bytes, publishers=200)
     flood.run(total_bytes, until=lambda: flood.refusals)
     if flood.refusals:
-        sys.exit(f"telemetry was refused after {flood.progress()}")
+        raise Failure(f"telemetry was refused after {flood.progress()}")
     flood.close()
 
 
@@ -186,13 +185,13 @@ class Devices:
                     device.read()
                     if device.responses:
                         if not device.connack():
-                            sys.exit(f"the session of {device.client_id} was lost")
+                            raise Failure(f"the session of {device.client_id} was lost")
                         sent_at[n] = time.monotonic()
                         commander.send_publish(f"command/{n}", numbered_payload(n))
                         unacknowledged += 1
                     while device.messages:
                         if number_of(device.messages.popleft()) != n or n in delays:
-                            sys.exit(f"{device.client_id} received an unexpected message")
+                            raise Failure(f"{device.client_id} received an unexpected message")
                         delays[n] = time.monotonic() - sent_at[n]
         elapsed = time.monotonic() - started
         for client in [commander, *devices]:

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Start a local cluster on free ports, print it as one line of JSON, and run until stdin closes.
 
-That is the interface for JavaScript and shell scripts. Python scripts import `local_cluster`.
+That is the interface for JavaScript, so this file needs only the standard library. Python imports
+`local_cluster`.
 """
 
 import argparse
@@ -26,20 +27,31 @@ HOST = "127.0.0.1"
 PORT_BLOCK_SIZE = 64
 PORT_BLOCKS = range(20_000, 32_768 - PORT_BLOCK_SIZE, PORT_BLOCK_SIZE)
 LOG_TAIL_LINES = 20
-TERMINATED = "terminated"
 STARTED = time.monotonic()
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+class Failure(Exception):
+    """The cluster or a program around it did not do what was expected."""
+
+
+def interrupt_on_termination():
+    """Makes SIGTERM and SIGHUP unwind the stack as Ctrl-C does, which stops child processes."""
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
 
 
 def log(text):
     print(f"{time.monotonic() - STARTED:6.0f} s  {text}", flush=True)
 
 
-def wait_until(description, condition, timeout=120):
+def wait_until(description, condition, timeout=120, diagnostics=None):
+    """The text that `diagnostics()` returns is added to the error."""
     deadline = time.monotonic() + timeout
     while not condition():
         if time.monotonic() > deadline:
-            sys.exit(f"timed out waiting until {description}")
+            details = f": {diagnostics()}" if diagnostics else ""
+            raise Failure(f"timed out waiting until {description}{details}")
         time.sleep(0.1)
 
 
@@ -65,7 +77,7 @@ def reserve_ports():
                 continue
             reservations.enter_context(reservation)
             yield from filter(is_free, range(first, first + PORT_BLOCK_SIZE))
-    sys.exit("all port blocks are reserved")
+    raise Failure("all port blocks are reserved")
 
 
 FREE_PORTS = reserve_ports()
@@ -87,6 +99,8 @@ class Node:
         self.url = f"http://{HOST}:{self.admin_port}"
         self.directory = cluster.directory / name
         self.log_file = cluster.directory / f"{name}.log"
+        self.binary = cluster.binary
+        self.config_file = None
         self.extra_settings = {}
         # The ports at which this node reaches other nodes, if not their transport ports.
         self.dial_ports = {}
@@ -131,6 +145,8 @@ class Node:
         command = [*wrapper, *self.command("node", "start", "--until-stdin-closes")]
         command += [f"--set={key}={value}" for key, value in self.settings().items()]
         command += [f"--set={setting}" for setting in self.cluster.overrides]
+        if self.config_file:
+            command += ["--config", self.config_file]
         self.process = self.cluster.spawn(command, self.log_file, stdin=subprocess.PIPE)
         self.pid = self.process.pid
 
@@ -138,11 +154,11 @@ class Node:
         self.process.send_signal(how)
         status = self.process.wait()
         if how == signal.SIGTERM and status != 0:
-            sys.exit(f"{self.name} exited with status {status}")
+            raise Failure(f"{self.name} exited with status {status}")
 
     def is_ready(self):
         if self.process.poll() is not None:
-            sys.exit(f"{self.name} has exited")
+            raise Failure(f"{self.name} has exited")
         try:
             self.get("/readyz")
         except OSError:
@@ -167,7 +183,7 @@ class Node:
         return sum(values)
 
     def command(self, *arguments):
-        return [self.cluster.binary, *arguments, "--dir", self.directory]
+        return [self.binary, *arguments, "--dir", self.directory]
 
     def cli(self, *arguments):
         return subprocess.check_output(self.command(*arguments), text=True).strip()
@@ -241,7 +257,7 @@ class Cluster:
 
         def has_started():
             if dev.poll() is not None:
-                sys.exit("`quorate dev` has exited")
+                raise Failure("`quorate dev` has exited")
             return "Press Ctrl-C" in log_file.read_text()
 
         wait_until("`quorate dev` has started", has_started)
@@ -286,8 +302,7 @@ def local_cluster(binary, cores=3, replicants=2, overrides=(), cores_serve_mqtt=
     """
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: sys.exit(TERMINATED))
+    interrupt_on_termination()
     for name in [name for name in os.environ if name.startswith("QUORATE_")]:
         del os.environ[name]
     with ExitStack() as cleanup:
@@ -298,7 +313,7 @@ def local_cluster(binary, cores=3, replicants=2, overrides=(), cores_serve_mqtt=
         )
         try:
             yield cluster
-        except (Exception, SystemExit):
+        except BaseException:
             cluster.show_logs()
             raise
 

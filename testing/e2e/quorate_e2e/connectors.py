@@ -64,10 +64,8 @@ class Connector:
         return stats and stats["messages"]
 
     def wait_until(self, description, condition, timeout=TIMEOUT_SECONDS):
-        try:
-            wait_until(f"{self.kind} {self.name} {description}", condition, timeout)
-        except SystemExit as error:
-            raise SystemExit(f"{error}: {self.run('show')}") from None
+        description = f"{self.kind} {self.name} {description}"
+        wait_until(description, condition, timeout, lambda: self.run("show"))
 
     def wait_drained(self, timeout=TIMEOUT_SECONDS):
         self.wait_until("has no lag", lambda: self.lag() == 0, timeout)

@@ -2,9 +2,8 @@
 
 import json
 import subprocess
-import sys
 
-from quorate_e2e.cluster import log
+from quorate_e2e.cluster import Failure, log
 
 
 def bench_command(cluster, *arguments, **options):
@@ -30,7 +29,7 @@ class Fleet:
             log(line.rstrip())
             if line == f"phase: {phase}\n":
                 return
-        sys.exit(f"the fleet ended before the phase {phase}:\n{self.process.stdout.read()}")
+        raise Failure(f"the fleet ended before the phase {phase}:\n{self.process.stdout.read()}")
 
     def finish(self):
         """Returns the report. Fails if it has a problem, such as a lost message or session."""
@@ -39,5 +38,5 @@ class Fleet:
         output = self.process.stdout.read()
         log(output.rstrip())
         if self.process.wait() != 0:
-            sys.exit("the fleet failed")
+            raise Failure("the fleet failed")
         return json.loads(output)

@@ -49,6 +49,25 @@ def prefixed(value):
     return struct.pack("!H", len(data)) + data
 
 
+def encode_properties(version, encoded=b""):
+    return encode_length(len(encoded)) + encoded if version == 5 else b""
+
+
+def encode_connect(client_id, user=None, password=PASSWORD, persistent=False, version=5, will=None):
+    """Returns a CONNECT without keep-alive. Any `version` but 5 means MQTT 3.1.1."""
+    flags = 0 if persistent else 0x02
+    payload = prefixed(client_id)
+    if will:
+        flags |= 0x0C
+        payload += encode_properties(version) + prefixed(will[0]) + prefixed(will[1])
+    if user:
+        flags |= 0xC0
+        payload += prefixed(user) + prefixed(password)
+    header = prefixed("MQTT") + struct.pack("!BBH", 5 if version == 5 else 4, flags, 0)
+    header += encode_properties(version, NEVER_EXPIRES if persistent else b"")
+    return encode_packet(CONNECT << 4, header + payload)
+
+
 class Client:
     """A connection without keep-alive. Raises ConnectionError if the broker closes it.
 
@@ -69,18 +88,9 @@ class Client:
         self.messages = deque()
         self.responses = deque()
         self.packet_id = 0
-
-        flags = 0 if persistent else 0x02
-        payload = prefixed(client_id)
-        if will:
-            flags |= 0x0C
-            payload += self.properties() + prefixed(will[0]) + prefixed(will[1])
-        if user:
-            flags |= 0xC0
-            payload += prefixed(user) + prefixed(PASSWORD)
-        header = prefixed("MQTT") + struct.pack("!BBH", 5 if version == 5 else 4, flags, 0)
-        header += self.properties(NEVER_EXPIRES if persistent else b"")
-        self.connect_body = header + payload
+        self.connect_packet = encode_connect(
+            client_id, user, persistent=persistent, version=version, will=will
+        )
         if not deferred:
             self.send_connect()
 
@@ -105,7 +115,7 @@ class Client:
                 pass
 
     def properties(self, encoded=b""):
-        return encode_length(len(encoded)) + encoded if self.version == 5 else b""
+        return encode_properties(self.version, encoded)
 
     def next_packet_id(self):
         self.packet_id = self.packet_id % 0xFFFF + 1
@@ -165,7 +175,7 @@ class Client:
             raise Refused(f"a {request} of {self.client_id} was refused with {code:#x}")
 
     def send_connect(self):
-        self.send(CONNECT << 4, self.connect_body)
+        self.socket.sendall(self.connect_packet)
 
     def connack(self):
         """Waits for the CONNACK, and returns whether the session was present."""

@@ -6,7 +6,7 @@ import socket
 import subprocess
 import time
 from collections import deque
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import permutations
 
@@ -69,18 +69,28 @@ def run(command):
     subprocess.run(command.split(), check=True)
 
 
+@contextmanager
+def network_namespace():
+    """Gives this thread, and what it starts, a network with only a loopback device. Needs root."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as original:
+        if libc.unshare(CLONE_NEWNET) != 0:
+            raise OSError(ctypes.get_errno(), "cannot create a network namespace; run as root")
+        try:
+            run("ip link set lo up")
+            yield
+        finally:
+            if libc.setns(original.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(ctypes.get_errno(), "cannot leave the network namespace")
+
+
 def limit_link(cluster, first, second, megabits):
     """Limits the UDP traffic between two nodes to `megabits` per second in each direction.
 
     Call it before the nodes start: it moves this thread into a new network namespace until the
     cluster is torn down. Needs root.
     """
-    libc = ctypes.CDLL(None, use_errno=True)
-    original = cluster.cleanup.enter_context(open("/proc/thread-self/ns/net"))
-    if libc.unshare(CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "cannot create a network namespace; run as root")
-    cluster.cleanup.callback(libc.setns, original.fileno(), CLONE_NEWNET)
-    run("ip link set lo up")
+    cluster.cleanup.enter_context(network_namespace())
     # HTB only classifies. Packets that match no filter bypass it.
     run("tc qdisc add dev lo root handle 1: htb")
     for n, (source, target) in enumerate(permutations([first, second]), start=1):

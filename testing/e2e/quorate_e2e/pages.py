@@ -3,6 +3,7 @@
 A code block that starts with a file name in a comment is saved as that file. A new Bash runs each
 `$ COMMAND` of a `console` block, including its lines that are indented by four spaces. The command
 must print the lines after it, apart from spacing and `VARIABLE`; a line `...` stands for any lines.
+A prompt can name a machine, as in `core1$`. Any other block must follow `<!-- not run -->`.
 
 A command must succeed, except in these cases:
 
@@ -15,20 +16,21 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from quorate_e2e.cluster import log
+from quorate_e2e import ROOT
+from quorate_e2e.cluster import Failure, log, wait_until
 
-BOOK = Path(__file__).resolve().parents[2] / "docs"
+BOOK = ROOT / "docs"
 TIMEOUT_SECONDS = 40
 BUILD_TIMEOUT_SECONDS = 600
 # Lets a worker acknowledge the job that it has printed, and shows any surplus delivery.
 LINGER_SECONDS = 2
-BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-EXAMPLE = re.compile(r"^\$ (.*\n(?:    .*\n)*)((?:(?!\$ ).*\n)*)", re.MULTILINE)
+BLOCK = re.compile(r"(?<!<!-- not run -->\n)^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+EXAMPLE = re.compile(r"^(\w*)\$ (.*\n(?:    .*\n)*)((?:(?!\w*\$ ).*\n)*)", re.MULTILINE)
 FILE_NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 VARIABLE = re.compile(
     r"\b[0-9A-F]{32}\b"  # A message ID
@@ -39,17 +41,32 @@ VARIABLE = re.compile(
 )
 # These change nothing, and are repeated until the event that they show has happened.
 OBSERVATION = re.compile(
-    r"quorate \w+ (list|show|status|messages|dead-letters(?!.*--(retry|purge)))"
+    r"quorate (--dir \S+ )?\w+ "
+    r"(list|show|health|(upgrade )?status|messages|dead-letters(?!.*--(retry|purge)))"
     r"|psql \S+ (-At )?-c ['\"]SELECT|kcat -C|jq |tail |grep "
 )
 
 
-def normalise(text):
-    lines = VARIABLE.sub("VARIABLE", text).splitlines()
-    return [" ".join(line.split()) + "\n" for line in lines if line.strip()]
+class Example(NamedTuple):
+    # The heading of the page's section, and the name in the prompt. Both can be empty.
+    section: str
+    machine: str
+    command: str
+    expected: str
 
 
-def matches(output, expected):
+class Shell(NamedTuple):
+    """A process that leads its own process group, and the file with the group's output."""
+
+    process: subprocess.Popen
+    output: Path
+
+
+def matches(output, expected, variable=VARIABLE):
+    def normalise(text):
+        lines = variable.sub("VARIABLE", text).splitlines()
+        return [" ".join(line.split()) + "\n" for line in lines if line.strip()]
+
     patterns = [r"(.*\n)*" if line == "...\n" else re.escape(line) for line in normalise(expected)]
     return re.fullmatch("".join(patterns), "".join(normalise(output))) is not None
 
@@ -57,85 +74,117 @@ def matches(output, expected):
 def signal_group(shell, number):
     """Signals a shell and the processes that it has started. Returns whether any exist."""
     try:
-        os.killpg(shell.pid, number)
+        os.killpg(shell.process.pid, number)
     except ProcessLookupError:
         return False
     return True
 
 
-def execute(cluster, command, expected, keeps_running):
-    """Returns the output and the exit status, which is `None` if the command kept running."""
-    output = cluster.directory / "output"
-    # A command in the background keeps writing to the previous file.
-    output.unlink(missing_ok=True)
-    shell = cluster.spawn(
-        ["bash", "-e", "-o", "pipefail", "-c", command.removesuffix("&")],
-        output,
-        stdin=subprocess.DEVNULL,
-        cwd=cluster.directory,
-        start_new_session=True,
-    )
-    timeout = BUILD_TIMEOUT_SECONDS if command.startswith("cargo build") else TIMEOUT_SECONDS
-    deadline = time.monotonic() + timeout
-    try:
-        while shell.poll() is None and time.monotonic() < deadline:
-            if keeps_running and matches(output.read_text(), expected):
-                break
+def interrupt(shell):
+    """Presses Ctrl-C, and waits until all of the shell's processes have exited."""
+
+    def has_exited():
+        return shell.process.poll() is not None and not signal_group(shell, 0)
+
+    signal_group(shell, signal.SIGINT)
+    wait_until("the interrupted command has exited", has_exited)
+
+
+class Reader:
+    """Follows pages in the directory of `cluster`, with `quorate` in the PATH.
+
+    `variable` matches the text that can differ between a page and a run.
+    """
+
+    def __init__(self, cluster, variable=VARIABLE):
+        self.cluster = cluster
+        self.directory = cluster.directory
+        self.variable = variable
+        self.shells_started = 0
+        (self.directory / "quorate").symlink_to(cluster.binary)
+        path = f"{self.directory}:{os.environ['PATH']}"
+        self.environment = os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1"}
+        if cluster.nodes:
+            self.environment["QUORATE_NODE__DATA_DIR"] = str(cluster.cores[0].directory)
+            self.environment["REP1_PID"] = str(cluster.replicants[0].pid)
+
+    def follow(self, page):
+        for example in self.read(page):
+            self.run(example)
+
+    def read(self, page):
+        """Saves the page's files, and returns its examples."""
+        examples = []
+        for section in f"\n{(BOOK / page).read_text()}".split("\n## "):
+            heading, _, body = section.partition("\n")
+            for language, text in BLOCK.findall(body):
+                if language == "console" and EXAMPLE.match(text):
+                    for machine, command, expected in EXAMPLE.findall(text):
+                        examples.append(Example(heading, machine, command.strip(), expected))
+                elif name := FILE_NAME.match(text):
+                    file = self.directory / name[1]
+                    file.parent.mkdir(parents=True, exist_ok=True)
+                    file.write_text(text)
+                else:
+                    raise Failure(f"a block of {page} is neither a file nor commands:\n{text}")
+        if not examples:
+            raise Failure(f"{page} has no commands")
+        return examples
+
+    def run(self, example):
+        """Checks an example, and returns the shell that ran it."""
+        command = example.command
+        log(f"{example.machine}$ {command}")
+        keeps_running = command.endswith("&") or example.expected.endswith("^C\n")
+        expected = example.expected.removesuffix("^C\n")
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while True:
+            shell = self.execute(command, expected, keeps_running)
+            output = shell.output.read_text()
+            status = shell.process.returncode
+            if keeps_running:
+                is_status_right = status is None
+            elif expected.startswith("error:"):
+                is_status_right = status not in (0, None)
+            else:
+                is_status_right = status == 0
+            if is_status_right and matches(output, expected, self.variable):
+                return shell
+            if not OBSERVATION.match(command) or time.monotonic() > deadline:
+                raise Failure(
+                    f"`{command}` (status {status}) printed:\n{output}The book has:\n{expected}"
+                )
+            time.sleep(0.5)
+
+    def run_in_own_terminal(self, example):
+        return self.run(example._replace(command=f"{example.command} &"))
+
+    def execute(self, command, expected, keeps_running):
+        """Returns the shell, whose `returncode` is `None` if the command kept running."""
+        self.shells_started += 1
+        output = self.directory / f"output-{self.shells_started}"
+        process = self.cluster.spawn(
+            ["bash", "-e", "-o", "pipefail", "-c", command.removesuffix("&")],
+            output,
+            stdin=subprocess.DEVNULL,
+            cwd=self.directory,
+            env=self.environment,
+            start_new_session=True,
+        )
+        shell = Shell(process, output)
+        timeout = BUILD_TIMEOUT_SECONDS if command.startswith("cargo build") else TIMEOUT_SECONDS
+        deadline = time.monotonic() + timeout
+        try:
+            while process.poll() is None and time.monotonic() < deadline:
+                if keeps_running and matches(output.read_text(), expected, self.variable):
+                    break
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(0.1)
+        finally:
+            if signal_group(shell, 0):
+                self.cluster.cleanup.callback(signal_group, shell, signal.SIGKILL)
+        if keeps_running and not command.endswith("&"):
             with suppress(subprocess.TimeoutExpired):
-                shell.wait(0.1)
-    finally:
-        if signal_group(shell, 0):
-            cluster.cleanup.callback(signal_group, shell, signal.SIGKILL)
-    if keeps_running and not command.endswith("&"):
-        with suppress(subprocess.TimeoutExpired):
-            shell.wait(LINGER_SECONDS)
-        signal_group(shell, signal.SIGKILL)
-    return output.read_text(), shell.returncode
-
-
-def check(cluster, command, expected):
-    log(f"$ {command}")
-    keeps_running = command.endswith("&") or expected.endswith("^C\n")
-    expected = expected.removesuffix("^C\n")
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while True:
-        output, status = execute(cluster, command, expected, keeps_running)
-        if keeps_running:
-            is_status_right = status is None
-        elif expected.startswith("error:"):
-            is_status_right = status not in (0, None)
-        else:
-            is_status_right = status == 0
-        if is_status_right and matches(output, expected):
-            return
-        if not OBSERVATION.match(command) or time.monotonic() > deadline:
-            sys.exit(f"`{command}` (status {status}) printed:\n{output}The book has:\n{expected}")
-        time.sleep(0.5)
-
-
-def export_environment(cluster):
-    """Gives the commands what a reader has: `quorate`, and a cluster like that of `quorate dev`."""
-    (cluster.directory / "quorate").symlink_to(cluster.binary)
-    os.environ["PATH"] = f"{cluster.directory}:{os.environ['PATH']}"
-    os.environ["PYTHONUNBUFFERED"] = "1"
-    if cluster.nodes:
-        os.environ["QUORATE_NODE__DATA_DIR"] = str(cluster.cores[0].directory)
-        os.environ["REP1_PID"] = str(cluster.replicants[0].pid)
-
-
-def run_page(cluster, page):
-    examples = []
-    for language, text in BLOCK.findall((BOOK / page).read_text()):
-        if language == "console":
-            examples += EXAMPLE.findall(text)
-        elif name := FILE_NAME.match(text):
-            file = cluster.directory / name[1]
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
-        else:
-            sys.exit(f"{page} has a block that is neither a file nor commands:\n{text}")
-    if not examples:
-        sys.exit(f"{page} has no commands")
-    for command, expected in examples:
-        check(cluster, command.strip(), expected)
-    log(f"{page}: {len(examples)} commands passed")
+                process.wait(LINGER_SECONDS)
+            signal_group(shell, signal.SIGKILL)
+        return shell

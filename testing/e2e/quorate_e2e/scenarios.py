@@ -1,11 +1,8 @@
-"""The command line, the report and the checks that scenario scripts share."""
+"""Background activity during a scenario, and the report of its outcome."""
 
-import argparse
-import sys
 import threading
-from pathlib import Path
 
-from quorate_e2e.cluster import TERMINATED, log
+from quorate_e2e.cluster import Failure
 
 # The admin API does not show incarnations. The leader logs the first phrase, the node the second.
 MARKED_DOWN = "marking the node down|new incarnation"
@@ -30,7 +27,7 @@ class Background:
 
     def check(self):
         if self.error:
-            sys.exit(f"{self.name}: {self.error}")
+            raise Failure(f"{self.name}: {self.error}")
 
     def stop(self):
         self.stopping.set()
@@ -58,42 +55,4 @@ class Report:
         self.require(lines == 0, f"nodes were marked down ({lines} log lines)")
 
     def __str__(self):
-        verdict = f"FAILED: {', '.join(self.failures)}" if self.failures else "ok"
-        return "; ".join([*self.figures, verdict])
-
-
-def run_scenarios(description, scenarios):
-    """Calls the selected scenarios with the binary and a `Report`. Fails at the end if any did."""
-    parser = argparse.ArgumentParser(
-        description=description,
-        epilog="scenarios:\n" + "".join(f"  {name}\n" for name in scenarios),
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    parser.add_argument("binary", type=Path, help="the quorate binary")
-    parser.add_argument(
-        "names", nargs="*", metavar="SCENARIO", help="a name, or its part before /; default: all"
-    )
-    arguments = parser.parse_args()
-    selected = []
-    for wanted in arguments.names or scenarios:
-        matches = [name for name in scenarios if wanted in (name, name.split("/")[0])]
-        if not matches:
-            parser.error(f"unknown scenario {wanted}")
-        selected += matches
-
-    failed = []
-    for name in selected:
-        report = Report()
-        try:
-            scenarios[name](arguments.binary, report)
-        except SystemExit as error:
-            if error.code == TERMINATED:
-                raise
-            report.failures.append(str(error))
-        except Exception as error:
-            report.failures.append(repr(error))
-        log(f"{name}: {report}")
-        if report.failures:
-            failed.append(name)
-    if failed:
-        sys.exit(f"failed: {' '.join(failed)}")
+        return "; ".join([*self.figures, *(f"FAILED: {text}" for text in self.failures)])

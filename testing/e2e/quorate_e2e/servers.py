@@ -38,9 +38,6 @@ from quorate_e2e.cluster import HOST, LOG_TAIL_LINES, free_port, wait_until
 
 USERNAME = "quorate"
 TIMEOUT_SECONDS = 120
-# Linux sends the parent-death signal when the spawning thread exits, so all servers are spawned
-# by one thread that lives as long as the script.
-SPAWNER = ThreadPoolExecutor(max_workers=1)
 
 
 def run(command, **options):
@@ -112,6 +109,9 @@ class ServerProcess:
         self.log_file = self.directory / "server.log"
         self.log_file.touch()
         self.wrapper = ["setpriv", "--pdeathsig", self.KILL_SIGNAL.name]
+        # Linux sends the parent-death signal when the spawning thread exits, so the server has a
+        # thread that outlives it.
+        self.spawner = ThreadPoolExecutor(max_workers=1)
         self.process = None
 
     def __enter__(self):
@@ -125,6 +125,7 @@ class ServerProcess:
 
     def __exit__(self, *_):
         self.kill()
+        self.spawner.shutdown()
         self.temporary.cleanup()
 
     def start(self):
@@ -132,7 +133,7 @@ class ServerProcess:
         assert self.process is None, f"{self.name} is already running"
         with self.log_file.open("ab") as log:
             log_offset = log.tell()
-            self.process = SPAWNER.submit(
+            self.process = self.spawner.submit(
                 subprocess.Popen,
                 self.wrapper + self.command(),
                 cwd=self.directory,
@@ -416,6 +417,10 @@ class Mosquitto(ServerProcess):
         super().__init__(pki, settings)
         self.password_port = free_port()
         self.tls_port = free_port()
+
+    @property
+    def url(self):
+        return f"mqtt://{HOST}:{self.port}"
 
     def prepare(self):
         passwords = self.directory / "passwords"

@@ -19,13 +19,6 @@ IP_BIND_ADDRESS_NO_PORT = 24
 DIALS_PER_TURN = 200
 
 
-def connect_packet(device):
-    header = mqtt.prefixed("MQTT") + struct.pack("!BBH", 5, 0, 0)
-    properties = mqtt.encode_length(len(mqtt.NEVER_EXPIRES)) + mqtt.NEVER_EXPIRES
-    client_id = mqtt.prefixed(f"device-{device}")
-    return mqtt.encode_packet(mqtt.CONNECT << 4, header + properties + client_id)
-
-
 def undelivered_bytes(stream):
     (count,) = struct.unpack("i", fcntl.ioctl(stream, termios.TIOCOUTQ, bytes(4)))
     return count
@@ -52,7 +45,7 @@ class Connection:
             if not isinstance(self.socket, ssl.SSLSocket):
                 self.socket = self.tls.wrap_socket(self.socket, do_handshake_on_connect=False)
             self.socket.do_handshake()
-        self.socket.send(connect_packet(self.device))
+        self.socket.send(mqtt.encode_connect(f"device-{self.device}", persistent=True))
         self.has_sent = True
 
     def read_connack(self):

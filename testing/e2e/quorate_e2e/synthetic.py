@@ -3,11 +3,10 @@
 import json
 import queue
 import subprocess
-import sys
 import threading
 import time
 
-from quorate_e2e.cluster import HOST, free_port, log
+from quorate_e2e.cluster import HOST, Failure, free_port, log
 
 # Seconds without progress after which a request fails.
 STALL_TIMEOUT = 120
@@ -57,7 +56,7 @@ class Synthetic:
             except queue.Empty:
                 self.check_running()
             if time.monotonic() - self.progressed_at > STALL_TIMEOUT:
-                sys.exit(f"{self.name} has made no progress for {STALL_TIMEOUT} s")
+                raise Failure(f"{self.name} has made no progress for {STALL_TIMEOUT} s")
 
     def request(self, verb, numbers=None):
         self.send(verb, numbers)
@@ -66,4 +65,4 @@ class Synthetic:
     def check_running(self):
         if self.process.poll() is not None:
             tail = " ".join(self.log_file.read_text().splitlines()[-4:])
-            sys.exit(f"{self.name} exited with status {self.process.returncode}: {tail}")
+            raise Failure(f"{self.name} exited with status {self.process.returncode}: {tail}")

@@ -13,7 +13,7 @@ from contextlib import suppress
 from confluent_kafka import Producer
 
 from quorate_e2e import mqtt
-from quorate_e2e.cluster import wait_until
+from quorate_e2e.cluster import log, wait_until
 from quorate_e2e.scenarios import Background
 
 PUBLISHERS = 6
@@ -143,7 +143,7 @@ class Traffic:
         return set().union(*(publisher.acknowledged for publisher in self.publishers))
 
 
-def check_arrivals(report, acknowledged, payloads):
+def check_arrivals(name, acknowledged, payloads):
     """Requires all acknowledged numbers, with their first copies in order. Counts duplicates."""
     numbers = array("q", map(int, payloads))
     first_copies = dict.fromkeys(numbers)
@@ -156,9 +156,7 @@ def check_arrivals(report, acknowledged, payloads):
             highest[number % PUBLISHERS] = number
     lost = sorted(acknowledged.difference(first_copies))
     duplicates = len(numbers) - len(first_copies)
-    report.add(f"{len(acknowledged):,} acknowledged")
-    report.add(f"{len(first_copies):,} arrived")
-    report.add(f"{duplicates:,} duplicates")
-    report.require(not lost, f"{len(lost):,} lost, such as {lost[:5]}")
-    report.require(not late, f"{len(late):,} out of order, such as {late[:5]}")
+    log(f"{name}: {len(acknowledged):,} acknowledged, {duplicates:,} duplicates")
+    assert not lost, f"{len(lost):,} lost, such as {lost[:5]}"
+    assert not late, f"{len(late):,} out of order, such as {late[:5]}"
     return duplicates

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// The exit code and captured output of a finished command.
@@ -44,11 +44,7 @@ pub fn words(line: &str) -> Vec<&str> {
 /// Builds a command for the `quorate` binary, with the environment variables that would affect it
 /// removed.
 pub fn quorate(arguments: &[&str]) -> Command {
-    quorate_at(&binary(), arguments)
-}
-
-pub(crate) fn quorate_at(binary: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(binary);
+    let mut command = Command::new(binary());
     command.args(arguments);
     for name in [
         "QUORATE_ADMIN",

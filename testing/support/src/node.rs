@@ -16,7 +16,7 @@ use quorate_admin::{AdminClient, ClientError};
 use quorate_faults::files::raise_open_file_limit;
 use rustix::process::Signal;
 
-use crate::command::{CommandOutput, quorate, quorate_at, run_to_exit, signal, words};
+use crate::command::{CommandOutput, quorate, run_to_exit, signal, words};
 use crate::load::NodeSlot;
 use crate::ports::free_port;
 use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_for_text, wait_until};
@@ -48,8 +48,6 @@ pub struct Node {
     pub crash_at: Option<&'static str>,
     pub environment: Vec<(&'static str, String)>,
     pub config_file: Option<PathBuf>,
-    /// Another executable than the one under test, for the next start.
-    pub binary: Option<PathBuf>,
     /// Linux network namespace to run in. `None` uses that of the test process.
     pub namespace: Option<String>,
     /// The soft and the hard limit. `None` uses those of the test process.
@@ -77,7 +75,6 @@ impl Node {
             crash_at: None,
             environment: Vec::new(),
             config_file: None,
-            binary: None,
             namespace: None,
             open_file_limit: None,
             log_path: base_dir.join(format!("{short_name}.log")),
@@ -135,9 +132,6 @@ impl Node {
 
     fn command(&self) -> Command {
         let mut command = quorate(&["node", "start", "--dir"]);
-        if let Some(binary) = &self.binary {
-            command = quorate_at(binary, &["node", "start", "--dir"]);
-        }
         if let Some(namespace) = &self.namespace {
             // `ip netns exec` replaces itself with the node, so the child's PID is the node's.
             let node_command = command;

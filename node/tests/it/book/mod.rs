@@ -1,11 +1,8 @@
 //! Tests that keep the book in `docs/` in step with the binary.
 //!
-//! `reference` generates the reference pages, `getting_started` runs the tutorial, and `runbooks`
-//! runs the commands of the guides to operations.
+//! `reference` generates the reference pages. `testing/e2e/tests/book` runs the guides' commands.
 
-mod getting_started;
 mod reference;
-mod runbooks;
 
 use std::path::{Path, PathBuf};
 

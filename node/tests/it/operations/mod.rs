@@ -1,4 +1,4 @@
-//! The operations on a running cluster. Their runbooks are tested in `book::runbooks`.
+//! The operations on a running cluster. Their runbooks are tested in `testing/e2e/tests/book`.
 
 mod backup;
 mod drain;

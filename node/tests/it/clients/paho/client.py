@@ -179,9 +179,7 @@ class Client:
         """Shuts down the TCP socket without a DISCONNECT or a TLS or WebSocket close."""
         # paho's socket may be a TLS or WebSocket wrapper. A duplicate of its file descriptor is a
         # plain socket for the same TCP connection, so shutting that down bypasses the wrapper.
-        duplicate = socket.fromfd(
-            self.paho.socket().fileno(), socket.AF_INET, socket.SOCK_STREAM
-        )
+        duplicate = socket.fromfd(self.paho.socket().fileno(), socket.AF_INET, socket.SOCK_STREAM)
         duplicate.shutdown(socket.SHUT_RDWR)
         duplicate.close()
         self.wait_closed()

@@ -6,9 +6,10 @@ that a message is not delivered, they publish an `end` marker and check what pre
 
 import time
 
+from paho.mqtt.subscribeoptions import SubscribeOptions
+
 from check import equal
 from client import properties
-from paho.mqtt.subscribeoptions import SubscribeOptions
 
 # `broker.client` returns a connected client; `clean` is Clean Start, and `expiry_s` the Session
 # Expiry Interval. The client's `subscribe` and `publish` take the QoS as their last positional
@@ -38,9 +39,7 @@ def message_properties(broker, prefix):
     request = responder.receive().properties
     equal(request.UserProperty, user_properties)
     equal((request.ContentType, request.PayloadFormatIndicator), ("text/plain", 1))
-    responder.publish(
-        request.ResponseTopic, b"12", CorrelationData=request.CorrelationData
-    )
+    responder.publish(request.ResponseTopic, b"12", CorrelationData=request.CorrelationData)
     response = caller.receive()
     equal((response.topic, response.payload), (f"{prefix}/response", b"12"))
     equal(response.properties.CorrelationData, bytes(range(256)))

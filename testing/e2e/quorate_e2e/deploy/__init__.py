@@ -1,0 +1,1 @@
+"""Runs the files in deploy/ without Docker or a full Kubernetes cluster. Needs root."""

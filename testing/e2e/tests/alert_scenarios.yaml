@@ -1,0 +1,86 @@
+# `promtool test rules` scenarios that the live check does not cover: several clusters in one
+# Prometheus, next to a job that is not Quorate.
+rule_files: [../../../deploy/monitoring/alerts.yaml]
+
+tests:
+  - name: a cluster whose cores are all down is not hidden by a healthy one
+    interval: 1m
+    input_series:
+      - { series: 'up{job="east", instance="a"}', values: 1 0x9 }
+      - { series: 'quorate_build_info{job="east", instance="a"}', values: 1 stale }
+      - { series: 'quorate_raft_has_leader{job="east", instance="a"}', values: 1 stale }
+      - { series: 'up{job="west", instance="a"}', values: 1x10 }
+      - { series: 'quorate_build_info{job="west", instance="a"}', values: 1x10 }
+      - { series: 'quorate_raft_has_leader{job="west", instance="a"}', values: 1x10 }
+      - { series: 'up{job="other", instance="a"}', values: 0x10 }
+      - { series: 'process_open_fds{job="other", instance="b"}', values: 99x10 }
+      - { series: 'process_max_fds{job="other", instance="b"}', values: 100x10 }
+    promql_expr_test:
+      - expr: &firing count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="QuorateNoQuorum", job="east"}', value: 1 }
+          - { labels: '{alertname="QuorateTargetDown", job="east"}', value: 1 }
+
+  - name: a core is down only in its own cluster, and an isolated core's view is ignored
+    interval: 1m
+    input_series:
+      - { series: 'quorate_raft_has_leader{job="east", instance="a"}', values: 1x10 }
+      - series: quorate_cluster_member_up{job="east", instance="a", member="b", role="both"}
+        values: 0x10
+      - { series: 'quorate_raft_has_leader{job="east", instance="b"}', values: 0x10 }
+      - series: quorate_cluster_member_up{job="east", instance="b", member="b", role="both"}
+        values: 1x10
+      - { series: 'quorate_raft_has_leader{job="west", instance="b"}', values: 1x10 }
+      - series: quorate_cluster_member_up{job="west", instance="b", member="b", role="both"}
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="QuorateCoreDown", job="east"}', value: 1 }
+          - { labels: '{alertname="QuorateCoreWithoutLeader", job="east"}', value: 1 }
+
+  - name: an expired certificate is critical, and an outdated revocation list is not
+    interval: 1m
+    input_series:
+      - series: quorate_certificate_expiry_timestamp_seconds{job="east", certificate="admin.cert"}
+        values: 60x20
+      - series: quorate_certificate_expiry_timestamp_seconds{job="west", certificate="tls.a.crl"}
+        values: 60x20
+      - series: quorate_certificate_renewal_timestamp_seconds{job="west", certificate="tls.a.crl"}
+        values: 0x20
+      - series: quorate_certificate_renewal_timestamp_seconds{job="east", certificate="cluster_ca"}
+        values: 9000x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateCertificateExpired", job="east"}', value: 1 }
+          - { labels: '{alertname="QuorateCertificateRenewalOverdue", job="west"}', value: 1 }
+
+  - name: a stalled stream reader alerts, and a long replay does not
+    interval: 1m
+    input_series:
+      - { series: 'quorate_stream_reader_lag_seconds{job="east", name="a"}', values: 0+60x30 }
+      - { series: 'quorate_stream_reader_lag_seconds{job="west", name="a"}', values: 9000-60x30 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="QuorateStreamReaderLagging", job="east"}', value: 1 }
+
+  - name: a failing sink alerts although it changes nodes, and a short outage does not
+    interval: 1m
+    input_series:
+      - series: quorate_connector_failing{job="east", instance="a", kind="sink", name="s"}
+        values: 1x3 stale
+      - series: quorate_connector_failing{job="east", instance="b", kind="sink", name="s"}
+        values: _x4 1x2
+      - series: quorate_connector_failing{job="west", instance="a", kind="sink", name="s"}
+        values: 0x3 1x2
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="QuorateConnectorFailing", job="east"}', value: 1 }

@@ -1,0 +1,260 @@
+"""The MQTT sink and source."""
+
+import re
+import select
+import socket
+import socketserver
+import threading
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from quorate_e2e.cluster import HOST
+from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, stream_messages
+from quorate_e2e.servers import Mosquitto
+
+
+@contextmanager
+def disguised(port):
+    """Yields the port of a proxy behind which Quorate acts like any other MQTT 5 broker."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((HOST, port)) as broker, suppress(ConnectionError):
+                peers = {broker: self.request, self.request: broker}
+                while True:
+                    readable, _, _ = select.select(list(peers), [], [])
+                    data = readable[0].recv(65536)
+                    if not data:
+                        return
+                    peers[readable[0]].sendall(data.replace(b"quorate-cluster", b"unknown-cluster"))
+
+    with socketserver.ThreadingTCPServer((HOST, 0), Relay) as proxy:
+        proxy.daemon_threads = True
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        yield proxy.server_address[1]
+        proxy.shutdown()
+
+
+@pytest.fixture(scope="module")
+def mosquitto(pki):
+    with Mosquitto(pki) as server:
+        yield server
+
+
+def directions(rig, mosquitto, url, **options):
+    """Creates a sink and a source. Returns the topic, publisher and target port of each."""
+    outbound = f"{rig.name}/out"
+    inbound = f"{rig.name}/in"
+    rig.sink(url, topic=outbound, **options)
+    rig.source(url, topic=inbound, **options)
+    return [
+        (outbound, rig.publisher, mosquitto.port),
+        (inbound, rig.client(mosquitto.port), rig.node.mqtt_port),
+    ]
+
+
+def assert_forwards(rig, mosquitto, url, **options):
+    for topic, publisher, port in directions(rig, mosquitto, url, **options):
+        subscriber = rig.subscriber(topic, port)
+        publisher.publish(topic, *numbered(100), "end")
+        assert subscriber.receive_until(b"end") == numbered(100), topic
+
+
+def assert_one_copy(rig, connectors, remote_port, remote_prefix=""):
+    sides = [(rig.topic, rig.node.mqtt_port), (remote_prefix + rig.topic, remote_port)]
+    clients = [(topic, rig.subscriber(topic, port)) for topic, port in sides]
+    for index, (topic, client) in enumerate(clients):
+        client.publish(topic, *numbered(20, start=20 * index))
+    # Once every echo is skipped, no message is on its way.
+    for connector in connectors:
+        connector.wait_for_worker(delivered=20, skipped=20)
+    rig.publish("end")
+    for _, client in clients:
+        assert sorted(client.receive_until(b"end")) == sorted(numbered(40))
+
+
+def assert_refusal_keeps_order(rig, port, **options):
+    """`port` leads back to this node, where a full queue refuses the second message."""
+    refused = f"remote/{rig.name}/refused"
+    rig.node.cli("queue", "create", rig.name, "--topic", refused, "--max-bytes=1MB")
+    filler = rig.client()
+    with pytest.raises(AssertionError, match="(?i)quota"):
+        for _ in range(10_000):
+            filler.publish(refused, bytes(10_000))
+    subscriber = rig.subscriber(f"remote/{rig.name}/#")
+    sink = rig.sink(f"mqtt://{HOST}:{port}", remote_prefix="remote/", **options)
+    sink.run("pause")
+    rig.publish("0")
+    rig.publisher.publish(f"{rig.name}/refused", "1")
+    rig.publish("2")
+    sink.run("resume")
+    sink.wait_for_worker(state="failing")
+    rig.node.cli("queue", "delete", rig.name, "--yes")
+    rig.publish("end")
+    assert list(dict.fromkeys(subscriber.receive_until(b"end"))) == numbered(3)
+
+
+def test_refusal_keeps_order_with_quorate(rig):
+    assert_refusal_keeps_order(rig, rig.node.mqtt_port)
+
+
+def test_refusal_keeps_order_with_another_broker(rig, cleanup):
+    assert_refusal_keeps_order(rig, cleanup.enter_context(disguised(rig.node.mqtt_port)))
+
+
+def test_refusal_keeps_order_with_3_1_1(rig):
+    assert_refusal_keeps_order(rig, rig.node.mqtt_port, protocol="3.1.1")
+
+
+def test_pipeline(rig, mosquitto):
+    subscriber = rig.subscriber(rig.topic, mosquitto.port)
+    rig.deliver(rig.sink(mosquitto.url, pipeline=True), *numbered(100), "end")
+    assert subscriber.receive_until(b"end") == numbered(100)
+
+
+def test_broker_without_qos_1_is_refused(rig):
+    other = rig.other_node(overrides=["mqtt.max_qos=0"])
+    rig.assert_refused("only QoS 0", f"mqtt://{HOST}:{other.mqtt_port}")
+
+
+def test_source_runs_on_a_node_without_listeners(rig, mosquitto):
+    node = rig.other_node(overrides=["listeners.tcp.default.enabled=false"])
+    node.cli("stream", "create", "all", "--topic", rig.topic)
+    source = rig.source(mosquitto.url, node=node, topic=rig.topic)
+    rig.client(mosquitto.port).publish(rig.topic, "x")
+    source.wait_for_worker(delivered=1)
+    assert len(stream_messages(node, "all")) == 1
+
+
+def test_source_subscribes_in_a_session_that_it_adopts(rig, mosquitto):
+    rig.source(mosquitto.url, topic="unrelated", client_id=rig.name).run("pause")
+    source = rig.source(mosquitto.url, topic=rig.topic)
+    source.run("update", client_id=rig.name)
+    rig.client(mosquitto.port).publish(rig.topic, "x")
+    source.wait_for_worker(delivered=1)
+
+
+def test_prefixes(rig, mosquitto):
+    prefixes = {"local_prefix": f"{rig.name}/", "remote_prefix": "site/1/"}
+    rig.sink(mosquitto.url, topic=rig.topic, **prefixes)
+    rig.source(mosquitto.url, topic="site/1/commands/#", **prefixes)
+    remote = rig.subscriber("site/#", mosquitto.port)
+    rig.publish("x")
+    assert remote.receive(1)[0].topic == "site/1/a"
+    local = rig.subscriber(f"{rig.name}/#")
+    remote.publish("site/1/commands/b", "y")
+    assert local.receive(1)[0].topic == f"{rig.name}/commands/b"
+
+
+def test_properties(rig, mosquitto):
+    properties = {"ContentType": "a/b", "ResponseTopic": "reply", "CorrelationData": b"\0\xff"}
+    pairs = [("z", "1"), ("a", "2"), ("z", "3")]
+    for topic, publisher, port in directions(rig, mosquitto, mosquitto.url):
+        subscriber = rig.subscriber(topic, port)
+        publisher.publish(
+            topic, BINARY_PAYLOAD, UserProperty=pairs, MessageExpiryInterval=600, **properties
+        )
+        [message] = subscriber.receive(1)
+        received = message.properties
+        assert message.payload == BINARY_PAYLOAD
+        assert {name: getattr(received, name) for name in properties} == properties
+        assert received.UserProperty[:3] == pairs
+        assert received.MessageExpiryInterval in range(1, 601)
+        if port == mosquitto.port:
+            assert "message-id" in dict(received.UserProperty)
+
+
+def test_retain_is_kept(rig, mosquitto):
+    for topic, publisher, port in directions(rig, mosquitto, mosquitto.url):
+        subscriber = rig.subscriber(topic, port)
+        publisher.publish(topic, "retained", retain=True)
+        publisher.publish(topic, "live")
+        assert [message.retain for message in subscriber.receive(2)] == [True, False]
+        assert payloads(rig.subscriber(topic, port).receive(1)) == [b"retained"]
+
+
+def test_retain_can_be_cleared(rig, mosquitto):
+    for topic, publisher, port in directions(rig, mosquitto, mosquitto.url, retain="false"):
+        subscriber = rig.subscriber(topic, port)
+        publisher.publish(topic, "x", retain=True)
+        assert not subscriber.receive(1)[0].retain
+
+
+def test_password(rig, mosquitto):
+    url = f"mqtt://{mosquitto.username}@{HOST}:{mosquitto.password_port}"
+    rig.assert_refused("not authorized", url, password="incorrect")
+    assert_forwards(rig, mosquitto, url, password=mosquitto.password)
+
+
+def test_client_certificate(rig, mosquitto, wrong_ca, mutual_tls):
+    url = f"mqtts://{HOST}:{mosquitto.tls_port}"
+    rig.assert_refused("certificate", url, **mutual_tls | {"tls_ca": wrong_ca})
+    assert_forwards(rig, mosquitto, url, **mutual_tls)
+
+
+def test_protocol_3_1_1(rig, mosquitto):
+    assert_forwards(rig, mosquitto, mosquitto.url, protocol="3.1.1")
+    # Depending on its version, mosquitto calls MQTT 3.1.1 p2 or p4.
+    for kind in ("sink", "source"):
+        assert re.search(rf"quorate-{kind}\S+ \(p[24],", mosquitto.log_file.read_text())
+
+
+def test_source_waits_until_its_principal_is_allowed(rig, mosquitto):
+    # The first rule closes a cluster for good, so the shared node cannot be used.
+    node = rig.other_node()
+    allow = ["acl", "add", "allow", "--action=publish", "--topic", rig.topic]
+    node.cli(*allow, "--user=source:other")
+    node.cli("stream", "create", "all", "--topic", rig.topic)
+    source = rig.source(mosquitto.url, node=node, topic=rig.topic)
+    principal = f"source:{source.name}"
+    rig.client(mosquitto.port).publish(rig.topic, *numbered(100))
+    assert principal in source.wait_for_worker(state="failing")["last_error"]
+    assert stream_messages(node, "all") == []
+    # A new connection gets only the messages that the source has not acknowledged.
+    source.run("pause")
+    source.run("resume")
+    source.wait_for_worker(state="failing")
+    node.cli(*allow, "--user", principal)
+    source.wait_for_worker(delivered=100)
+    stored = stream_messages(node, "all")
+    assert [message["payload"]["data"].encode() for message in stored] == numbered(100)
+    assert {message["user"] for message in stored} == {principal}
+
+
+def test_source_waits_for_room_in_a_full_queue(rig, mosquitto):
+    rig.node.cli("queue", "create", rig.name, "--topic", rig.topic, "--max-bytes=1MB")
+    source = rig.source(mosquitto.url, topic=rig.topic, max_backoff="200ms")
+    remote = rig.client(mosquitto.port)
+    sent = []
+
+    def is_refused():
+        numbers = numbered(50, start=len(sent))
+        remote.publish(rig.topic, *(number.ljust(10_000) for number in numbers))
+        sent.extend(numbers)
+        return source.worker()["state"] == "failing"
+
+    source.wait_until("is refused", is_refused)
+    assert re.search("(?i)quota", source.worker()["last_error"])
+    remote.publish(rig.topic, "end")
+    received = rig.subscriber(f"$queue/{rig.name}").receive_until(b"end")
+    assert list(dict.fromkeys(payload.strip() for payload in received)) == sent
+
+
+def test_two_way_bridge_with_mosquitto(rig, mosquitto):
+    sink = rig.sink(mosquitto.url, remote_prefix="edge/")
+    source = rig.source(mosquitto.url, topic=f"edge/{rig.topic}", remote_prefix="edge/")
+    assert_one_copy(rig, [sink, source], mosquitto.port, "edge/")
+
+
+def test_two_clusters_with_a_sink_and_a_source(rig):
+    other = rig.other_node()
+    url = f"mqtt://{HOST}:{other.mqtt_port}"
+    assert_one_copy(rig, [rig.sink(url), rig.source(url, topic=rig.topic)], other.mqtt_port)
+
+
+def test_two_clusters_with_a_sink_each(rig):
+    other = rig.other_node()
+    outbound = rig.sink(f"mqtt://{HOST}:{other.mqtt_port}")
+    inbound = rig.sink(f"mqtt://{HOST}:{rig.node.mqtt_port}", node=other)
+    assert_one_copy(rig, [outbound, inbound], other.mqtt_port)

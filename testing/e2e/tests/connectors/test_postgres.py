@@ -1,0 +1,190 @@
+"""The PostgreSQL sink."""
+
+from base64 import b64encode
+
+import pytest
+
+from quorate_e2e.rig import BINARY_PAYLOAD, numbered
+from quorate_e2e.servers import Postgres
+
+
+@pytest.fixture(scope="module")
+def postgres(pki):
+    with Postgres(pki) as server:
+        yield server
+
+
+def rule(rig, fields):
+    return f'SELECT {fields} FROM "{rig.name}/#"'
+
+
+def table_sink(rig, postgres, columns, fields, **options):
+    postgres.query(f"CREATE TABLE {rig.name} ({columns})")
+    return rig.sink(postgres.url, table=rig.name, sql=rule(rig, fields), **options)
+
+
+def read_rows(rig, postgres, columns="*"):
+    return postgres.query(f"SELECT {columns} FROM {rig.name} ORDER BY 1")
+
+
+def test_default_table_holds_any_payload(rig, postgres):
+    sink = rig.sink(postgres.url)
+    rig.deliver(sink, "grüße", "", BINARY_PAYLOAD, b"a\0b", UserProperty=("unit", "C"))
+    rig.assert_dead_letters(sink)
+    rows = postgres.query("SELECT payload_encoding, payload FROM mqtt_messages ORDER BY id")
+    encoded = [["base64", b64encode(data).decode()] for data in (BINARY_PAYLOAD, b"a\0b")]
+    assert rows == [["plain", "grüße"], ["plain", ""], *encoded]
+    rows = postgres.query(
+        "SELECT DISTINCT topic, clientid, qos, pub_props #>> '{User-Property,unit}', "
+        "abs(extract(epoch FROM now() - publish_received_at)) < 600 FROM mqtt_messages"
+    )
+    assert rows == [[rig.topic, rig.name, "1", "C", "t"]]
+
+
+def test_default_table_holds_correlation_data_with_nul(rig, postgres):
+    sink = rig.sink(postgres.url, table=rig.name)
+    rig.deliver(sink, "request", CorrelationData=b"\0\0\0\1")
+    rig.assert_dead_letters(sink)
+    assert read_rows(rig, postgres, "payload") == [["request"]]
+
+
+def test_rule_fills_typed_columns(rig, postgres):
+    # A column's name, its type, the JSON value, and how PostgreSQL prints it.
+    cases = [
+        ("whole", "integer", 7, "7"),
+        ("big", "bigint", 2**53 + 1, "9007199254740993"),
+        ("fraction", "float8", 21.5, "21.5"),
+        ("flag", "boolean", True, "t"),
+        ("millis", "timestamptz", 1_700_000_000_123, "2023-11-14 22:13:20.123+00"),
+        ("seconds", "timestamptz", 1_700_000_000, "2023-11-14 22:13:20+00"),
+        ("document", "jsonb", {"a": [1]}, '{"a": [1]}'),
+        ("tags", "text[]", ["a", 'b,"c'], '{a,"b,\\"c"}'),
+        ("raw", "bytea", "ab", "\\x6162"),
+        ("code", "char(3)", "abc", "abc"),
+        ("absent", "integer", None, ""),
+    ]
+    names, types, values, printed = zip(*cases)
+    columns = ", ".join(f"{name} {kind}" for name, kind in zip(names, types))
+    sink = table_sink(
+        rig, postgres, columns, ", ".join(f"payload.{name} AS {name}" for name in names)
+    )
+    rig.deliver(sink, "not JSON", dict(zip(names, values)))
+    rig.assert_dead_letters(sink, "^rule: ")
+    assert read_rows(rig, postgres) == [list(printed)]
+
+
+def test_sql_in_a_value_or_table_name_is_not_executed(rig, postgres):
+    attacks = [f"'); DROP TABLE {rig.name}; --", '"},{"\\', "$1", "NULL"]
+    rig.deliver(table_sink(rig, postgres, "n serial, payload text", "payload"), *attacks)
+    table = f"other (a int); DROP TABLE {rig.name}; --"
+    rig.assert_refused("identifier", postgres.url, table=table)
+    assert [payload for _, payload in read_rows(rig, postgres)] == attacks
+
+
+def test_rejected_rows_become_dead_letters(rig, postgres):
+    sink = table_sink(
+        rig,
+        postgres,
+        "id text PRIMARY KEY, code varchar(3) UNIQUE, n integer NOT NULL CHECK (n > 0)",
+        "id, payload.code AS code, payload.n AS n",
+    )
+    by_sqlstate = {
+        "22001": {"code": "too long", "n": 1},
+        "23514": {"code": "b", "n": -1},
+        "23505": {"code": "a", "n": 2},
+        "23502": {"code": "c"},
+        "22P02": {"code": "d", "n": "text"},
+    }
+    rig.deliver(sink, {"code": "a", "n": 1}, *by_sqlstate.values(), {"code": "z", "n": 3})
+    assert read_rows(rig, postgres, "code, n") == [["a", "1"], ["z", "3"]]
+    rig.assert_dead_letters(sink, *by_sqlstate)
+
+
+def test_syntax_error_in_a_value_becomes_a_dead_letter(rig, postgres):
+    sink = table_sink(rig, postgres, "v tsvector", "payload AS v")
+    rig.deliver(sink, "'unclosed", "fine")
+    assert read_rows(rig, postgres, "v") == [["'fine'"]]
+    rig.assert_dead_letters(sink, "42601")
+
+
+def upsert_sink(rig, postgres, **options):
+    fields = "payload.k AS k, payload.n AS n"
+    return table_sink(
+        rig, postgres, "k text PRIMARY KEY, n integer", fields, upsert_key="k", **options
+    )
+
+
+def test_upsert_keeps_the_last_message(rig, postgres):
+    sink = upsert_sink(rig, postgres)
+    rig.deliver(sink, {"k": "a", "n": 2}, {"k": "b", "n": 5}, {"k": "a", "n": 1})
+    rig.deliver(sink, {"k": "b", "n": 4})
+    assert read_rows(rig, postgres) == [["a", "1"], ["b", "4"]]
+
+
+def test_upsert_keeps_the_highest_version(rig, postgres):
+    sink = upsert_sink(rig, postgres, upsert_version="n")
+    rig.deliver(sink, {"k": "a", "n": 10}, {"k": "a", "n": 9}, {"k": "b", "n": 1})
+    rig.deliver(sink, {"k": "a", "n": 3}, {"k": "b", "n": 2})
+    assert read_rows(rig, postgres) == [["a", "10"], ["b", "2"]]
+
+
+def test_upsert_keeps_every_row_with_a_null_key(rig, postgres):
+    fields = "payload.n AS n, payload.k AS k"
+    sink = table_sink(rig, postgres, "n integer, k text UNIQUE", fields, upsert_key="k")
+    rig.deliver(sink, *({"n": n} for n in range(10)))
+    assert len(read_rows(rig, postgres)) == 10
+
+
+def test_slow_table_gets_statements_that_finish_in_time(rig, postgres):
+    columns = "payload text, slept text DEFAULT pg_sleep(0.05)::text"
+    rig.deliver(table_sink(rig, postgres, columns, "payload", timeout="2s"), *numbered(60))
+    assert len(read_rows(rig, postgres, "DISTINCT payload")) == 60
+
+
+def test_changed_column_type_is_noticed(rig, postgres):
+    sink = table_sink(rig, postgres, "payload integer", "payload")
+    rig.deliver(sink, "1")
+    postgres.query(f"ALTER TABLE {rig.name} ALTER payload TYPE text")
+
+    def stores_text():
+        rig.publish("text")
+        return ["text"] in read_rows(rig, postgres)
+
+    sink.wait_until("stores text", stores_text)
+
+
+def test_tls_modes(rig, postgres, pki):
+    postgres.query(
+        "CREATE FUNCTION uses_tls() RETURNS boolean LANGUAGE sql "
+        "AS 'SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()'"
+    )
+    sink = table_sink(rig, postgres, "payload text, tls boolean DEFAULT uses_tls()", "payload")
+    expected = {"disable": "f", "prefer": "t", "require": "t", "verify-full": "t"}
+    for mode in expected:
+        ca = pki.ca if mode == "verify-full" else ""
+        sink.run("update", to=f"{postgres.url}?sslmode={mode}", tls_ca=ca)
+        rig.deliver(sink, mode)
+    assert dict(read_rows(rig, postgres)) == expected
+
+
+def test_unverified_server_is_refused(rig, postgres, wrong_ca):
+    rig.assert_refused("certificate", postgres.url, sslmode="verify-full")
+    rig.assert_refused("certificate", postgres.url, tls_ca=wrong_ca)
+
+
+def test_require_refuses_a_server_without_tls(rig, pki, cleanup):
+    plaintext = cleanup.enter_context(Postgres(pki, {"ssl": "off"}))
+    rig.assert_refused("TLS", plaintext.url, sslmode="require")
+    rig.sink(plaintext.url, sslmode="prefer").wait_for_worker(state="running")
+
+
+def test_wrong_password_is_refused(rig, postgres):
+    url = postgres.url.replace(postgres.password, "incorrect")
+    rig.assert_refused("password authentication failed", url)
+
+
+def test_missing_table_or_column_is_refused(rig, postgres):
+    options = {"table": rig.name, "sql": rule(rig, "topic, payload.t AS celsius")}
+    rig.assert_refused("no table", postgres.url, **options)
+    postgres.query(f"CREATE TABLE {rig.name} (topic text)")
+    rig.assert_refused("no column `celsius`", postgres.url, **options)

@@ -1,0 +1,237 @@
+"""Static checks of the Kubernetes manifests, the Helm chart and the systemd unit."""
+
+import base64
+import tomllib
+
+import pytest
+import yaml
+
+from quorate_e2e.deploy.util import DEPLOY, run, try_run
+
+# The oldest version that the chart supports, and a recent one.
+KUBERNETES_VERSIONS = ["1.25", "1.35"]
+SHARED_SECRETS = ["cookie", "replicant-secret"]
+# Non-default chart values, for `test_values`. Cores are the Raft nodes, and `bootstrapExpect` of
+# them are needed to form the cluster. Replicants serve the MQTT clients. The cookie admits
+# cores, and the replicant secret admits replicants.
+OVERRIDES = {
+    "image": {"tag": "1.2.3", "pullSecrets": [{"name": "registry"}]},
+    "clusterDomain": "example",
+    "cookie": {"existingSecret": "custom"},
+    "replicantSecret": {"existingSecret": "custom"},
+    "auth": {
+        "allowAnonymous": True,
+        "users": [{"name": "alice", "password": 'a "quoted" \\ <pässword>', "superuser": True}],
+        "rules": [
+            {"permission": "deny", "action": "all", "topic": "${username}/#", "priority": 2000000},
+            {"permission": "allow", "action": "publish", "topic": "#", "qos": [0, 1]},
+        ],
+    },
+    "admin": {"tls": {"existingSecret": "admin-certificate"}},
+    "networkPolicy": {
+        "mqtt": {"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
+        "admin": {"from": []},
+    },
+    "cores": {
+        "count": 5,
+        "bootstrapExpect": 4,
+        "storage": {"size": "7Gi", "class": "fast"},
+        "resources": {"limits": {"memory": "3Gi"}},
+        "settings": {"cluster.autoclean_cores": "1d"},
+        "terminationGracePeriodSeconds": 90,
+    },
+    "replicants": {
+        "resources": {"limits": {"memory": "4Gi"}},
+        "settings": {"log.level": "debug", "cluster.dns.name": "custom"},
+        "terminationGracePeriodSeconds": 900,
+    },
+    "drain": {"rate": 2000, "delay": "1m"},
+    "settings": {"mqtt.max_sessions": 2_000_000},
+    "volumes": [{"name": "tls", "secret": {"secretName": "tls"}}],
+    "volumeMounts": [{"name": "tls", "mountPath": "/etc/quorate/tls"}],
+    "containers": [{"name": "exporter", "image": "exporter"}],
+    "service": {
+        "type": "LoadBalancer",
+        "annotations": {"scope": "internal"},
+        "ports": [{"name": "mqtts", "port": 8883, "targetPort": 8883}],
+    },
+}
+
+
+@pytest.fixture(scope="module")
+def plain():
+    return "\n---\n".join(file.read_text() for file in sorted(DEPLOY.glob("kubernetes/*.yaml")))
+
+
+@pytest.fixture(scope="module")
+def chart():
+    """The chart's output with default values."""
+    return run("helm", "template", "quorate", DEPLOY / "helm/quorate")
+
+
+def test_manifests_and_chart_are_valid(plain, chart, workdir):
+    run("helm", "lint", "--strict", DEPLOY / "helm/quorate")
+    validate(workdir / "plain.yaml", plain)
+    validate(workdir / "chart.yaml", chart)
+
+
+def test_manifests_equal_the_chart(plain, chart):
+    objects = parse_objects(chart)
+    # Only the chart generates the Secrets; users of the plain manifests create them themselves.
+    for name in ["cookie", "replicant-secret", "access"]:
+        objects.pop(("Secret", f"quorate-{name}"))
+    assert objects == parse_objects(plain)
+
+
+def test_secrets_and_ports_are_closed_by_default(chart):
+    objects = parse_objects(chart)
+    cookie, secret = (objects["Secret", f"quorate-{key}"]["data"][key] for key in SHARED_SECRETS)
+    assert cookie != secret
+    assert access_file(objects, "quorate") == {}
+    check_replicant_secrets(objects, "quorate")
+    release = {"app.kubernetes.io/name": "quorate", "app.kubernetes.io/instance": "quorate"}
+    assert objects["NetworkPolicy", "quorate"]["spec"]["podSelector"] == {"matchLabels": release}
+    assert ingress(objects, "quorate") == {
+        (4370, "UDP"): [{"podSelector": {"matchLabels": release}}],
+        ("mqtt", "TCP"): [{"podSelector": {}}],
+        ("admin", "TCP"): [{"podSelector": {}}],
+    }
+
+
+def check_replicant_secrets(objects, release):
+    """Checks that replicants get their own key only, even from a Secret that holds the cookie."""
+    pod = objects["Deployment", f"{release}-replicant"]["spec"]["template"]["spec"]
+    volumes = {volume["name"]: volume for volume in pod["volumes"]}
+    keys = [item["key"] for item in volumes["replicant-secret"]["secret"]["items"]]
+    assert keys == ["replicant-secret"], keys
+    assert not pod["automountServiceAccountToken"]
+    text = yaml.safe_dump(pod).lower()
+    assert "cookie" not in text and "access.toml" not in text, text
+
+
+def access_file(objects, release):
+    data = objects["Secret", f"{release}-access"]["data"]["access.toml"]
+    return tomllib.loads(base64.b64decode(data).decode())
+
+
+def ingress(objects, release):
+    """Returns the peers that the NetworkPolicy allows, keyed by port and protocol."""
+    rules = objects["NetworkPolicy", release]["spec"]["ingress"]
+    return {
+        (port["port"], port["protocol"]): rule["from"] for rule in rules for port in rule["ports"]
+    }
+
+
+def validate(file, text):
+    file.write_text(text)
+    for version in KUBERNETES_VERSIONS:
+        run("kubernetes-validate", "--strict", "-k", version, file)
+
+
+def test_values(workdir):
+    """Checks that overridden values take effect and that invalid ones are rejected."""
+    file = workdir / "values.yaml"
+    file.write_text(yaml.safe_dump(OVERRIDES))
+    command = ["helm", "template", "mqtt", DEPLOY / "helm/quorate", "--values", file]
+    rendered = run(*command)
+    validate(workdir / "overridden.yaml", rendered)
+    for expected in [
+        "secretName: custom",
+        "replicas: 5",
+        "storageClassName: fast",
+        "storage: 7Gi",
+        'value: "4"',
+        'QUORATE_MQTT__MAX_SESSIONS\n              value: "2000000"',
+        "QUORATE_LOG__LEVEL",
+        "QUORATE_CLUSTER__AUTOCLEAN_CORES",
+        "type: LoadBalancer",
+        "scope: internal",
+        "port: 8883",
+        "mqtt-cores.$(POD_NAMESPACE).svc.example",
+        "quorate:1.2.3",
+        "- name: registry",
+        "memory: 3Gi",
+        "memory: 4Gi",
+        "mountPath: /etc/quorate/tls",
+        "secretName: tls",
+        "name: exporter",
+        'QUORATE_CLUSTER__DNS__NAME\n              value: "custom"',
+        'QUORATE_AUTH__ALLOW_ANONYMOUS\n              value: "true"',
+        "QUORATE_ADMIN__CERT",
+        "secretName: admin-certificate",
+        "scheme: HTTPS",
+        "--rate=2000\n",
+        "--delay=1m\n",
+        "terminationGracePeriodSeconds: 90\n",
+        "terminationGracePeriodSeconds: 900\n",
+    ]:
+        assert expected in rendered, f"{expected} is not in the rendered chart:\n{rendered}"
+    assert "preStop" not in run(*command, "--set", "drain.enabled=false")
+    objects, auth = parse_objects(rendered), OVERRIDES["auth"]
+    check_replicant_secrets(objects, "mqtt")
+    declared = access_file(objects, "mqtt")
+    assert declared == {"user": auth["users"], "rule": auth["rules"]}, declared
+    assert isinstance(declared["rule"][0]["priority"], int), declared
+    peers = ingress(objects, "mqtt")
+    assert peers.keys() == {(4370, "UDP"), (8883, "TCP")}, peers
+    assert peers[8883, "TCP"] == OVERRIDES["networkPolicy"]["mqtt"]["from"], peers
+    for setting, error in [
+        ("cores.count=3", "cores.bootstrapExpect must not exceed cores.count"),
+        ("auth.existingSecret=custom", "replaces auth.users and auth.rules"),
+        ("auth.users[0].password=1234", "`password` must be a string"),
+        (r"settings.node\.cookie=text", "must not reach replicants"),
+    ]:
+        rejected = try_run(*command, "--set", setting)
+        assert error in rejected.stderr, rejected
+
+
+def test_service_monitor(plain):
+    """Checks that the ServiceMonitor finds all pods, and that the chart renders the same one."""
+
+    def render(*options):
+        chart = run(
+            "helm",
+            "template",
+            "quorate",
+            DEPLOY / "helm/quorate",
+            "--set",
+            "serviceMonitor.enabled=true",
+            *options,
+        )
+        return parse_objects(chart)["ServiceMonitor", "quorate"]
+
+    monitor = yaml.safe_load((DEPLOY / "monitoring/service-monitor.yaml").read_text())
+    assert render() == monitor, "the chart's ServiceMonitor differs from deploy/monitoring"
+    labels, [endpoint] = monitor["spec"]["selector"]["matchLabels"], monitor["spec"]["endpoints"]
+    [service] = [
+        obj["spec"]
+        for (kind, _), obj in parse_objects(plain).items()
+        if kind == "Service"
+        and labels.items() <= obj["metadata"]["labels"].items()
+        and any(port["name"] == endpoint["port"] for port in obj["spec"]["ports"])
+    ]
+    assert service["selector"] == labels and service["publishNotReadyAddresses"], service
+    [endpoint] = render(
+        "--set",
+        "admin.tls.existingSecret=tls",
+        "--namespace",
+        "mqtt",
+        "--set",
+        "serviceMonitor.tlsConfig.ca.secret.name=ca",
+    )["spec"]["endpoints"]
+    tls = {"serverName": "quorate-admin.mqtt.svc", "ca": {"secret": {"name": "ca"}}}
+    assert (endpoint["scheme"], endpoint["tlsConfig"]) == ("https", tls), endpoint
+
+
+def parse_objects(text):
+    """Returns the objects of a multi-document YAML string, keyed by kind and name."""
+    return {(obj["kind"], obj["metadata"]["name"]): obj for obj in yaml.safe_load_all(text) if obj}
+
+
+def test_systemd_unit(binary, workdir):
+    unit = (DEPLOY / "systemd/quorate.service").read_text()
+    assert "\nEnvironment=QUORATE_AUTH__ALLOW_ANONYMOUS=false\n" in unit
+    unit = unit.replace("/usr/local/bin/quorate", str(binary))
+    file = workdir / "quorate.service"
+    file.write_text(unit)
+    run("systemd-analyze", "verify", "--man=no", file)
