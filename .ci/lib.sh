@@ -22,7 +22,6 @@ readonly MAX_CACHE_GB=30
 TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 TOOLS=$(realpath -m "${CI_TOOLS:-$TARGET_DIR/ci-tools}")
 DEBUG_DIR=$TARGET_DIR/debug
-RELEASE_BINARY=$TARGET_DIR/release/quorate
 # A step sets these Cargo options to make `integration_tests` test another copy of the workspace.
 workspace_options=()
 
@@ -57,9 +56,13 @@ install_packages() {
     flock .ci/lib.sh bash -c 'apt-get update -qq && apt-get install -qq -y "$@"' apt "$@"
 }
 
+need_python() {
+    python3 -c 'import ensurepip, venv' || install_packages python3-venv
+}
+
 # install_venv DIR REQUIREMENTS: creates a Python environment with pinned packages.
 install_venv() {
-    python3 -c 'import ensurepip, venv' || install_packages python3-venv
+    need_python
     python3 -m venv "$1"
     "$1/bin/pip" install --quiet --disable-pip-version-check --require-hashes --requirement "$2"
 }

@@ -37,9 +37,45 @@ jobs:
           path: target/dist-artifacts
           if-no-files-found: error
 
+  # The dist profile optimises differently from the release profile that .ci/full builds.
+  test:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [chaos/harness, chaos/failover, connectors]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --shm-size 2g
+    env:
+      CI_CACHE: ""
+      CI_BINARY: /opt/quorate/quorate
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: target/dist-artifacts
+      - name: Unpack the binary that ships
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          mkdir /opt/quorate
+          tar --extract --strip-components=1 --directory /opt/quorate --file target/dist-artifacts/*.tar.gz
+      - run: .ci/full ${{ matrix.parts }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: ci-results-${{ strategy.job-index }}
+          path: target/ci-results
+          if-no-files-found: ignore
+
   # A separate job, so that the dependencies' build scripts never run with write access.
   publish:
-    needs: build
+    needs: [build, test]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
