@@ -1,0 +1,6 @@
+"""The field trial: incidents in a typical deployment, judged by what they cost the bystanders.
+
+`trial` plays the `incidents` on a `deployment`. The `workload`, which consists of `client`s, and
+the `monitor` record what they see in a `ledger`. `judge` reads it, and does no I/O. `resources`
+looks for leaks in long runs. See docs/guides/field-trial.md.
+"""
