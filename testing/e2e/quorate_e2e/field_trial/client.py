@@ -54,6 +54,13 @@ async def handshake(stream):
         loop.remove_reader(stream.fileno())
 
 
+def has_input(stream):
+    try:
+        return bool(stream.pending() or socket.socket.recv(stream, 1, socket.MSG_PEEK))
+    except OSError:
+        return False
+
+
 class Client:
     """Uses MQTT 5 and QoS 1. Only the loop's thread may call its methods."""
 
@@ -176,8 +183,8 @@ class Client:
 
     def read(self):
         self.paho.loop_read()
-        # The loop cannot see input that has already been decrypted.
-        while (stream := self.paho.socket()) and stream.pending():
+        # paho reads one packet, and a backend that got only one in each turn would fall behind.
+        while (stream := self.paho.socket()) and has_input(stream):
             self.paho.loop_read()
 
     def write(self):

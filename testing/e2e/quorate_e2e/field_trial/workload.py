@@ -39,7 +39,7 @@ NAPS_PER_SECOND = 1
 # Enough for disk space that is never freed to stand out in a long run.
 READING_BYTES = 2000
 # A TLS handshake takes milliseconds of CPU, so this many at once bound one turn of the loop.
-DEVICE_HANDSHAKES = 16
+DEVICE_HANDSHAKES = 8
 # Spreads the reconnects after a node failure, because the guarantees assume spare CPU.
 DEVICE_BACKOFF_SECONDS = 15
 # How long the trial waits for a message before it counts as lost.
