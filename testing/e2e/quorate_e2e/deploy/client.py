@@ -2,7 +2,7 @@
 
 import http.client
 
-from quorate_e2e.cluster import wait_until
+from quorate_e2e.deploy.util import wait_until
 from quorate_e2e.mqtt import encode_connect
 
 MQTT_PORT = 1883

@@ -2,8 +2,7 @@
 
 import json
 
-from quorate_e2e.cluster import wait_until
-from quorate_e2e.deploy.util import run, spawn, try_run
+from quorate_e2e.deploy.util import run, spawn, try_run, wait_until
 
 # The simulated host (a network namespace) on which the control plane runs.
 HOST = "control"

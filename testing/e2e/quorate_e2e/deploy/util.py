@@ -1,18 +1,20 @@
-"""Subprocess helpers shared by the deployment checks."""
+"""Subprocess and polling helpers shared by the deployment checks."""
 
 import subprocess
+from functools import partial
 
-from quorate_e2e import ROOT
-from quorate_e2e.cluster import Failure
+from quorate_e2e import ROOT, cluster
 
 DEPLOY = ROOT / "deploy"
+
+wait_until = partial(cluster.wait_until, timeout=90)
 
 
 def run(*args, **options):
     """Runs a command and returns its stdout. Raises the command's output if it fails."""
     result = try_run(*args, **options)
     if result.returncode != 0:
-        raise Failure(f"{' '.join(map(str, args))}\n{result.stdout}{result.stderr}")
+        raise cluster.Failure(f"{' '.join(map(str, args))}\n{result.stdout}{result.stderr}")
     return result.stdout
 
 

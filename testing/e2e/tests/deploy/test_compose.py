@@ -9,10 +9,9 @@ from functools import partial
 
 import pytest
 
-from quorate_e2e.cluster import wait_until
 from quorate_e2e.deploy.client import MQTT_PORT, Client
 from quorate_e2e.deploy.network import Network
-from quorate_e2e.deploy.util import DEPLOY, run, spawn, try_run
+from quorate_e2e.deploy.util import DEPLOY, run, spawn, try_run, wait_until
 
 
 class Compose:

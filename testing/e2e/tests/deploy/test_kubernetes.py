@@ -8,13 +8,12 @@ from functools import partial
 
 import pytest
 
-from quorate_e2e.cluster import wait_until
 from quorate_e2e.deploy.client import DISCONNECT, USE_ANOTHER_SERVER, Client, read_packet
 from quorate_e2e.deploy.control_plane import HOST, ControlPlane
 from quorate_e2e.deploy.kubelet import FakeKubelet
 from quorate_e2e.deploy.network import Network
 from quorate_e2e.deploy.pod import BINARY_PATH
-from quorate_e2e.deploy.util import DEPLOY, run
+from quorate_e2e.deploy.util import DEPLOY, run, wait_until
 
 CORES, REPLICANTS = "statefulset/quorate-core", "deployment/quorate-replicant"
 DOMAIN = "quorate-cores.default.svc.cluster.local"
