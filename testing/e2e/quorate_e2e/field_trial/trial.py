@@ -1,5 +1,6 @@
 """Plays one incident at a time, and offers the steps from which incidents are written."""
 
+import math
 import time
 from contextlib import contextmanager
 from time import monotonic
@@ -14,16 +15,11 @@ from quorate_e2e.servers import run
 # Undisturbed traffic before and after each incident.
 CALM_SECONDS = 3
 # For drains and rebalances. The guarantees assume spare CPU, and each move costs a login.
-MOVES_PER_SECOND = 50
+MOVED_SHARE_PER_SECOND = 0.025
 CUT_BATCH = 100
 POLL_SECONDS = 0.25
 # Some alarms cover the last minute.
 PATIENCE_SECONDS = 120
-
-
-def move_clients(node, *command):
-    outcome = run(node.command(*command, f"--rate={MOVES_PER_SECOND}"))
-    log(f"  {outcome.splitlines()[0]}")
 
 
 class Trial:
@@ -152,12 +148,17 @@ class Trial:
         deployment.cluster.start([node], deployment.wrapper)
         self.wait_until(f"HAProxy uses {node.name}", lambda: deployment.load_balancer.uses(node))
 
+    def move_clients(self, node, *command):
+        rate = math.ceil(len(self.workload.devices) * MOVED_SHARE_PER_SECOND)
+        outcome = run(node.command(*command, f"--rate={rate}"))
+        log(f"  {outcome.splitlines()[0]}")
+
     def drain(self, node):
-        move_clients(node, "node", "drain")
+        self.move_clients(node, "node", "drain")
 
     def rebalance(self):
         with self.harm(moves_clients=True, alarm=None):
-            move_clients(self.nodes[0], "cluster", "rebalance")
+            self.move_clients(self.nodes[0], "cluster", "rebalance")
 
     def cut(self, clients, seconds):
         """Breaks connections. Each client returns after a random time in the range `seconds`."""

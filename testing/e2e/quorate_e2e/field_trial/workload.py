@@ -227,11 +227,11 @@ class Workload:
                 self.ledger.stalls.append(Stall(due, monotonic()))
 
     async def keep_alive(self):
-        """Lets each client ping every ten seconds if it needs to, a hundredth at a time."""
-        for first in itertools.cycle(range(100)):
-            for client in self.residents[first::100]:
+        """Lets each client ping every five seconds if it needs to, a tenth at a time."""
+        for first in itertools.cycle(range(10)):
+            for client in self.residents[first::10]:
                 client.paho.loop_misc()
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.5)
 
     async def repeat(self, per_second, action):
         while True:
