@@ -1,6 +1,8 @@
 /** Entry point: shows the login page, or the page that the URL selects. */
 
+import { present } from './lib/assert.js';
 import { watchCluster } from './lib/cluster.js';
+import { descendant } from './lib/dom.js';
 import { watchHealth } from './lib/health.js';
 import { currentPath, param } from './lib/router.js';
 import { identity, logInWithKey, onSessionChange, resumeSession } from './lib/session.js';
@@ -9,7 +11,8 @@ import { restoreTheme } from './lib/theme.js';
 import { loginPage } from './pages/login.js';
 import { NAVIGATION, findRoute } from './routes.js';
 
-const root = document.getElementById('app');
+const root = present(document.getElementById('app'));
+/** @type {?ReturnType<typeof createShell>} */
 let shell = null;
 let sessionLifetime = new AbortController();
 let pageLifetime = new AbortController();
@@ -24,7 +27,7 @@ function showPage() {
   closePage();
   const route = findRoute(currentPath());
   const subject = route.subject && param(route.subject);
-  shell.show(route, subject, route.page(pageLifetime.signal));
+  present(shell).show(route, subject, route.page(pageLifetime.signal));
 }
 
 /** @param {Error} [error] Why the previous session ended, or why none could be started. */
@@ -42,7 +45,7 @@ function showSession(error) {
     shell = null;
     document.title = 'Log in · Quorate';
     root.replaceChildren(loginPage(error));
-    root.querySelector('input').focus();
+    descendant(root, 'input').focus();
   }
 }
 

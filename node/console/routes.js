@@ -41,21 +41,27 @@ import { tracePage } from './pages/trace.js';
 import { trafficPage } from './pages/traffic.js';
 import { usersPage } from './pages/users.js';
 
+/** @import { Child } from './lib/dom.js' */
+/** @import { IconName } from './lib/icons.js' */
+
 /**
  * @typedef {object} Page
- * @property {*} [description] One sentence under the heading.
- * @property {*} [actions] Buttons next to the heading.
- * @property {*} content
+ * @property {Child} [description] One sentence under the heading.
+ * @property {Child} [actions] Buttons next to the heading.
+ * @property {Child} content
  *
  * @typedef {object} Route
  * @property {string} path
  * @property {string} title
  * @property {(signal: AbortSignal) => Page} page The signal aborts when the page is left.
- * @property {string} [icon]
+ * @property {IconName} [icon]
  * @property {Route} [parent] The list that a detail page belongs to.
  * @property {string} [subject] The parameter that names what a detail page shows.
+ *
+ * @typedef {{title?: string, routes: Array<Route & {icon: IconName}>}} RouteGroup
  */
 
+/** @type {RouteGroup[]} */
 export const NAVIGATION = [
   {
     routes: [
@@ -132,6 +138,7 @@ export const NAVIGATION = [
 ];
 
 const LISTED = NAVIGATION.flatMap((group) => group.routes);
+/** @param {string} path */
 const listed = (path) => LISTED.find((route) => route.path === path);
 
 const DETAILS = [
@@ -155,7 +162,10 @@ const DETAILS = [
   },
 ];
 
-/** @returns {Route} */
+/**
+ * @param {string} path
+ * @returns {Route}
+ */
 export function findRoute(path) {
   const detail = DETAILS.find((route) => route.path === path);
   return listed(path) ?? detail ?? { path, title: 'Page not found', page: notFoundPage };

@@ -7,6 +7,11 @@ import { field, fieldRow } from './form.js';
 import { capitalise } from './format.js';
 import { api } from './session.js';
 
+/** @import { NoticeTone } from './components.js' */
+/** @import { Child } from './dom.js' */
+/** @import { Choice } from './form.js' */
+
+/** @type {Choice[]} */
 const LIFETIMES = [
   ['3600', '1 hour'],
   ['86400', '1 day'],
@@ -15,18 +20,21 @@ const LIFETIMES = [
   ['31536000', '1 year'],
 ];
 
+/** @type {Choice[]} */
 const BAN_KINDS = [
   ['client', 'Client ID'],
   ['user', 'User'],
   ['address', 'IP address or range (CIDR)'],
 ];
 
+/** @type {Record<Api.AclDecision, [NoticeTone, string]>} */
 const DECISIONS = {
   allow: ['good', 'Allowed'],
   partial: ['warn', 'Partly allowed: the subscription receives only some of its topics'],
   deny: ['bad', 'Denied'],
 };
 
+/** @type {Partial<Record<Api.AclReason, string>>} */
 const DECISION_REASONS = {
   no_match: 'No rule matches, so the default applies.',
   superuser: 'The user is a superuser, to which rules do not apply.',
@@ -36,6 +44,7 @@ const DECISION_REASONS = {
 };
 
 export function roleField() {
+  /** @type {Choice[]} */
   const options = [
     ['viewer', 'Viewer: can only read'],
     ['admin', 'Admin: can also make changes'],
@@ -43,29 +52,44 @@ export function roleField() {
   return field('role', 'Role', { options });
 }
 
+/** @param {Api.AdminRole} role */
 export function roleBadge(role) {
   return badge(capitalise(role), role === 'admin' ? 'info' : 'neutral');
 }
 
-/** A choice of lifetimes in seconds, named `ttl`. The unlimited one has the value ''. */
+/**
+ * A choice of lifetimes in seconds, named `ttl`. The unlimited one has the value ''.
+ *
+ * @param {string} label
+ * @param {string} value
+ * @param {string} unlimitedLabel
+ */
 export function lifetimeField(label, value, unlimitedLabel) {
   return field('ttl', label, { value, options: [...LIFETIMES, ['', unlimitedLabel]] });
 }
 
+/** @param {Api.UserInfo | Api.RuleInfo} entry */
 export function sourceLabel({ source }) {
   return muted(source === 'file' ? 'Access file' : 'API');
 }
 
-/** Returns why a user or a rule cannot be changed here, or false if it can. */
+/**
+ * Returns why a user or a rule cannot be changed here, or false if it can.
+ *
+ * @param {Api.UserInfo | Api.RuleInfo} entry
+ */
 export function managedByFile({ source }) {
   return source === 'file' && 'The access file declares this. Edit the file to change it.';
 }
 
+/** @param {Api.RuleInfo} rule */
 export function ruleTopic({ topic, literal }) {
   return topic === null ? muted('Any topic') : inline(mono(topic), literal && badge('Exact'));
 }
 
+/** @param {Api.RuleInfo} rule */
 export function ruleConditions(rule) {
+  /** @type {Child[]} */
   const conditions = [
     ['User', rule.user],
     ['User matches', rule.user_regex],
@@ -82,7 +106,7 @@ export function ruleConditions(rule) {
   return conditions.length > 0 ? inline(conditions) : muted('All clients');
 }
 
-/** Explains an `AclCheckResult`. */
+/** @param {Api.AclCheckResult} result */
 export function decisionNotice({ decision, reason, rule, external }) {
   const cause =
     reason === 'rule' && rule

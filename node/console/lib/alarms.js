@@ -6,8 +6,10 @@ import { capitalise } from './format.js';
 import { icon } from './icons.js';
 import { objectAlarmLinks } from './objects.js';
 
+/** @param {Api.Severity} severity */
 export const severityTone = (severity) => (severity === 'critical' ? 'bad' : 'warn');
 
+/** @param {Api.Alarm[]} alarms */
 export function alarmList(alarms) {
   if (alarms.length === 0) return h('p.all-clear', icon('good'), 'No active alarms');
   return alarms.map(({ name, severity, summary, action, node }) => {

@@ -1,8 +1,23 @@
 /** Line charts of the cluster's samples, and of a topic's values. */
 
+import { present } from './assert.js';
 import { card } from './components.js';
 import { h, onResize, patch } from './dom.js';
-import { clock, dateTime } from './format.js';
+import { clock, dateTime, isNumber } from './format.js';
+
+/** @import { Child } from './dom.js' */
+
+/** @typedef {{time_ms: number}} Timed */
+
+/**
+ * @template S
+ * @typedef {{samples: S[], start: number, rangeMs: number, intervalMs: number}} View
+ */
+
+/**
+ * @template S
+ * @typedef {{label: string, value: (sample: S) => Maybe<number>}} Series
+ */
 
 const HEIGHT = 176;
 const MARGIN = { top: 10, right: 18, bottom: 26, left: 58 };
@@ -20,19 +35,25 @@ const MIN_RELATIVE_SPAN = 1e-7;
 const GAP_INTERVALS = 2.5;
 
 /**
+ * @template S
  * @typedef {object} ChartSpec
  * @property {string} title
- * @property {string} note
- * @property {(value: number) => string} format
+ * @property {string} [note]
+ * @property {(value: Maybe<number>) => string} format
  * @property {number} [minScale] The least value at the top of the axis.
  * @property {boolean} [isFitted] Whether the axis spans only the values, instead of starting at 0.
- * @property {*} [actions]
- * @property {Array<{label: string, value: (sample: object) => ?number}>} series
+ * @property {Child} [actions]
+ * @property {Series<S>[]} series
  */
 
-/** @param {ChartSpec} spec */
+/**
+ * @template {Timed} S
+ * @param {ChartSpec<S>} spec
+ * @param {AbortSignal} signal
+ */
 export function createChart(spec, signal) {
   const legend = h('ul.legend');
+  /** @type {HTMLElement} */
   const plot = h('div.chart', {
     tabindex: 0,
     role: 'img',
@@ -42,14 +63,18 @@ export function createChart(spec, signal) {
     onblur: () => point(null),
     onkeydown,
   });
-  let view = { samples: [] };
+  /** @type {View<S>} */
+  let view = { samples: [], start: 0, rangeMs: 0, intervalMs: Infinity };
+  /** @type {?number} */
   let pointerX = null;
 
+  /** @param {?number} x */
   function point(x) {
     pointerX = x;
     render();
   }
 
+  /** @param {KeyboardEvent} event */
   function onkeydown(event) {
     const step = { ArrowLeft: -8, ArrowRight: 8 }[event.key];
     if (!step) return;
@@ -65,9 +90,15 @@ export function createChart(spec, signal) {
   onResize(plot, signal, render);
   return {
     element: card(spec, plot, legend),
-    /** Shows the last `rangeMs` of the samples. Without an interval, all are connected. */
-    update({ samples, interval_ms: intervalMs = Infinity }, rangeMs) {
-      const start = samples.at(-1)?.time_ms - rangeMs;
+    /**
+     * Shows the last `rangeMs` of the samples. Without an interval, all are connected.
+     *
+     * @param {S[]} samples
+     * @param {number} rangeMs
+     * @param {number} [intervalMs]
+     */
+    update(samples, rangeMs, intervalMs = Infinity) {
+      const start = (samples.at(-1)?.time_ms ?? 0) - rangeMs;
       const visible = samples.filter((sample) => sample.time_ms >= start);
       view = { samples: visible, start, rangeMs, intervalMs };
       render();
@@ -75,15 +106,27 @@ export function createChart(spec, signal) {
   };
 }
 
+/**
+ * @template {Timed} S
+ * @param {ChartSpec<S>} spec
+ * @param {S} [sample]
+ */
 function readings({ series, format }, sample) {
   return series.map(({ label, value }, index) =>
     h(`li.series-${index}`, h('i.swatch'), label, h('strong', format(sample && value(sample)))),
   );
 }
 
+/**
+ * @template {Timed} S
+ * @param {ChartSpec<S>} spec
+ * @param {View<S>} view
+ * @param {number} width
+ * @param {?number} pointerX
+ */
 function drawing(spec, view, width, pointerX) {
   const { samples, start, rangeMs } = view;
-  const values = spec.series.flatMap(({ value }) => samples.map(value)).filter(Number.isFinite);
+  const values = spec.series.flatMap(({ value }) => samples.map(value)).filter(isNumber);
   if (values.length === 0) return h('p.chart-empty', 'No samples in this period');
 
   const ticks = spec.isFitted
@@ -93,8 +136,11 @@ function drawing(spec, view, width, pointerX) {
   const left = Math.max(MARGIN.left, (labelLength + 2) * LABEL_CHARACTER_WIDTH);
   const right = width - MARGIN.right;
   const [top, bottom] = [MARGIN.top, HEIGHT - MARGIN.bottom];
+  /** @param {number} time */
   const x = (time) => left + ((time - start) / rangeMs) * (right - left);
-  const y = (value) => bottom - ((value - ticks[0]) / (ticks.at(-1) - ticks[0])) * (bottom - top);
+  /** @param {number} value */
+  const y = (value) =>
+    bottom - ((value - ticks[0]) / (present(ticks.at(-1)) - ticks[0])) * (bottom - top);
 
   const valueAxis = ticks.map((tick) => [
     h('line.grid', { x1: left, x2: right, y1: y(tick), y2: y(tick) }),
@@ -105,10 +151,13 @@ function drawing(spec, view, width, pointerX) {
     .map(({ time, label }) => h('text.time-label', { x: x(time), y: bottom + 18 }, label));
 
   const curves = spec.series.map(({ value }, index) => {
+    /** @param {S} sample */
     const coordinates = (sample) =>
-      `${x(sample.time_ms).toFixed(1)} ${y(value(sample)).toFixed(1)}`;
+      `${x(sample.time_ms).toFixed(1)} ${y(present(value(sample))).toFixed(1)}`;
     // The final `h0` makes a run of one sample visible as a dot.
+    /** @param {S[]} run */
     const line = (run) => `M${run.map(coordinates).join('L')}h0`;
+    /** @param {S[]} run */
     const area = (run) => `${line(run)}V${bottom}H${x(run[0].time_ms)}Z`;
     const runs = connectedRuns(view, value);
     return h(
@@ -118,16 +167,18 @@ function drawing(spec, view, width, pointerX) {
     );
   });
 
+  /** @param {...Child} overlay */
   const svg = (...overlay) =>
     h('svg', { width, height: HEIGHT }, valueAxis, timeAxis, curves, overlay);
   if (pointerX === null) return svg();
 
+  /** @param {S} sample */
   const distance = (sample) => Math.abs(x(sample.time_ms) - pointerX);
   const nearest = samples.reduce((a, b) => (distance(a) <= distance(b) ? a : b));
   const cx = x(nearest.time_ms);
   const markers = spec.series.map(({ value }, index) => {
     const reading = value(nearest);
-    return Number.isFinite(reading) && h(`circle.series-${index}`, { cx, cy: y(reading), r: 3.5 });
+    return isNumber(reading) && h(`circle.series-${index}`, { cx, cy: y(reading), r: 3.5 });
   });
   const side = cx > width / 2 ? 'before' : 'after';
   const formatTime = spec.isFitted ? dateTime : clock;
@@ -138,7 +189,12 @@ function drawing(spec, view, width, pointerX) {
   ];
 }
 
-/** Returns up to six round values that enclose `min` and the greater `max`. */
+/**
+ * Returns up to six round values that enclose `min` and the greater `max`.
+ *
+ * @param {number} min
+ * @param {number} max
+ */
 function valueTicks(min, max) {
   const leastStep = (max - min) / 4;
   const magnitude = 10 ** Math.floor(Math.log10(leastStep));
@@ -149,6 +205,7 @@ function valueTicks(min, max) {
   return Array.from({ length }, (_, index) => (first + index) * step);
 }
 
+/** @param {number[]} values */
 function fittedTicks(values) {
   const min = Math.min(...values);
   const max = Math.max(...values);
@@ -157,7 +214,12 @@ function fittedTicks(values) {
   return valueTicks(min - padding, max + padding);
 }
 
+/**
+ * @param {View<Timed>} view
+ * @param {number} width
+ */
 function timeTicks({ start, rangeMs }, width) {
+  /** @param {number} step */
   const fits = (step) =>
     (step / rangeMs) * width >= labelWidth(timeLabel(start, step)) + TIME_LABEL_GAP;
   const step = TIME_STEPS_MS.find(fits) ?? rangeMs;
@@ -168,22 +230,34 @@ function timeTicks({ start, rangeMs }, width) {
   return ticks;
 }
 
+/** @param {string} label */
 function labelWidth(label) {
   return label.length * LABEL_CHARACTER_WIDTH;
 }
 
+/**
+ * @param {number} time
+ * @param {number} step
+ */
 function timeLabel(time, step) {
   if (step >= DAY_MS) return dateTime(time).slice(5, 10);
   return step >= MINUTE_MS ? clock(time).slice(0, 5) : clock(time);
 }
 
-/** Splits the samples that have a value wherever some are missing. */
+/**
+ * Splits the samples that have a value wherever some are missing.
+ *
+ * @template {Timed} S
+ * @param {View<S>} view
+ * @param {Series<S>['value']} value
+ */
 function connectedRuns({ samples, intervalMs }, value) {
+  /** @type {S[][]} */
   const runs = [];
   let previousTime = -Infinity;
-  for (const sample of samples.filter((candidate) => Number.isFinite(value(candidate)))) {
+  for (const sample of samples.filter((candidate) => isNumber(value(candidate)))) {
     if (sample.time_ms - previousTime >= intervalMs * GAP_INTERVALS) runs.push([]);
-    runs.at(-1).push(sample);
+    present(runs.at(-1)).push(sample);
     previousTime = sample.time_ms;
   }
   return runs;

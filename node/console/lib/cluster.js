@@ -1,7 +1,7 @@
 /** The cluster's topology, which is polled once for all pages, and what follows from it. */
 
 import { status } from './components.js';
-import { patch } from './dom.js';
+import { descendant, patch } from './dom.js';
 import { confirmDialog } from './dialog.js';
 import { button, selectOptions } from './form.js';
 import { humanise, printable } from './format.js';
@@ -10,8 +10,14 @@ import { param } from './router.js';
 import { api } from './session.js';
 import { filterField } from './table.js';
 
+/** @import { Tone } from './components.js' */
+/** @import { Choice } from './form.js' */
+
 const POLL_INTERVAL_MS = 2_000;
 
+const DISK_PROBLEMS = { low: 'the disk is almost full', slow: 'the disk is slow' };
+
+/** @type {Record<Api.NodeState, Tone>} */
 const STATE_TONES = {
   leader: 'info',
   follower: 'good',
@@ -23,10 +29,12 @@ const STATE_TONES = {
   down: 'bad',
 };
 
-/** @type {Resource} */
+/** @type {Resource<Api.Topology>} */
 export let topology;
 
+/** @param {AbortSignal} signal */
 export function watchCluster(signal) {
+  /** @param {AbortSignal} request */
   async function load(request) {
     const data = await api.get('cluster/topology', {}, request);
     data.nodes.sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
@@ -35,39 +43,60 @@ export function watchCluster(signal) {
   topology = new Resource(signal, load, POLL_INTERVAL_MS);
 }
 
+/** @param {Api.TopologyNode} node */
 export const isCore = (node) => node.roles.includes('core');
+/** @param {Api.TopologyNode} node */
 export const isReplicant = (node) => node.roles.includes('replicant');
+/** @param {Api.TopologyNode} node */
 export const isDown = (node) => node.state === 'down';
+/** @param {Api.NodeState} state */
 export const stateTone = (state) => STATE_TONES[state] ?? 'neutral';
 
+/** @param {Api.Topology} topology */
 export function hasQuorum({ quorum }) {
   return quorum.voters > 0 && quorum.alive >= quorum.needed;
 }
 
+/** @param {Api.NodeState} state */
 export function stateBadge(state) {
   return status(humanise(state), stateTone(state));
 }
 
-/** Returns what a node reports to be wrong with it, other than its links. */
+/**
+ * Returns what a node reports to be wrong with it, other than its links.
+ *
+ * @param {Api.TopologyNode} node
+ */
 export function nodeProblems({ details }) {
   if (!details) return [];
-  const disk = { low: 'the disk is almost full', slow: 'the disk is slow' }[details.disk_alarm];
+  const disk = details.disk_alarm && DISK_PROBLEMS[details.disk_alarm];
   return [...details.problems, disk].filter(Boolean);
 }
 
-/** A filter for the URL parameter `node`, whose options follow the cluster's membership. */
+/**
+ * A filter for the URL parameter `node`, whose options follow the cluster's membership.
+ *
+ * @param {AbortSignal} signal
+ * @param {string} blankLabel
+ * @param {(node: Api.TopologyNode) => boolean} [isEligible]
+ */
 export function nodeFilter(signal, blankLabel, isEligible = () => true) {
   const element = filterField('node', 'Node', { options: [] });
   const initial = param('node');
   topology.subscribe(({ data }) => {
     const members = data?.nodes.filter(isEligible).map((node) => node.name) ?? [];
     const names = [...new Set(['', ...members, param('node')])];
+    /** @type {Choice[]} */
     const options = names.map((name) => [name, printable(name, 60) || blankLabel]);
-    patch(element.querySelector('select'), selectOptions(options, initial));
+    patch(descendant(element, 'select'), selectOptions(options, initial));
   }, signal);
   return element;
 }
 
+/**
+ * @param {Api.TopologyNode} node
+ * @param {string} kind
+ */
 export function forceLeaveButton(node, kind) {
   const confirm = () =>
     confirmDialog({

@@ -1,6 +1,4 @@
-/**
- * Stateless building blocks. A `tone` is `good`, `info`, `warn`, `bad` or, for badges, `neutral`.
- */
+/** Stateless building blocks. */
 
 import { h } from './dom.js';
 import {
@@ -15,23 +13,51 @@ import {
 import { icon } from './icons.js';
 import { href } from './router.js';
 
-/** Shows text that a client or an operator chose: on one line, isolated and bounded. */
+/** @import { Child } from './dom.js' */
+/** @import { Failure } from './http.js' */
+/** @import { IconName } from './icons.js' */
+/** @import { Params } from './router.js' */
+
+/**
+ * @typedef {'good' | 'info' | 'warn' | 'bad'} NoticeTone
+ * @typedef {NoticeTone | 'neutral'} Tone
+ * @typedef {[label: string, value: Child] | Falsy} Fact
+ * @typedef {{label: string, value: Child, detail?: Child}} Tile
+ */
+
+/**
+ * Shows text that a client or an operator chose: on one line, isolated and bounded.
+ *
+ * @param {string | Falsy} text
+ */
 export function untrusted(text) {
   if (!text) return muted(NONE);
   return h('bdi.untrusted', { dir: 'ltr', title: printable(text, 1000) }, printable(text));
 }
 
-/** Like `untrusted`, for topics, addresses and other text in a fixed-width font. */
+/**
+ * Like `untrusted`, for topics, addresses and other text in a fixed-width font.
+ *
+ * @param {string | Falsy} text
+ */
 export function mono(text) {
   return h('span.mono', untrusted(text));
 }
 
-/** Like `mono`, for text of several lines. */
+/**
+ * Like `mono`, for text of several lines.
+ *
+ * @param {string} text
+ */
 export function codeBlock(text) {
   return h('pre.code-block', { tabindex: 0, dir: 'ltr' }, printableLines(text));
 }
 
-/** Shows a sentence from the API, which has commands in backquotes and may quote clients. */
+/**
+ * Shows a sentence from the API, which has commands in backquotes and may quote clients.
+ *
+ * @param {string} text
+ */
 export function prose(text) {
   const sentence = printable(text, 600);
   const startsWithConfigKey = /^\w+\.\w/.test(sentence);
@@ -43,59 +69,97 @@ export function prose(text) {
   );
 }
 
+/** @param {...Child} content */
 export function muted(...content) {
   return h('span.muted', content);
 }
 
+/**
+ * @param {string} path
+ * @param {Params} params
+ * @param {...Child} content
+ */
 export function link(path, params, ...content) {
   return h('a', { href: href(path, params) }, content);
 }
 
+/**
+ * @param {string} label
+ * @param {IconName} iconName
+ * @param {string} path
+ * @param {Params} [params]
+ */
 export function linkButton(label, iconName, path, params) {
   return h('a.button', { href: href(path, params) }, icon(iconName), label);
 }
 
+/** @param {string | Falsy} id */
 export function clientLink(id) {
   return id ? link('/client', { id }, untrusted(id)) : muted(NONE);
 }
 
+/** @param {string | Falsy} name */
 export function nodeLink(name) {
   return name ? link('/node', { name }, untrusted(name)) : muted(NONE);
 }
 
-/** Links to the first few of the named nodes. */
+/**
+ * Links to the first few of the named nodes.
+ *
+ * @param {string[]} names
+ * @param {number} [max]
+ */
 export function nodeLinks(names, max = 4) {
   if (names.length === 0) return muted(NONE);
   const rest = names.length > max && muted(`and ${names.length - max} more`);
   return inline(names.toSorted(compareText).slice(0, max).map(nodeLink), rest);
 }
 
+/** @param {...Child} content */
 export function inline(...content) {
   return h('span.inline', content);
 }
 
+/**
+ * @param {Child} label
+ * @param {Tone} [tone]
+ */
 export function badge(label, tone = 'neutral') {
   return h('span.badge', { class: tone }, label);
 }
 
-/** A badge for a state that changes, such as `Connected`. */
+/**
+ * A badge for a state that changes, such as `Connected`.
+ *
+ * @param {Child} label
+ * @param {Tone} tone
+ */
 export function status(label, tone) {
   return h('span.badge.status', { class: tone }, label);
 }
 
+/** @param {boolean} isConnected */
 export function connectionStatus(isConnected) {
   return isConnected ? status('Connected', 'good') : status('Offline', 'neutral');
 }
 
+/**
+ * @param {string | Falsy} time
+ * @param {string} [fallback]
+ */
 export function relativeTime(time, fallback = NONE) {
   return time ? h('time', { datetime: time, title: dateTime(time) }, ago(time)) : muted(fallback);
 }
 
+/** @param {string} time */
 export function absoluteTime(time) {
   return h('time', { datetime: time, title: ago(time) }, dateTime(time));
 }
 
-/** @param {{title: string, note?: *, actions?: *}} header */
+/**
+ * @param {{title: string, note?: Child, actions?: Child}} header
+ * @param {...Child} content
+ */
 export function card({ title, note, actions }, ...content) {
   return h(
     'section.card',
@@ -105,19 +169,26 @@ export function card({ title, note, actions }, ...content) {
   );
 }
 
-/** @param {Array<[string, *] | false>} entries Labels and values. Falsy entries are skipped. */
+/** @param {Fact[]} entries Labels and values. Falsy entries are skipped. */
 export function facts(entries) {
+  /** @param {[string, Child]} entry */
   const fact = ([label, value]) => h('div', { key: label }, h('dt', label), h('dd', value));
   return h('dl.facts', entries.filter(Boolean).map(fact));
 }
 
-/** @param {Array<{label: string, value: *, detail?: *}>} entries */
+/** @param {Tile[]} entries */
 export function tiles(entries) {
+  /** @param {Tile} tile */
   const tile = ({ label, value, detail }) =>
     h('div.tile', h('dt', label), h('dd.tile-value', value), h('dd.muted', detail));
   return h('dl.tiles', entries.map(tile));
 }
 
+/**
+ * @param {NoticeTone} tone
+ * @param {Child} title
+ * @param {...Child} detail
+ */
 export function notice(tone, title, ...detail) {
   return h(
     'div.notice',
@@ -127,17 +198,27 @@ export function notice(tone, title, ...detail) {
   );
 }
 
+/** @param {Failure} error */
 export function errorNotice(error) {
   const content = notice('bad', prose(error.message), error.hint && prose(error.hint));
   return h('div.error', { role: 'alert' }, content);
 }
 
-/** Warns that a result lacks the part of the named nodes, if there are any. */
+/**
+ * Warns that a result lacks the part of the named nodes, if there are any.
+ *
+ * @param {string[]} names
+ */
 export function unreachableNotice(names) {
   if (names.length === 0) return null;
   return notice('warn', 'This list may be incomplete', 'No response from ', nodeLinks(names));
 }
 
+/**
+ * @param {string} title
+ * @param {Child} [detail]
+ * @param {IconName} [iconName]
+ */
 export function emptyState(title, detail, iconName = 'inbox') {
   return h('div.empty', icon(iconName), h('p.empty-title', title), detail && h('p', detail));
 }

@@ -1,11 +1,13 @@
 /** Creating, editing, pausing and resuming a sink or source. */
 
+import { present } from './assert.js';
 import { prose, untrusted } from './components.js';
 import { OptionFields } from './connector-options.js';
 import { formDialog } from './dialog.js';
 import { h, patch } from './dom.js';
 import { field, foldedFields, segmented } from './form.js';
 import { capitalise } from './format.js';
+import { ApiError } from './http.js';
 import {
   DEFAULTS,
   changedValues,
@@ -17,11 +19,18 @@ import {
   toSettings,
   topicsField,
 } from './object-dialogs.js';
-import { queryString } from './router.js';
 import { ruleField, selectMistake } from './rule-field.js';
 import { api } from './session.js';
 import { toast } from './toast.js';
 
+/** @import { Child } from './dom.js' */
+/** @import { Choice } from './form.js' */
+/** @import { Failure } from './http.js' */
+/** @import { InitialValues, ObjectOf, SettingValues, Settings } from './object-dialogs.js' */
+
+/** @typedef {'sink' | 'source'} Direction */
+
+/** @type {Choice<'topics' | 'rule'>[]} */
 const SELECTIONS = [
   ['topics', 'By topic'],
   ['rule', 'By SQL rule'],
@@ -32,27 +41,32 @@ const PAUSE_EFFECTS = {
   source: 'Its messages wait on the other server, for as long as that keeps them.',
 };
 
+/** @param {Direction} kind */
 export function createConnector(kind) {
-  connectorDialog(kind, DEFAULTS[kind] ?? {}, {
+  connectorDialog(kind, DEFAULTS[kind], {
     title: `Create ${kind}`,
     action: 'Create',
-    send: (query, settings) => api.post(`${kind}s${query}`, settings),
-    done: showCreated,
+    send: (query, settings) => api.post(`${kind}s`, settings, { query }),
+    done: (object) => showCreated(present(object)),
   });
 }
 
+/** @param {ObjectOf<Direction>} object */
 export function editConnector(object) {
   const { kind } = object;
   connectorDialog(kind, formValues(object), {
     title: `Edit ${kind}`,
     text: kind === 'sink' && 'The changes also apply to the messages that it already holds.',
     action: 'Save',
-    send: (query, settings) => api.patch(`${objectPath(object)}${query}`, settings),
+    send: (query, settings) => api.patch(objectPath(object), settings, { query }),
     done: `${capitalise(kind)} updated`,
   });
 }
 
-/** @param {'pause' | 'resume'} verb */
+/**
+ * @param {ObjectOf<Direction>} object
+ * @param {'pause' | 'resume'} verb
+ */
 export function pauseOrResume(object, verb) {
   const { kind, name } = object;
   const action = capitalise(verb);
@@ -70,6 +84,16 @@ export function pauseOrResume(object, verb) {
   });
 }
 
+/**
+ * @param {Direction} kind
+ * @param {InitialValues} initial
+ * @param {object} spec
+ * @param {string} spec.title
+ * @param {Child} [spec.text]
+ * @param {string} spec.action
+ * @param {(query: {no_test: boolean}, settings: Settings) => Promise<Api.ObjectInfo>} spec.send
+ * @param {string | ((object: ?Api.ObjectInfo) => void)} spec.done
+ */
 async function connectorDialog(kind, initial, { send, ...dialog }) {
   const systems = await loadSystems(kind);
   if (!systems) return;
@@ -77,9 +101,11 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
   const rule = ruleField(initial.sql);
   const progress = h('p.hint', { role: 'status' });
 
+  /** @param {SettingValues & {no_test: boolean, url: string}} values */
   async function submit({ no_test, url, sql = '', ...values }) {
+    /** @type {SettingValues} */
     const changes = changedValues({ ...values, url: url.trim(), sql }, initial);
-    const changedOptions = options.changes(changes.url);
+    const changedOptions = options.changes(changes.url ?? undefined);
     // Even empty `options` would cause a connection test.
     if (Object.keys(changedOptions).length > 0) changes.options = changedOptions;
     if (Object.keys(changes).length === 0) return null;
@@ -87,10 +113,10 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
     const isTested = !no_test && ['url', 'sql', 'options'].some((key) => key in changes);
     patch(progress, isTested ? 'Testing the connection…' : 'Saving…');
     try {
-      return await send(queryString({ no_test }), toSettings(changes));
+      return await send({ no_test }, toSettings(changes));
     } catch (error) {
       selectMistake(rule, error);
-      if (error.hint?.includes('no_test'))
+      if (error instanceof ApiError && error.hint?.includes('no_test'))
         error.hint = 'correct the settings, or select "Skip connection test"';
       throw error;
     } finally {
@@ -118,7 +144,11 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
   formDialog({ ...dialog, wide: true, fields, submit });
 }
 
-/** Returns null if the request fails, or if the operator has moved on meanwhile. */
+/**
+ * Returns null if the request fails, or if the operator has moved on meanwhile.
+ *
+ * @param {Direction} kind
+ */
 async function loadSystems(kind) {
   const page = location.hash;
   try {
@@ -126,16 +156,22 @@ async function loadSystems(kind) {
     if (location.hash !== page || document.querySelector('dialog')) return null;
     return systems.filter(({ direction }) => direction === kind);
   } catch (error) {
-    toast('Cannot open the form', prose(error.message), 'bad');
+    toast('Cannot open the form', prose(/** @type {Failure} */ (error).message), 'bad');
     return null;
   }
 }
 
-/** The API accepts topics or a rule, so only one of the two fields is in the form at a time. */
+/**
+ * The API accepts topics or a rule, so only one of the two fields is in the form at a time.
+ *
+ * @param {InitialValues} initial
+ * @param {HTMLElement} rule
+ */
 function sinkFields(initial, rule) {
   const fields = { topics: topicsField(initial.topics), rule };
   const selected = initial.sql ? 'rule' : 'topics';
   const slot = h('div', fields[selected]);
+  /** @param {'topics' | 'rule'} choice */
   const select = (choice) => slot.replaceChildren(fields[choice]);
   return [
     h('div', segmented('How to select messages', SELECTIONS, selected, select)),
@@ -144,6 +180,7 @@ function sinkFields(initial, rule) {
   ];
 }
 
+/** @param {InitialValues} values */
 function sourceFields({ topics }) {
   return topicsField(topics, {
     required: false,

@@ -3,16 +3,23 @@
  * as Kafka; the URL's scheme selects it.
  */
 
+import { present } from './assert.js';
 import { h } from './dom.js';
-import { field, foldedFields, valueOf } from './form.js';
+import { controlsOf, field, foldedFields, valueOf } from './form.js';
 import { humanise } from './format.js';
 import { changedValues } from './object-dialogs.js';
+
+/** @import { Control, ControlEvent } from './dom.js' */
+/** @import { InitialValues } from './object-dialogs.js' */
+
+/** @typedef {Api.ConnectorInfo['options']} Options */
 
 /** Stands for a stored secret. */
 const MASK = '***';
 /** The API lists the most commonly used options first. */
 const UNFOLDED_OPTIONS = 2;
 
+/** @param {string} name */
 export function optionLabel(name) {
   return humanise(name).replace(/\b(tls|ca|id|sasl)\b/gi, (acronym) => acronym.toUpperCase());
 }
@@ -23,10 +30,17 @@ export class OptionFields {
   #systems;
   #stored;
   #storedSystem;
-  /** The fields of each system. They keep their input while the scheme is being retyped. */
+  /**
+   * The fields of each system. They keep their input while the scheme is being retyped.
+   *
+   * @type {Map<Api.ConnectorKind | undefined, ReturnType<typeof optionGroup>>}
+   */
   #groups = new Map();
 
-  /** @param {object} connector The stored settings; empty for a new sink or source. */
+  /**
+   * @param {Api.ConnectorKind[]} systems
+   * @param {InitialValues} connector The stored settings; empty for a new sink or source.
+   */
   constructor(systems, { url = '', options = {} }) {
     this.#systems = systems;
     this.#stored = options;
@@ -37,18 +51,24 @@ export class OptionFields {
     this.show(url);
   }
 
+  /** @param {string} url */
   show(url) {
     const group = this.#groups.get(this.#systemOf(url));
     this.element.replaceChildren(group?.element ?? urlExamples(this.#systems));
   }
 
-  /** The options to send. `newUrl` is undefined unless the URL is sent too. */
+  /**
+   * The options to send. `newUrl` is undefined unless the URL is sent too.
+   *
+   * @param {string} [newUrl]
+   */
   changes(newUrl) {
     const system = newUrl === undefined ? this.#storedSystem : this.#systemOf(newUrl);
     if (!system) return {};
-    const changes = this.#groups.get(system).changes();
+    const changes = present(this.#groups.get(system)).changes();
     if (newUrl === undefined) return changes;
 
+    /** @type {Options} */
     const implied = {};
     if (system !== this.#storedSystem) {
       for (const name of Object.keys(this.#stored)) implied[name] = '';
@@ -64,13 +84,20 @@ export class OptionFields {
     return options;
   }
 
+  /** @param {string} url */
   #systemOf(url) {
+    /** @param {string} scheme */
     const hasScheme = (scheme) => url.trim().toLowerCase().startsWith(`${scheme}://`);
     return this.#systems.find(({ schemes }) => schemes.some(hasScheme));
   }
 }
 
-/** The names of the options that the API takes from `url`. `URL` rejects a list of hosts. */
+/**
+ * The names of the options that the API takes from `url`. `URL` rejects a list of hosts.
+ *
+ * @param {string} url
+ * @param {Api.ConnectorKind} system
+ */
 function optionsInUrl(url, system) {
   const names = [];
   const credentials = url.match(/^\w+:\/\/([^/?]*)@/)?.[1];
@@ -82,7 +109,9 @@ function optionsInUrl(url, system) {
   return [...names, ...new URLSearchParams(query).keys()];
 }
 
+/** @param {Api.ConnectorKind[]} systems */
 function urlExamples(systems) {
+  /** @param {Api.ConnectorKind} kind */
   const example = ({ name, example_url }) => h('li', `${name}: `, h('code', example_url));
   return h(
     'div.hint',
@@ -91,15 +120,20 @@ function urlExamples(systems) {
   );
 }
 
+/**
+ * @param {Api.ConnectorKind} system
+ * @param {Options} stored
+ */
 function optionGroup(system, stored) {
   const common = [];
   const rare = [];
+  /** @type {Array<[string, Control]>} */
   const controls = [];
   for (const [index, option] of system.options.entries()) {
     const element = optionField(option, stored[option.name]);
     if (index < UNFOLDED_OPTIONS || option.name in stored) common.push(element);
     else rare.push(element);
-    controls.push([option.name, element.querySelector('input, textarea')]);
+    controls.push([option.name, controlsOf(element)[0]]);
   }
   const read = () =>
     Object.fromEntries(controls.map(([name, control]) => [name, String(valueOf(control))]));
@@ -114,7 +148,12 @@ function optionGroup(system, stored) {
   };
 }
 
-/** The control has no name, so that the form does not take it for a setting. */
+/**
+ * The control has no name, so that the form does not take it for a setting.
+ *
+ * @param {Api.OptionInfo} option
+ * @param {string} [value]
+ */
 function optionField(option, value) {
   const isStoredSecret = option.secret && value === MASK;
   const sentences = [
@@ -129,6 +168,10 @@ function optionField(option, value) {
   });
 }
 
+/**
+ * @param {Api.OptionInfo} option
+ * @param {string} [value]
+ */
 function controlSpec({ input, secret, default: fallback }, value) {
   if (input === 'switch') return { type: 'checkbox', checked: (value ?? fallback) === 'true' };
   const text = { value, placeholder: fallback, class: 'mono' };
@@ -137,7 +180,11 @@ function controlSpec({ input, secret, default: fallback }, value) {
   return text;
 }
 
-/** Text next to the mask would replace the secret, asterisks included, instead of extending it. */
+/**
+ * Text next to the mask would replace the secret, asterisks included, instead of extending it.
+ *
+ * @param {ControlEvent} event
+ */
 function rejectExtendedMask({ target }) {
   const { value } = target;
   const isExtended = value !== MASK && (value.startsWith(MASK) || value.endsWith(MASK));

@@ -1,5 +1,6 @@
 /** What the pages of sinks and sources share. */
 
+import { present } from './assert.js';
 import {
   absoluteTime,
   card,
@@ -22,6 +23,18 @@ import { conditionNotice, objectPage, statusBadges } from './objects.js';
 import { isAdmin } from './session.js';
 import { column } from './table.js';
 
+/** @import { Fact } from './components.js' */
+/** @import { Direction } from './connector-dialogs.js' */
+/** @import { ObjectOf } from './object-dialogs.js' */
+/** @import { ObjectPageSpec, ObjectView } from './objects.js' */
+/** @import { Column } from './table.js' */
+
+/**
+ * The label of each counter of the worker.
+ *
+ * @typedef {Record<'delivered' | 'skipped' | 'rejected', string>} Counters
+ */
+
 const EXPLANATIONS = new Map([
   ['paused', 'Its messages wait until it is resumed.'],
   ['starting', 'It is connecting, or its node has not responded.'],
@@ -33,21 +46,23 @@ const EXPLANATIONS = new Map([
   ],
 ]);
 
+/** @type {Column<Api.ObjectInfo>[]} */
 export const LOCATION_COLUMNS = [
-  column('URL', ({ connector }) => mono(connector.url)),
-  column('Node', ({ connector }) => nodeLink(connector.node)),
+  column('URL', ({ connector }) => mono(connector?.url)),
+  column('Node', ({ connector }) => nodeLink(connector?.node)),
 ];
 
+/** @type {Column<Api.ObjectInfo>} */
 export const LAST_ERROR_COLUMN = column('Last error', ({ connector }) =>
-  relativeTime(connector.worker?.last_error_at),
+  relativeTime(connector?.worker?.last_error_at),
 );
 
 /**
  * The `objectPage` of a sink or source.
  *
- * @param {object} spec
- * @param {Object<string, string>} spec.counters The label of each counter of the worker.
- * @param {(object: *) => *} [spec.figures]
+ * @template {Direction} K
+ * @param {AbortSignal} signal
+ * @param {ObjectPageSpec<K> & {counters: Counters, figures?: ObjectView<K>}} spec
  */
 export function connectorPage(signal, { counters, figures, actions, ...spec }) {
   return objectPage(signal, {
@@ -58,61 +73,80 @@ export function connectorPage(signal, { counters, figures, actions, ...spec }) {
       object.status.map((condition) => conditionNotice(condition, EXPLANATIONS.get(condition))),
       figures?.(object),
       h('div.columns', activityCard(object, counters), settingsCard(object)),
-      object.connector.sql && card({ title: 'Rule' }, codeBlock(object.connector.sql)),
+      object.connector?.sql && card({ title: 'Rule' }, codeBlock(object.connector.sql)),
     ],
   });
 }
 
+/** @param {ObjectOf<Direction>} object */
 function pauseButton(object) {
-  const verb = object.connector.paused ? 'resume' : 'pause';
+  const verb = object.connector?.paused ? 'resume' : 'pause';
   return button(capitalise(verb), () => pauseOrResume(object, verb), { admin: true });
 }
 
+/**
+ * @param {Api.ObjectInfo} object
+ * @param {Counters} counters
+ */
 function activityCard(object, counters) {
-  const { node, worker } = object.connector;
+  const { node, worker } = present(object.connector);
   return card(
     { title: 'Activity', note: 'The counts restart when it moves to another node' },
     facts([
       ['Status', statusBadges(object)],
       ['Node', nodeLink(node)],
-      ...Object.entries(counters).map(([key, label]) => [label, count(worker?.[key])]),
+      [counters.delivered, count(worker?.delivered)],
+      [counters.skipped, count(worker?.skipped)],
+      [counters.rejected, count(worker?.rejected)],
       ['Failed attempts', count(worker?.failures)],
       ['Last error', lastError(worker)],
     ]),
   );
 }
 
+/** @param {Maybe<Api.WorkerInfo>} worker */
 function lastError(worker) {
   if (!worker) return muted('Unknown');
   if (!worker.last_error) return muted('None');
   return [h('p.last-error', prose(worker.last_error)), muted(relativeTime(worker.last_error_at))];
 }
 
+/** @param {Api.ObjectInfo} object */
 function settingsCard(object) {
-  const { topics, connector, created } = object;
-  const options = Object.entries(connector.options);
+  const { topics, created } = object;
+  const connector = present(object.connector);
+  /** @type {Fact[]} */
+  const options = Object.entries(connector.options).map(([name, value]) => [
+    optionLabel(name),
+    inline(firstLine(value)),
+  ]);
   return card(
     { title: 'Settings' },
     facts([
       ['URL', mono(connector.url)],
       topics.length > 0 && ['Topic filters', inline(topics.map(mono))],
-      ...options.map(([name, value]) => [optionLabel(name), inline(firstLine(value))]),
+      ...options,
       ...directionFacts(object),
       ['Created', absoluteTime(created)],
     ]),
   );
 }
 
+/** @param {string} text */
 function firstLine(text) {
   const [first, ...rest] = text.trim().split(/\r?\n/);
   return [mono(first), rest.length > 0 && muted(`and ${plural(rest.length, 'more line')}`)];
 }
 
+/**
+ * @param {Api.ObjectInfo} object
+ * @returns {Fact[]}
+ */
 function directionFacts({ kind, name, overflow, max_age, connector }) {
   if (kind === 'source') return [['Publishes as', mono(`source:${name}`)]];
   return [
     ['When full', OVERFLOW_LABELS[overflow]],
     ['Age limit', prose(max_age)],
-    ['Alarm age', prose(connector.alarm_age)],
+    ['Alarm age', prose(present(connector).alarm_age)],
   ];
 }

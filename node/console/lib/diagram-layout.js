@@ -4,6 +4,7 @@
  * grouped by the core that they follow.
  */
 
+import { present } from './assert.js';
 import { isCore, isDown } from './cluster.js';
 
 const PADDING = 12;
@@ -16,13 +17,26 @@ const RAFT_LINK_HEIGHT = 36;
 const FEED_LINK_HEIGHT = 56;
 const MAX_CARD_PITCH = 360;
 
-/** @typedef {{x: number, y: number, width: number, height: number}} Box */
+/**
+ * @typedef {{x: number, y: number, width: number, height: number}} Box
+ * @typedef {Box & {node: Api.TopologyNode, isChip?: boolean, upstream?: NodeBox}} NodeBox
+ * @typedef {{nodes: Api.TopologyNode[], upstream?: NodeBox}} Group
+ * @typedef {{kind: 'raft' | 'feed' | Api.LinkState, ends: Box[], path: string}} Link
+ */
 
+/** @param {Box} box */
 const centre = (box) => box.x + box.width / 2;
+/** @param {Box} box */
 const bottom = (box) => box.y + box.height;
+/** @param {number[]} values */
 const sum = (values) => values.reduce((total, value) => total + value, 0);
 
-/** Places the nodes and links. The result is wider than `availableWidth` if it has to be. */
+/**
+ * Places the nodes and links. The result is wider than `availableWidth` if it has to be.
+ *
+ * @param {Api.Topology} cluster
+ * @param {number} availableWidth
+ */
 export function layOut(cluster, availableWidth) {
   const cores = cluster.nodes.filter(isCore);
   const leader = cores.find((node) => node.name === cluster.leader && !isDown(node));
@@ -46,19 +60,34 @@ export function layOut(cluster, availableWidth) {
   }
 
   const boxes = [...coreBoxes, ...tier.boxes];
-  const feeds = (tier.groups.length > 0 ? tier.groups : tier.boxes)
+  /** @type {Array<Box & {upstream?: NodeBox}>} */
+  const targets = tier.groups.length > 0 ? tier.groups : tier.boxes;
+  const feeds = targets
     .filter((target) => target.upstream)
     .map((target) => feedLink(target, bottom(coreZone) - GAP));
   const raft = leader ? coreBoxes.slice(1).map((box) => raftLink(coreBoxes[0], box)) : [];
   const links = withDegradedLinks([...raft, ...feeds], boxes);
-  return { width, height: bottom(zones.at(-1)), zones, groups: tier.groups, boxes, links };
+  return { width, height: bottom(present(zones.at(-1))), zones, groups: tier.groups, boxes, links };
 }
 
+/**
+ * @param {string} title
+ * @param {number} y
+ * @param {Box[]} boxes
+ * @param {number} width
+ */
 function zone(title, y, boxes, width) {
   const end = Math.max(y + ZONE_HEADER, ...boxes.map(bottom));
   return { title, x: 0, y, width, height: end + GAP + PADDING - y };
 }
 
+/**
+ * @param {Api.TopologyNode[]} nodes
+ * @param {number} slots
+ * @param {number} totalWidth
+ * @param {number} y
+ * @returns {NodeBox[]}
+ */
 function cardRow(nodes, slots, totalWidth, y) {
   const pitch = Math.min(totalWidth / slots, MAX_CARD_PITCH);
   const width = Math.min(pitch - GAP, CARD.maxWidth);
@@ -72,7 +101,15 @@ function cardRow(nodes, slots, totalWidth, y) {
   }));
 }
 
+/**
+ * @param {Api.TopologyNode[]} replicants
+ * @param {NodeBox[]} upstreams
+ * @param {number} width
+ * @param {number} y
+ * @returns {{groups: Array<Group & Box>, boxes: NodeBox[]}}
+ */
 function replicantTier(replicants, upstreams, width, y) {
+  /** @param {Api.TopologyNode} node */
   const upstreamOf = (node) => upstreams.find((box) => box.node.name === node.details?.follows);
   const groups = [...upstreams, undefined]
     .map((upstream) => ({ upstream, nodes: replicants.filter((n) => upstreamOf(n) === upstream) }))
@@ -84,11 +121,18 @@ function replicantTier(replicants, upstreams, width, y) {
   return { groups: [], boxes: cards.map((box) => ({ ...box, upstream: upstreamOf(box.node) })) };
 }
 
-/** Arranges the groups side by side, with as few rows of chips as the width allows. */
+/**
+ * Arranges the groups side by side, with as few rows of chips as the width allows.
+ *
+ * @param {Group[]} groups
+ * @param {number} totalWidth
+ * @param {number} y
+ */
 function chipGroups(groups, totalWidth, y) {
   const frame = 2 * GROUP.padding - CHIP.gap;
   const space = totalWidth - 2 * PADDING - groups.length * (frame + GROUP.gap) + GROUP.gap;
   const maxColumns = Math.max(Math.floor(space / (CHIP.minWidth + CHIP.gap)), groups.length);
+  /** @param {number} rows */
   const columnsFor = (rows) => groups.map((group) => Math.ceil(group.nodes.length / rows));
   let rows = 1;
   while (sum(columnsFor(rows)) > maxColumns) rows += 1;
@@ -97,6 +141,7 @@ function chipGroups(groups, totalWidth, y) {
   const pitch = Math.min(space / sum(columns), CHIP.maxWidth + CHIP.gap);
   const rowPitch = CHIP.height + CHIP.gap;
   let x = PADDING + (space - pitch * sum(columns)) / 2;
+  /** @type {NodeBox[]} */
   const boxes = [];
   const placed = groups.map((group, groupIndex) => {
     const perRow = columns[groupIndex];
@@ -108,7 +153,7 @@ function chipGroups(groups, totalWidth, y) {
       width: pitch - CHIP.gap,
       height: CHIP.height,
     }));
-    const height = bottom(chips.at(-1)) + GROUP.padding - y;
+    const height = bottom(present(chips.at(-1))) + GROUP.padding - y;
     const box = { ...group, x, y, width: perRow * pitch + frame, height };
     boxes.push(...chips);
     x += box.width + GROUP.gap;
@@ -117,6 +162,11 @@ function chipGroups(groups, totalWidth, y) {
   return { groups: placed, boxes };
 }
 
+/**
+ * @param {NodeBox} leader
+ * @param {NodeBox} follower
+ * @returns {Link}
+ */
 function raftLink(leader, follower) {
   const [x, y] = [centre(follower), leader.y + leader.height / 2];
   const side = Math.sign(x - centre(leader));
@@ -129,20 +179,36 @@ function raftLink(leader, follower) {
   return { kind: isDown(follower.node) ? 'broken' : 'raft', ends: [leader, follower], path };
 }
 
-/** Leads straight down to `clearY`, which is below all cores, and from there to the target. */
+/**
+ * Leads straight down to `clearY`, which is below all cores, and from there to the target.
+ *
+ * @param {Box & {upstream?: NodeBox}} target
+ * @param {number} clearY
+ * @returns {Link}
+ */
 function feedLink(target, clearY) {
-  const { upstream } = target;
+  const upstream = present(target.upstream);
   const x = centre(upstream);
   const path = `M${x} ${bottom(upstream)}V${clearY}${descent(x, clearY, target)}`;
   return { kind: isDown(upstream.node) ? 'broken' : 'feed', ends: [upstream, target], path };
 }
 
+/**
+ * @param {number} x
+ * @param {number} y
+ * @param {Box} target
+ */
 function descent(x, y, target) {
   const middle = (y + target.y) / 2;
   return `C${x} ${middle} ${centre(target)} ${middle} ${centre(target)} ${target.y}`;
 }
 
-/** Marks the links that nodes report as degraded, and adds those that are not yet drawn. */
+/**
+ * Marks the links that nodes report as degraded, and adds those that are not yet drawn.
+ *
+ * @param {Link[]} links
+ * @param {NodeBox[]} boxes
+ */
 function withDegradedLinks(links, boxes) {
   const result = [...links];
   for (const from of boxes) {
@@ -158,7 +224,12 @@ function withDegradedLinks(links, boxes) {
   return result;
 }
 
-/** Connects two nodes off centre, so that the link does not cover a regular one. */
+/**
+ * Connects two nodes off centre, so that the link does not cover a regular one.
+ *
+ * @param {Box} a
+ * @param {Box} b
+ */
 function detour(a, b) {
   const [upper, lower] = a.y <= b.y ? [a, b] : [b, a];
   const offset = Math.sign(centre(lower) - centre(upper) || 1) * GAP;

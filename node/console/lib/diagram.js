@@ -10,6 +10,9 @@ import { icon } from './icons.js';
 import { resourceView } from './resource.js';
 import { href } from './router.js';
 
+/** @import { Tone } from './components.js' */
+/** @import { Box, Link, NodeBox } from './diagram-layout.js' */
+
 const LINK_KINDS = [
   ['raft', 'Raft replication'],
   ['feed', 'Follows this core'],
@@ -17,9 +20,11 @@ const LINK_KINDS = [
   ['broken', 'Broken'],
 ];
 
+/** @param {AbortSignal} signal */
 export function createDiagram(signal) {
   const element = h('div.diagram-frame');
   const render = () => {
+    /** @param {Api.Topology} cluster */
     const draw = (cluster) => diagram(cluster, element.clientWidth);
     patch(element, resourceView(topology, draw));
   };
@@ -29,6 +34,7 @@ export function createDiagram(signal) {
 }
 
 function legend() {
+  /** @param {string[]} entry */
   const entry = ([kind, label]) => {
     const size = { width: 28, height: 8, 'aria-hidden': 'true' };
     return h('li', h('svg', size, h('path.link', { class: kind, d: 'M2 4h24' })), label);
@@ -36,6 +42,10 @@ function legend() {
   return h('ul.legend', { 'aria-label': 'Legend' }, LINK_KINDS.map(entry));
 }
 
+/**
+ * @param {Api.Topology} cluster
+ * @param {number} availableWidth
+ */
 function diagram(cluster, availableWidth) {
   const { width, height, zones, groups, boxes, links } = layOut(cluster, availableWidth);
   const label = nodeLabeller(cluster.nodes);
@@ -53,17 +63,25 @@ function diagram(cluster, availableWidth) {
   return h('div.diagram-scroll', canvas);
 }
 
-/** Returns a function that labels a node with the first unique one of: name, host, or both. */
+/**
+ * Returns a function that labels a node with the first unique one of: name, host, or both.
+ *
+ * @param {Api.TopologyNode[]} nodes
+ * @returns {(node: Api.TopologyNode) => string}
+ */
 function nodeLabeller(nodes) {
   const parts = nodes.flatMap((node) => node.name.split('@'));
+  /** @param {string} part */
   const isUnique = (part) => parts.indexOf(part) === parts.lastIndexOf(part);
   return (node) => node.name.split('@').find(isUnique) ?? node.name;
 }
 
+/** @param {Box} box */
 function position({ x, y, width, height }) {
   return { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px` };
 }
 
+/** @param {Link} link */
 function linkPath({ kind, path }) {
   const isWorking = kind === 'raft' || kind === 'feed';
   return h(
@@ -73,6 +91,10 @@ function linkPath({ kind, path }) {
   );
 }
 
+/**
+ * @param {NodeBox} box
+ * @param {string} label
+ */
 function nodeBox(box, label) {
   const { node, isChip } = box;
   const clients = node.details?.broker?.clients;
@@ -102,13 +124,27 @@ function nodeBox(box, label) {
   return h('a.node', attributes, content);
 }
 
+/**
+ * @param {Api.TopologyNode} node
+ * @param {string} label
+ * @param {Tone} tone
+ */
 function chipContent(node, label, tone) {
-  const indicator = tone === 'good' ? compact(node.details?.broker?.clients) : icon(tone);
+  const indicator =
+    tone === 'good' ? compact(node.details?.broker?.clients) : tone !== 'neutral' && icon(tone);
   return [untrusted(label), h('span.chip-indicator', indicator)];
 }
 
+/**
+ * @param {Api.TopologyNode} node
+ * @param {string} label
+ */
 function cardContent(node, label) {
   const { details } = node;
+  /**
+   * @param {string} name
+   * @param {string} value
+   */
   const metric = (name, value) => h('span', `${name} `, h('strong', value));
   const roleIcon = node.state === 'leader' ? 'crown' : isCore(node) ? 'database' : 'server';
   const metrics = details && [

@@ -1,17 +1,23 @@
 /** Modal dialogs: for reading, for forms, for confirmations and for secrets. */
 
 import { notice } from './components.js';
-import { h } from './dom.js';
+import { descendant, h } from './dom.js';
 import { button, field, form, iconButton, submitButton } from './form.js';
 import { refreshAll } from './resource.js';
 import { toast } from './toast.js';
 
+/** @import { Child, Props } from './dom.js' */
+
 /**
- * @param {(close: () => void) => *} render Returns the content.
+ * @param {string} title
+ * @param {(close: () => void) => Child} render Returns the content.
+ * @param {object} [options]
+ * @param {boolean} [options.wide]
  * @param {boolean} [options.escapable] Whether the Escape key closes the dialog.
  */
 export function openDialog(title, render, { wide = false, escapable = true } = {}) {
   const close = () => dialog.close();
+  /** @type {Props} */
   const attributes = {
     class: wide && 'wide',
     'aria-label': title,
@@ -31,22 +37,36 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
 }
 
 /**
+ * @template V, R
+ * @typedef {object} DialogSpec
+ * @property {string} title
+ * @property {Child} [text]
+ * @property {Child} [fields]
+ * @property {string} action The label of the submit button.
+ * @property {boolean} [danger]
+ * @property {boolean} [wide]
+ * @property {(values: V) => R | Promise<R>} submit See `form`.
+ * @property {string | ((result: R) => void)} done A message, or what to do with the result.
+ */
+
+/**
  * Shows a form, or a confirmation if there are no `fields`. The dialog stays open if `submit`
  * fails; otherwise the page is refreshed.
  *
- * @param {object} spec
- * @param {string} spec.action The label of the submit button.
- * @param {(values: object) => Promise<*>} spec.submit
- * @param {string | ((result: *) => void)} spec.done A message, or what to do with the result.
+ * @template R
+ * @template [V=Record<string, string>]
+ * @param {DialogSpec<V, R>} spec
  */
 export function formDialog({ title, text, fields, action, danger, wide, submit, done }) {
+  /** @param {() => void} close */
   const content = (close) =>
     form({
       fields: [text && h('p', text), fields],
       buttons: [
         button('Cancel', close),
-        submitButton(action, danger && { kind: 'primary danger' }),
+        submitButton(action, danger ? { kind: 'primary danger' } : {}),
       ],
+      /** @param {V} values */
       async submit(values) {
         const result = await submit(values);
         close();
@@ -58,17 +78,28 @@ export function formDialog({ title, text, fields, action, danger, wide, submit, 
   openDialog(title, content, { wide });
 }
 
+/**
+ * @template R
+ * @template [V=Record<string, string>]
+ * @param {DialogSpec<V, R>} spec
+ */
 export function confirmDialog(spec) {
   formDialog({ ...spec, danger: true });
 }
 
-/** Shows a secret that the cluster does not store, with a hint on how to use it. */
+/**
+ * Shows a secret that the cluster does not store, with a hint on how to use it.
+ *
+ * @param {string} title
+ * @param {string} secret
+ * @param {Child} usage
+ */
 export function secretDialog(title, secret, usage) {
   const secretField = field('secret', 'Secret', { value: secret, readonly: true, class: 'mono' });
   const copied = h('span.muted', { role: 'status' });
 
   async function copy() {
-    secretField.querySelector('input').select();
+    descendant(secretField, 'input').select();
     try {
       await navigator.clipboard.writeText(secret);
       copied.textContent = 'Copied';
@@ -78,6 +109,7 @@ export function secretDialog(title, secret, usage) {
     }
   }
 
+  /** @param {() => void} close */
   const content = (close) =>
     h(
       'div.form',

@@ -4,6 +4,9 @@ import { link, mono, untrusted } from './components.js';
 import { ago, plural } from './format.js';
 import { describeDisconnect } from './mqtt.js';
 
+/** @import { NoticeTone } from './components.js' */
+/** @import { Child } from './dom.js' */
+
 const RECENT_MS = 5 * 60_000;
 const FLAPPING_DISCONNECTS = 3;
 const TONES_BY_URGENCY = ['bad', 'warn', 'good', 'info'];
@@ -11,18 +14,21 @@ const TONES_BY_URGENCY = ['bad', 'warn', 'good', 'info'];
 /**
  * @typedef {object} ClientState
  * @property {string} id
- * @property {?string} user
- * @property {?object} client The `ClientInfo`, if a node holds the client.
- * @property {?object} session Its `SessionInfo`, if that node responded.
- * @property {?object} stored The `PersistentSessionInfo`, if there is one.
- * @property {object[]} subscriptions
- * @property {object[]} disconnects Newest first.
- * @property {object[]} bans The bans on its ID and its user.
+ * @property {Maybe<string>} user
+ * @property {?Api.ClientInfo} client Present if a node holds the client.
+ * @property {Maybe<Api.SessionInfo>} session Present if that node responded.
+ * @property {?Api.PersistentSessionInfo} stored
+ * @property {Api.SubscriptionInfo[]} subscriptions
+ * @property {Api.DisconnectInfo[]} disconnects Newest first.
+ * @property {Api.BanInfo[]} bans The bans on its ID and its user.
  *
- * @typedef {[tone: string, title: string, detail: *]} Finding
+ * @typedef {[tone: NoticeTone, title: string, detail: Child]} Finding
  */
 
-/** @returns {Finding[]} The findings for a `ClientState`, most urgent first. */
+/**
+ * @param {ClientState} state
+ * @returns {Finding[]} Most urgent first.
+ */
 export function diagnose(state) {
   const checks = [checkBans, checkConnection, checkReconnects, checkSubscriptions, checkDelivery];
   const findings = checks.flatMap((check) => [...check(state)]);
@@ -30,10 +36,15 @@ export function diagnose(state) {
     const detail = 'The client is connected and subscribed, and no messages are held up.';
     findings.push(['good', 'Nothing is blocking delivery', detail]);
   }
+  /** @param {Finding} finding */
   const urgency = ([tone]) => TONES_BY_URGENCY.indexOf(tone);
   return findings.sort((a, b) => urgency(a) - urgency(b));
 }
 
+/**
+ * @param {ClientState} state
+ * @returns {Generator<Finding>}
+ */
 function* checkBans({ bans }) {
   for (const { subject, reason, until } of bans) {
     const title = subject.startsWith('user:') ? 'Its user is banned' : 'The client is banned';
@@ -43,6 +54,10 @@ function* checkBans({ bans }) {
   }
 }
 
+/**
+ * @param {ClientState} state
+ * @returns {Generator<Finding>}
+ */
 function* checkConnection({ client, session, stored, disconnects }) {
   if (session?.connected) return;
   if (client && !session) {
@@ -69,8 +84,12 @@ function* checkConnection({ client, session, stored, disconnects }) {
   }
 }
 
+/**
+ * @param {ClientState} state
+ * @returns {Generator<Finding>}
+ */
 function* checkReconnects({ disconnects }) {
-  const recent = disconnects.filter(({ time }) => Date.now() - new Date(time) < RECENT_MS);
+  const recent = disconnects.filter(({ time }) => Date.now() - Date.parse(time) < RECENT_MS);
   const takeovers = recent.filter(({ reason }) => reason === 'takenover');
   if (takeovers.length > 1) {
     const detail = `It was taken over ${takeovers.length} times in the last 5 minutes.`;
@@ -82,6 +101,10 @@ function* checkReconnects({ disconnects }) {
   }
 }
 
+/**
+ * @param {ClientState} state
+ * @returns {Generator<Finding>}
+ */
 function* checkSubscriptions({ id, user, session, stored, subscriptions }) {
   if (!session && !stored) return;
   if (subscriptions.length === 0) {
@@ -105,6 +128,10 @@ function* checkSubscriptions({ id, user, session, stored, subscriptions }) {
   }
 }
 
+/**
+ * @param {ClientState} state
+ * @returns {Generator<Finding>}
+ */
 function* checkDelivery({ session, stored }) {
   const waiting = Math.max(session?.queued ?? 0, stored?.backlog?.messages ?? 0);
   if (waiting === 0) return;

@@ -3,6 +3,7 @@
 const INTEGER = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+/** @type {Array<[string, number]>} */
 const TIME_UNITS = [
   ['d', 86_400],
   ['h', 3_600],
@@ -19,93 +20,146 @@ export const NONE = '–';
 /** Orders text as a reader expects, with `node2` before `node10`. */
 export const compareText = new Intl.Collator('en', { numeric: true }).compare;
 
-/** Truncates `text`, and replaces its unprintable characters with escapes such as `\u202e`. */
+/**
+ * Truncates `text`, and replaces its unprintable characters with escapes such as `\u202e`.
+ *
+ * @param {string} text
+ * @param {number} [maxLength]
+ */
 export function printable(text, maxLength = 200) {
+  /** @param {string} character */
   const escape = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
   const beginning = text.length > maxLength ? `${text.slice(0, maxLength)}…` : text;
   return beginning.toWellFormed().replace(UNPRINTABLE, escape);
 }
 
-/** Like `printable`, but keeps the line breaks and the length. */
+/**
+ * Like `printable`, but keeps the line breaks and the length.
+ *
+ * @param {string} text
+ */
 export function printableLines(text) {
   const lines = text.replaceAll('\t', '  ').split(/\r?\n/);
   return lines.map((line) => printable(line, Infinity)).join('\n');
 }
 
+/**
+ * @param {Maybe<number>} value
+ * @returns {value is number}
+ */
+export function isNumber(value) {
+  return Number.isFinite(value);
+}
+
+/** @param {Maybe<number>} value */
 export function count(value) {
-  return Number.isFinite(value) ? INTEGER.format(value) : NONE;
+  return isNumber(value) ? INTEGER.format(value) : NONE;
 }
 
-/** Formats with three significant digits, such as `12.3K`. */
+/**
+ * Formats with three significant digits, such as `12.3K`.
+ *
+ * @param {Maybe<number>} value
+ */
 export function compact(value) {
-  return Number.isFinite(value) ? COMPACT.format(value) : NONE;
+  return isNumber(value) ? COMPACT.format(value) : NONE;
 }
 
+/**
+ * @param {Maybe<number>} value
+ * @param {string} noun
+ */
 export function plural(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
 }
 
+/** @param {Maybe<number>} value */
 export function bytes(value) {
-  if (!Number.isFinite(value)) return NONE;
+  if (!isNumber(value)) return NONE;
   const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), BYTE_UNITS.length - 1);
   const scaled = value / 1024 ** power;
   return `${scaled.toFixed(power > 0 && scaled < 100 ? 1 : 0)} ${BYTE_UNITS[power]}`;
 }
 
+/** @param {Maybe<number>} value */
 export function messageRate(value) {
-  return Number.isFinite(value) ? `${compact(Math.round(value * 100) / 100)}/s` : NONE;
+  return isNumber(value) ? `${compact(Math.round(value * 100) / 100)}/s` : NONE;
 }
 
+/** @param {Maybe<number>} value */
 export function byteRate(value) {
-  return Number.isFinite(value) ? `${bytes(value)}/s` : NONE;
+  return isNumber(value) ? `${bytes(value)}/s` : NONE;
 }
 
+/** @param {Maybe<number>} value */
 export function milliseconds(value) {
-  if (!Number.isFinite(value)) return NONE;
+  if (!isNumber(value)) return NONE;
   return value < 1000 ? `${compact(value)} ms` : `${compact(value / 1000)} s`;
 }
 
-/** Formats with the two largest units, such as `3 h 20 min`. */
+/**
+ * Formats with the two largest units, such as `3 h 20 min`.
+ *
+ * @param {Maybe<number>} seconds
+ */
 export function duration(seconds) {
-  if (!Number.isFinite(seconds)) return NONE;
+  if (!isNumber(seconds)) return NONE;
   const index = TIME_UNITS.findIndex(([, size]) => seconds >= size);
   if (index < 0) return '0 s';
-  const [[unit, size], [minorUnit, minorSize] = []] = TIME_UNITS.slice(index);
+  const [[unit, size], [minorUnit, minorSize] = ['', Infinity]] = TIME_UNITS.slice(index);
   const major = `${count(Math.floor(seconds / size))} ${unit}`;
   const minor = Math.floor((seconds % size) / minorSize);
   return minor > 0 ? `${major} ${minor} ${minorUnit}` : major;
 }
 
-/** Formats a time relative to now, such as `5 min ago` or `in 2 h`. */
+/**
+ * Formats a time relative to now, such as `5 min ago` or `in 2 h`.
+ *
+ * @param {string | number} time
+ */
 export function ago(time) {
-  const seconds = (Date.now() - new Date(time)) / 1000;
+  const seconds = (Date.now() - new Date(time).getTime()) / 1000;
   const distance = Math.abs(seconds);
   if (distance < 1) return 'just now';
   const text = duration(distance < 60 ? distance : Math.round(distance / 60) * 60);
   return seconds > 0 ? `${text} ago` : `in ${text}`;
 }
 
-/** Formats the local time of day, such as `14:05:09`. */
+/**
+ * Formats the local time of day, such as `14:05:09`.
+ *
+ * @param {string | number} time
+ */
 export function clock(time) {
   return new Date(time).toTimeString().slice(0, 8);
 }
 
-/** Formats the local date and time, such as `2030-01-31 14:05:09`. */
+/**
+ * Formats the local date and time, such as `2030-01-31 14:05:09`.
+ *
+ * @param {string | number} time
+ */
 export function dateTime(time) {
   const date = new Date(time);
   const parts = [date.getFullYear(), date.getMonth() + 1, date.getDate()];
   return `${parts.map((part) => String(part).padStart(2, '0')).join('-')} ${clock(time)}`;
 }
 
+/** @param {string} text */
 export function capitalise(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-/** Turns an identifier such as `catching_up` into `Catching up`. */
+/**
+ * Turns an identifier such as `catching_up` into `Catching up`.
+ *
+ * @param {string} identifier
+ */
 export function humanise(identifier) {
   return capitalise(identifier.replaceAll('_', ' '));
 }
 
+/** @param {boolean} [flag] */
 export function yesNo(flag) {
   return flag ? 'Yes' : 'No';
 }

@@ -2,6 +2,15 @@
 
 import { queryString } from './router.js';
 
+/** @import { Method } from '../types.js' */
+/** @import { Params } from './router.js' */
+
+/**
+ * What a request or its handler throws.
+ *
+ * @typedef {Error & Partial<ApiError>} Failure
+ */
+
 /** The largest `limit` that a list accepts. */
 export const MAX_PAGE_SIZE = 1_000;
 
@@ -12,7 +21,12 @@ const STALE_MEMORY_MS = 5_000;
 let lastStaleResponse = -Infinity;
 
 export class ApiError extends Error {
-  /** @param {number} status The HTTP status, or 0 if there was no response. */
+  /**
+   * @param {number} status The HTTP status, or 0 if there was no response.
+   * @param {string} message
+   * @param {?string} [hint]
+   * @param {Api.Code} [code]
+   */
   constructor(status, message, hint, code) {
     super(message);
     this.status = status;
@@ -28,17 +42,33 @@ export function sawStaleResponse() {
   return performance.now() - lastStaleResponse < STALE_MEMORY_MS;
 }
 
-/** Sends a request, and returns the JSON of the response, or null if it has none. */
+/**
+ * Encodes a parameter of a path. Its type is the placeholder by which `Path` finds the endpoint.
+ *
+ * @param {string | number} value
+ */
+export function segment(value) {
+  return /** @type {'{}'} */ (encodeURIComponent(value));
+}
+
+/**
+ * Sends a request, and returns the JSON of the response, or null if it has none.
+ *
+ * @param {Method} method
+ * @param {string} path
+ * @param {{key?: ?string, query?: Params, body?: unknown, signal?: AbortSignal}} [options]
+ */
 export async function request(method, path, { key, query, body, signal } = {}) {
+  /** @type {Record<string, string>} */
   const headers = {};
   if (key) headers.Authorization = `Bearer ${key}`;
-  if (['POST', 'PATCH'].includes(method)) headers['Content-Type'] = 'application/json';
-  const timeout = AbortSignal.timeout(method === 'GET' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS);
+  if (['post', 'patch'].includes(method)) headers['Content-Type'] = 'application/json';
+  const timeout = AbortSignal.timeout(method === 'get' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS);
 
   let response, text;
   try {
     response = await fetch(`api/v1/${path}${queryString(query)}`, {
-      method,
+      method: method.toUpperCase(),
       headers,
       body: JSON.stringify(body),
       cache: 'no-store',
@@ -54,6 +84,8 @@ export async function request(method, path, { key, query, body, signal } = {}) {
   const isJson = response.headers.get('Content-Type')?.includes('json');
   const json = isJson && text ? JSON.parse(text) : null;
   if (response.ok) return json;
-  const message = json?.error ?? `the request failed with HTTP status ${response.status}`;
-  throw new ApiError(response.status, message, json?.hint, json?.code);
+  /** @type {?Api.Problem} */
+  const problem = json;
+  const message = problem?.error ?? `the request failed with HTTP status ${response.status}`;
+  throw new ApiError(response.status, message, problem?.hint, problem?.code);
 }

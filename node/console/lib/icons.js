@@ -2,6 +2,13 @@
 
 import { h } from './dom.js';
 
+/** @typedef {keyof typeof PATHS} IconName */
+
+/**
+ * @param {number} x
+ * @param {number} y
+ * @param {number} r
+ */
 const ring = (x, y, r) => `M${x - r} ${y}a${r} ${r} 0 1 0 ${2 * r} 0a${r} ${r} 0 1 0 ${-2 * r} 0`;
 
 const PATHS = {
@@ -54,7 +61,11 @@ const PATHS = {
   warn: 'M12 3.5L2.5 20h19zM12 10v4M12 17v.01',
 };
 
-/** Returns a decorative icon. The tones `good`, `info`, `warn` and `bad` are icon names too. */
+/**
+ * Returns a decorative icon. The tones `good`, `info`, `warn` and `bad` are icon names too.
+ *
+ * @param {IconName} name
+ */
 export function icon(name) {
   const attributes = { viewBox: '0 0 24 24', 'aria-hidden': 'true' };
   return h('svg.icon', attributes, h('path', { d: PATHS[name] }));

@@ -7,6 +7,18 @@ import { param } from './router.js';
 import { api } from './session.js';
 import { filterBar } from './table.js';
 
+/**
+ * @typedef {keyof typeof AUTHENTICATOR_LABELS} Authenticator
+ * @typedef {Awaited<ReturnType<typeof load>>} NodeListeners
+ * @typedef {NodeListeners['listeners'][number]} Listener
+ */
+
+/**
+ * Configuration values by key. The API describes them only as text, so they are not checked.
+ *
+ * @typedef {Record<string, any>} Section
+ */
+
 export const AUTHENTICATOR_LABELS = {
   certificate: 'Certificate',
   password: 'Password',
@@ -14,13 +26,18 @@ export const AUTHENTICATOR_LABELS = {
   http: 'HTTP backend',
 };
 
-/** Polls the settings of the node that the returned `picker` selects. */
+/**
+ * Polls the settings of the node that the returned `picker` selects.
+ *
+ * @param {AbortSignal} signal
+ */
 export function watchListeners(signal) {
   const resource = new Resource(signal, load);
   const nodes = nodeFilter(signal, 'First replicant', isReplicant);
   return { resource, picker: filterBar([nodes], () => resource.requery()) };
 }
 
+/** @param {AbortSignal} request */
 async function load(request) {
   const { nodes } = topology.data ?? (await api.get('cluster/topology', {}, request));
   const chosen = param('node') || nodes.find(({ details }) => details?.broker)?.name;
@@ -37,12 +54,20 @@ async function load(request) {
   return { node, auth, users, listeners };
 }
 
+/**
+ * @param {Api.ConfigEntry[]} entries
+ * @param {string} prefix
+ */
 function section(entries, prefix) {
   const own = entries.filter(({ key }) => key.startsWith(prefix));
   return Object.fromEntries(own.map(({ key, value }) => [key.slice(prefix.length), parse(value)]));
 }
 
-/** Most TOML values are also JSON. The rest, such as tables, are only displayed. */
+/**
+ * Most TOML values are also JSON. The rest, such as tables, are only displayed.
+ *
+ * @param {string} value
+ */
 function parse(value) {
   try {
     return JSON.parse(value);
@@ -51,13 +76,24 @@ function parse(value) {
   }
 }
 
-/** Returns which of `jwt` and `http` are configured. */
+/**
+ * Returns which of `jwt` and `http` are configured.
+ *
+ * @param {Section} auth
+ */
 export function externalAuthenticators(auth) {
   const hasJwtKey = auth['jwt.secret'] || auth['jwt.public_key'] || auth['jwt.jwks_url'];
   return [hasJwtKey && 'jwt', auth['http.url'] && 'http'].filter(Boolean);
 }
 
-/** Mirrors `Chain::new` in `broker/auth/src/chain.rs`. */
+/**
+ * Mirrors `Chain::new` in `broker/auth/src/chain.rs`.
+ *
+ * @param {Section} settings
+ * @param {Section} auth
+ * @param {number} users
+ * @returns {{steps: Authenticator[], anonymous: boolean | 'auto'}}
+ */
 function chain(settings, auth, users) {
   const { verify = 'none', authenticators: named = [] } = settings;
   const certificate = verify === 'none' ? [] : ['certificate'];
@@ -74,12 +110,14 @@ function chain(settings, auth, users) {
   return { steps, anonymous: explicit ?? automatic };
 }
 
+/** @param {Listener} listener */
 export function chainSteps({ steps }) {
   return inline(
     steps.map((step, index) => badge(`${index + 1}. ${AUTHENTICATOR_LABELS[step]}`, 'info')),
   );
 }
 
+/** @param {Listener} listener */
 export function anonymousAccess({ anonymous }) {
   if (!anonymous) return status('Refused', 'good');
   // The API does not tell whether a cluster without users has had any.

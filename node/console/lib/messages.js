@@ -18,12 +18,20 @@ import { userName } from './mqtt.js';
 import { payloadPreview, payloadViewer } from './payload.js';
 import { column } from './table.js';
 
+/** @import { Fact } from './components.js' */
+/** @import { Column } from './table.js' */
+
+/** @type {Column<Api.StoredMessageInfo>[]} */
 export const CONTENT_COLUMNS = [
   column('Topic', (message) => mono(message.topic)),
   column('Payload', (message) => muted(payloadPreview(message.payload))),
 ];
 
-/** Opens a message of a stream, queue or sink, or a delayed one. */
+/**
+ * Opens a message of a stream, queue or sink, or a delayed one.
+ *
+ * @param {Api.StoredMessageInfo} message
+ */
 export function viewButton(message) {
   const content = () =>
     h('div.stack', messageFacts(message, storageFacts(message)), payloadViewer(message.payload));
@@ -31,20 +39,33 @@ export function viewButton(message) {
   return button('View', open, { kind: 'quiet' });
 }
 
+/**
+ * @param {Api.StoredMessageInfo} message
+ * @returns {Fact[]}
+ */
 function storageFacts({ client, time, retain, due, attempts, reason }) {
   return [
     client && ['Client', clientLink(client)],
     retain && ['Retain', 'Yes'],
     ['Stored', absoluteTime(time)],
     due && ['Due', absoluteTime(due)],
-    attempts > 0 && ['Failed attempts', attempts],
+    attempts && ['Failed attempts', attempts],
     reason && ['Last failure', prose(reason)],
   ];
 }
 
+/**
+ * @param {Api.StoredMessageInfo | Api.RetainedMessage} message
+ * @param {Fact[]} [moreFacts]
+ */
 export function messageFacts({ topic, qos, payload, user, expires, properties }, moreFacts = []) {
+  /**
+   * @param {string} label
+   * @param {Maybe<string>} value
+   * @returns {Fact}
+   */
   const optional = (label, value) => value && [label, mono(value)];
-  const userProperties = properties.user_properties
+  const userProperties = (properties.user_properties ?? [])
     .slice(0, 20)
     .map(({ name, value }) => `${name}=${value}`);
   return facts([

@@ -7,6 +7,10 @@ import { NONE, byteRate, bytes, count, humanise, messageRate } from './format.js
 import { api } from './session.js';
 import { column } from './table.js';
 
+/** @import { Tone } from './components.js' */
+/** @import { Column } from './table.js' */
+
+/** @type {Map<string, [label: string, tone: Tone, explanation: string]>} */
 const DISCONNECT_REASONS = new Map([
   ['normal', ['Normal', 'neutral', 'The client sent DISCONNECT.']],
   ['tcp_closed', ['Connection lost', 'warn', 'The connection closed without a DISCONNECT.']],
@@ -31,33 +35,48 @@ const DISCONNECT_REASONS = new Map([
   ['descriptor_limit', ['No descriptors', 'bad', 'The node had no file descriptor for it.']],
 ]);
 
+/** @param {string} reason */
 export function describeDisconnect(reason) {
   const [label, tone, explanation] = DISCONNECT_REASONS.get(reason) ?? [humanise(reason)];
   return { label, tone, explanation };
 }
 
+/** @type {Column<Api.DisconnectInfo>} */
 export const reasonColumn = column('Reason', ({ reason, refusal }) => {
   const { label, tone, explanation } = describeDisconnect(reason);
   const detail = refusal ? ['Refused: ', untrusted(refusal)] : explanation;
   return h('span.reason', badge(label, tone), muted(detail));
 });
 
-/** Shows a `Rate` in messages and in bytes. */
+/**
+ * Shows a `Rate` in messages and in bytes.
+ *
+ * @param {Maybe<Api.Rate>} rate
+ */
 export function trafficRate(rate) {
   if (!rate) return muted(NONE);
   if (rate.messages === 0) return muted(messageRate(0));
   return h('span.rate', messageRate(rate.messages), ' ', muted(byteRate(rate.bytes)));
 }
 
+/**
+ * @template R
+ * @param {string} title
+ * @param {(row: R) => Maybe<Api.Rate>} rate
+ * @returns {Column<R>}
+ */
 export function rateColumn(title, rate) {
+  /** @param {R} row */
   const sortKey = (row) => rate(row)?.messages;
   return column(title, (row) => trafficRate(rate(row)), 'number', sortKey);
 }
 
+/** @param {Maybe<string>} name */
 export function userName(name) {
   return name ? untrusted(name) : muted('Anonymous');
 }
 
+/** @param {Api.SubscriptionInfo} subscription */
 export function subscriptionOptions({ stored, no_local, retain_as_published }) {
   const options = [
     stored && 'Stored',
@@ -67,11 +86,13 @@ export function subscriptionOptions({ stored, no_local, retain_as_published }) {
   return options.length > 0 ? inline(options.map((option) => badge(option))) : muted(NONE);
 }
 
+/** @param {Api.SubscriptionInfo} subscription */
 export function aclVerdict({ allowed }) {
   if (allowed === null) return muted('Unknown');
   return allowed ? status('Allowed', 'good') : status('Denied', 'bad');
 }
 
+/** @param {Maybe<Api.BacklogInfo>} backlog */
 export function backlogSize(backlog) {
   if (!backlog) return muted(NONE);
   if (!backlog.complete && backlog.messages === 0) return muted('Not counted');
@@ -82,12 +103,21 @@ export function backlogSize(backlog) {
   ];
 }
 
-/** Whether a session's name is that of a shared group rather than a client ID. */
+/**
+ * Whether a session's name is that of a shared group rather than a client ID.
+ *
+ * @param {string} name
+ */
 export function isGroup(name) {
   return /^\$share\/[^/+#]+\/./s.test(name);
 }
 
-/** Whether a subscription to `filter`, which may be shared, matches the topic name. */
+/**
+ * Whether a subscription to `filter`, which may be shared, matches the topic name.
+ *
+ * @param {string} filter
+ * @param {string} topic
+ */
 export function matchesTopic(filter, topic) {
   const levels = filter.split('/').slice(isGroup(filter) ? 2 : 0);
   const names = topic.split('/');
@@ -98,6 +128,7 @@ export function matchesTopic(filter, topic) {
   return fits && levels.every((level, index) => level === '+' || level === names[index]);
 }
 
+/** @param {string} id */
 export function confirmKick(id) {
   confirmDialog({
     title: 'Kick client',
@@ -112,6 +143,7 @@ export function confirmKick(id) {
   });
 }
 
+/** @param {string} id */
 export function confirmDrop(id) {
   confirmDialog({
     title: 'Drop session',

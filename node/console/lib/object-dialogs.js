@@ -5,15 +5,37 @@ import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { field, fieldRow } from './form.js';
 import { capitalise, plural } from './format.js';
+import { ApiError, segment } from './http.js';
 import { href } from './router.js';
 import { api } from './session.js';
 import { toast } from './toast.js';
+
+/** @import { FieldSpec } from './form.js' */
+
+/**
+ * @template {Api.ObjectType} K
+ * @typedef {Api.ObjectInfo & {kind: K}} ObjectOf
+ */
+
+/**
+ * @typedef {'max_bytes' | 'max_age' | 'overflow' | 'alarm_age'} Limit
+ * @typedef {'ack_timeout' | 'backoff' | 'max_backoff'} Retry
+ * @typedef {Limit | Retry | 'name' | 'ordered' | 'url' | 'sql' | 'options'} Verbatim
+ * @typedef {{topics?: string, max_attempts?: string}} Unparsed
+ * @typedef {Pick<Api.ObjectSettings, Verbatim> & Unparsed} SettingValues
+ * @typedef {Partial<ReturnType<typeof formValues>>} InitialValues
+ * @typedef {ReturnType<typeof toSettings>} Settings
+ */
 
 export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse new' };
 
 const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
 
-/** The initial values of a new object's form. */
+/**
+ * The initial values of a new object's form.
+ *
+ * @type {Record<Api.ObjectType, InitialValues>}
+ */
 export const DEFAULTS = {
   stream: { max_bytes: '1GB', max_age: '7d', overflow: 'drop-oldest' },
   queue: {
@@ -27,13 +49,21 @@ export const DEFAULTS = {
     alarm_age: '15m',
   },
   sink: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse', alarm_age: '15m' },
+  source: {},
 };
 
-/** The object's path in the API. */
+/**
+ * The object's path in the API.
+ *
+ * @template {Api.ObjectType} K
+ * @param {{kind: K, name: string}} object
+ * @returns {`${K}s/{}`}
+ */
 export function objectPath({ kind, name }) {
-  return `${kind}s/${encodeURIComponent(name)}`;
+  return `${kind}s/${segment(name)}`;
 }
 
+/** @param {Api.ObjectType} kind */
 export function createObject(kind) {
   formDialog({
     title: `Create ${kind}`,
@@ -59,12 +89,17 @@ export function nameField() {
   });
 }
 
+/** @param {Api.ObjectInfo} object */
 export function showCreated({ kind, name }) {
   toast(`${capitalise(kind)} created`);
   location.hash = href(`/${kind}`, { name });
 }
 
-/** The initial values of an existing object's form. */
+/**
+ * The initial values of an existing object's form.
+ *
+ * @param {Api.ObjectInfo} object
+ */
 export function formValues(object) {
   return {
     ...object,
@@ -75,13 +110,22 @@ export function formValues(object) {
   };
 }
 
-/** Sending only the changes preserves what another operator has changed meanwhile. */
+/**
+ * Sending only the changes preserves what another operator has changed meanwhile.
+ *
+ * @template {object} V
+ * @param {V} values
+ * @param {Record<string, unknown>} initial
+ */
 export function changedValues(values, initial) {
   // A textarea normalises line breaks.
+  /** @param {string} key */
   const shown = (key) => String(initial[key] ?? '').replace(/\r\n?/g, '\n');
-  return Object.fromEntries(Object.entries(values).filter(([key, value]) => value !== shown(key)));
+  const changed = Object.entries(values).filter(([key, value]) => value !== shown(key));
+  return /** @type {Partial<V>} */ (Object.fromEntries(changed));
 }
 
+/** @param {Api.ObjectInfo} object */
 export function editObject(object) {
   const initial = formValues(object);
   formDialog({
@@ -102,6 +146,7 @@ export function editObject(object) {
   });
 }
 
+/** @param {Api.ObjectInfo} object */
 export function deleteObject(object) {
   const { kind, name, stats } = object;
   const isEmpty = stats?.messages === 0 && stats.dead_letters === 0;
@@ -118,7 +163,7 @@ export function deleteObject(object) {
       try {
         await api.delete(objectPath(object), { force: !isEmpty });
       } catch (error) {
-        if (isEmpty && error.status === 409)
+        if (isEmpty && error instanceof ApiError && error.status === 409)
           error.hint = 'it is no longer empty; cancel, and delete it again';
         throw error;
       }
@@ -130,6 +175,7 @@ export function deleteObject(object) {
   });
 }
 
+/** @param {Api.ObjectInfo} object */
 function describeLoss({ kind, stats }) {
   if (kind === 'source') return 'It stops publishing, and its position is lost.';
   if (!stats) return 'All its messages will be lost. They cannot be counted at the moment.';
@@ -140,10 +186,18 @@ function describeLoss({ kind, stats }) {
   ];
 }
 
+/**
+ * @param {Api.ObjectType} kind
+ * @param {InitialValues} values
+ */
 function settingFields(kind, values) {
   return [topicsField(values.topics), limitFields(kind, values)];
 }
 
+/**
+ * @param {string} [value]
+ * @param {FieldSpec} [spec]
+ */
 export function topicsField(value, spec) {
   return field('topics', 'Topic filters', {
     type: 'textarea',
@@ -157,7 +211,16 @@ export function topicsField(value, spec) {
   });
 }
 
+/**
+ * @param {Api.ObjectType} kind
+ * @param {InitialValues} values
+ */
 export function limitFields(kind, values) {
+  /**
+   * @param {Limit | Retry | 'max_attempts'} name
+   * @param {string} label
+   * @param {FieldSpec} [spec]
+   */
   const setting = (name, label, spec) =>
     field(name, label, { required: true, value: values[name], ...spec });
   return [
@@ -179,6 +242,7 @@ export function limitFields(kind, values) {
   ];
 }
 
+/** @param {SettingValues} values */
 export function toSettings({ topics, max_attempts, ...rest }) {
   return {
     ...rest,
@@ -186,11 +250,15 @@ export function toSettings({ topics, max_attempts, ...rest }) {
       ?.split('\n')
       .map((line) => line.trim())
       .filter(Boolean),
-    max_attempts: max_attempts && Number(max_attempts),
+    max_attempts: max_attempts ? Number(max_attempts) : undefined,
   };
 }
 
-/** Formats without rounding, in the syntax of the API. */
+/**
+ * Formats without rounding, in the syntax of the API.
+ *
+ * @param {number} size
+ */
 function exactSize(size) {
   const power = SIZE_UNITS.findLastIndex((_, index) => size % 1024 ** index === 0);
   return `${size / 1024 ** power}${SIZE_UNITS[power]}`;

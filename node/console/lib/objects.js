@@ -17,7 +17,7 @@ import {
 } from './components.js';
 import { h, patch } from './dom.js';
 import { addButton, button } from './form.js';
-import { NONE, bytes, count, duration, humanise } from './format.js';
+import { NONE, bytes, count, duration, humanise, isNumber } from './format.js';
 import {
   OVERFLOW_LABELS,
   createObject,
@@ -28,7 +28,33 @@ import {
 import { Resource, live, orNull } from './resource.js';
 import { param } from './router.js';
 import { api, isAdmin } from './session.js';
-import { column, countColumn, list, searchField } from './table.js';
+import { column, countColumn, endpoint, list, paged, searchField } from './table.js';
+
+/** @import { Fact, NoticeTone, Tile } from './components.js' */
+/** @import { Child } from './dom.js' */
+/** @import { ObjectOf } from './object-dialogs.js' */
+/** @import { Column, Empty } from './table.js' */
+
+/**
+ * @template {Api.ObjectType} K
+ * @typedef {(object: ObjectOf<K>) => Child} ObjectView
+ */
+
+/**
+ * The key figure that only one kind has.
+ *
+ * @typedef {(stats: Api.ObjectStatistics, object: Api.ObjectInfo) => Tile} OwnTile
+ */
+
+/** @typedef {[explanation: string, code: string]} Example */
+
+/**
+ * @template {Api.ObjectType} K
+ * @typedef {object} ObjectPageSpec
+ * @property {K} kind
+ * @property {ObjectView<K>} [actions]
+ * @property {(path: `${K}s/{}`) => Child} [browser] Called once, when the object is known to exist.
+ */
 
 const NEARLY_FULL_PERCENT = 80;
 const OBJECT_ALARMS = [
@@ -46,6 +72,7 @@ const EXPLANATIONS = new Map([
   ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
 ]);
 
+/** @type {Map<string, NoticeTone>} */
 const TONES = new Map([
   ['full', 'bad'],
   ['failing', 'bad'],
@@ -53,9 +80,12 @@ const TONES = new Map([
   ['starting', 'info'],
 ]);
 
+/** @param {string} condition */
 const conditionTone = (condition) => TONES.get(condition) ?? 'warn';
 
+/** @type {Column<Api.ObjectInfo>} */
 export const DEAD_LETTERS_COLUMN = countColumn('Dead letters', ({ stats }) => stats?.dead_letters);
+/** @type {Column<Api.ObjectInfo>} */
 export const OLDEST_COLUMN = column(
   'Oldest',
   ({ stats }) => oldestAge(stats),
@@ -63,17 +93,29 @@ export const OLDEST_COLUMN = column(
   ({ stats }) => stats?.oldest_age_ms,
 );
 
-/** `spec.columns` follow the name and status. The defaults are those of streams and queues. */
+/**
+ * `spec.columns` follow the name and status. The defaults are those of streams and queues.
+ *
+ * @template {Api.ObjectType} K
+ * @param {AbortSignal} signal
+ * @param {object} spec
+ * @param {K} spec.kind
+ * @param {string} spec.label
+ * @param {string} spec.description
+ * @param {Empty} spec.empty
+ * @param {Column<Api.ObjectInfo>[]} [spec.columns]
+ * @param {(kind: K) => void} [spec.create]
+ */
 export function objectListPage(signal, spec) {
   const { kind, label, description, empty } = spec;
   const { columns = storageColumns(kind), create = createObject } = spec;
+  /** @type {`${Api.ObjectType}s`} */
+  const path = `${kind}s`;
   return {
     description,
     actions: isAdmin() && addButton(`Create ${kind}`, () => create(kind)),
-    content: list(signal, {
+    content: list(signal, paged(endpoint(path), 'items'), {
       label,
-      path: `${kind}s`,
-      items: 'items',
       key: (object) => object.id,
       filters: [searchField('Part of a name')],
       empty,
@@ -86,24 +128,28 @@ export function objectListPage(signal, spec) {
   };
 }
 
+/**
+ * @param {Api.ObjectType} kind
+ * @returns {Column<Api.ObjectInfo>[]}
+ */
 function storageColumns(kind) {
   return [
     countColumn('Messages', ({ stats }) => stats?.messages),
-    kind === 'queue' && DEAD_LETTERS_COLUMN,
+    ...(kind === 'queue' ? [DEAD_LETTERS_COLUMN] : []),
     OLDEST_COLUMN,
     column('Size', usage, null, ({ stats }) => stats?.bytes),
     column('Topic filters', ({ topics: [first, ...rest] }) =>
       inline(mono(first), rest.length > 0 && muted(`and ${rest.length} more`)),
     ),
-  ].filter(Boolean);
+  ];
 }
 
 /**
  * The `objectPage` of a stream or queue.
  *
- * @param {object} spec
- * @param {(object: *) => object} spec.tile The key figure that only this kind has.
- * @param {(name: string) => Array<[string, string]>} spec.examples Explanations and what to type.
+ * @template {Api.ObjectType} K
+ * @param {AbortSignal} signal
+ * @param {ObjectPageSpec<K> & {tile: OwnTile, examples: (name: string) => Example[]}} spec
  */
 export function subscribablePage(signal, { tile, examples, ...spec }) {
   return objectPage(signal, {
@@ -120,16 +166,14 @@ export function subscribablePage(signal, { tile, examples, ...spec }) {
 /**
  * The page of the object that the URL names.
  *
- * @param {object} spec
- * @param {(object: *) => *} spec.summary
- * @param {(object: *) => void} spec.edit
- * @param {(object: *) => *} [spec.actions]
- * @param {(path: string) => *} [spec.browser] Called once, when the object is known to exist.
+ * @template {Api.ObjectType} K
+ * @param {AbortSignal} signal
+ * @param {ObjectPageSpec<K> & {summary: ObjectView<K>, edit: (object: ObjectOf<K>) => void}} spec
  */
 export function objectPage(signal, spec) {
   const { kind } = spec;
   const path = objectPath({ kind, name: param('name') });
-  const resource = new Resource(signal, (request) => orNull(api.get(path, {}, request)));
+  const resource = new Resource(signal, (request) => loadObject(path, request));
   const actions = h('div.buttons');
   const browser = h('div.stack');
 
@@ -142,6 +186,7 @@ export function objectPage(signal, spec) {
     if (object && !browser.hasChildNodes()) patch(browser, spec.browser?.(path));
   }, signal);
 
+  /** @param {?ObjectOf<K>} object */
   function render(object) {
     if (!object) return h('div.card', emptyState(`No such ${kind}`, 'It may have been deleted.'));
     return h('div.stack', spec.summary(object));
@@ -149,7 +194,22 @@ export function objectPage(signal, spec) {
   return { actions, content: [live(resource, signal, render), browser] };
 }
 
-/** Links to the objects or delayed messages that an alarm concerns, if any. */
+/**
+ * @template {Api.ObjectType} K
+ * @param {`${K}s/{}`} path
+ * @param {AbortSignal} request
+ */
+async function loadObject(path, request) {
+  const object = await orNull(api.get(/** @type {`${Api.ObjectType}s/{}`} */ (path), {}, request));
+  return /** @type {?ObjectOf<K>} */ (object);
+}
+
+/**
+ * Links to the objects or delayed messages that an alarm concerns, if any.
+ *
+ * @param {string} alarm
+ * @param {string} summary
+ */
 export function objectAlarmLinks(alarm, summary) {
   if (alarm === 'delayed_quota_full') return [link('/delayed', {}, 'Show delayed messages')];
   if (!OBJECT_ALARMS.includes(alarm) && !BACKLOG_ALARMS.includes(alarm)) return [];
@@ -165,6 +225,11 @@ export function objectAlarmLinks(alarm, summary) {
   return lists.map((page) => link(`/${page}`, {}, `Show ${page}`));
 }
 
+/**
+ * @template {Api.ObjectType} K
+ * @param {ObjectOf<K>} object
+ * @param {(object: ObjectOf<K>) => void} edit
+ */
 function adminButtons(object, edit) {
   return [
     button('Edit', () => edit(object), { admin: true }),
@@ -172,20 +237,27 @@ function adminButtons(object, edit) {
   ];
 }
 
+/** @param {Api.ObjectInfo} object */
 export function statusBadges({ status: conditions, stats, connector }) {
   if (conditions.length === 0 && connector) return status('Running', 'good');
   if (conditions.length === 0) return stats ? status('OK', 'good') : status('Unknown', 'neutral');
   return inline(conditions.map((name) => status(humanise(name), conditionTone(name))));
 }
 
+/**
+ * @param {string} condition
+ * @param {string} [explanation]
+ */
 export function conditionNotice(condition, explanation = EXPLANATIONS.get(condition)) {
   return notice(conditionTone(condition), humanise(condition), explanation);
 }
 
+/** @param {Maybe<Api.ObjectStatistics>} stats */
 function oldestAge(stats) {
-  return Number.isFinite(stats?.oldest_age_ms) ? duration(stats.oldest_age_ms / 1000) : NONE;
+  return isNumber(stats?.oldest_age_ms) ? duration(stats.oldest_age_ms / 1000) : NONE;
 }
 
+/** @param {Api.ObjectInfo} object */
 function usage({ stats, max_bytes }) {
   const percent = Math.min((100 * (stats?.bytes ?? 0)) / max_bytes, 100);
   const tone = percent >= NEARLY_FULL_PERCENT ? 'warn' : 'info';
@@ -196,6 +268,11 @@ function usage({ stats, max_bytes }) {
   );
 }
 
+/**
+ * @param {Api.ObjectInfo} object
+ * @param {string} messagesLabel
+ * @param {OwnTile} ownTile
+ */
 export function keyFigures(object, messagesLabel, ownTile) {
   const { stats, max_bytes } = object;
   if (!stats) return notice('warn', 'No statistics', 'The message log did not respond.');
@@ -205,7 +282,7 @@ export function keyFigures(object, messagesLabel, ownTile) {
       value: count(stats.messages),
       detail: `${count(stats.appended)} captured in total`,
     },
-    ownTile(object),
+    ownTile(stats, object),
     { label: 'Size', value: bytes(stats.bytes), detail: `of ${bytes(max_bytes)}` },
     { label: 'Oldest', value: oldestAge(stats), detail: 'message age' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },
@@ -213,6 +290,7 @@ export function keyFigures(object, messagesLabel, ownTile) {
   ]);
 }
 
+/** @param {Api.ObjectInfo} object */
 function settingsCard({ topics, overflow, max_age, delivery, created }) {
   return card(
     { title: 'Settings' },
@@ -226,6 +304,10 @@ function settingsCard({ topics, overflow, max_age, delivery, created }) {
   );
 }
 
+/**
+ * @param {Api.DeliverySettings} settings
+ * @returns {Fact[]}
+ */
 function deliveryFacts({ ordered, ack_timeout, backoff, max_backoff, alarm_age }) {
   return [
     ['Delivery', prose(`${ordered ? 'ordered' : 'unordered'}, ack within ${ack_timeout}`)],
@@ -234,7 +316,9 @@ function deliveryFacts({ ordered, ack_timeout, backoff, max_backoff, alarm_age }
   ];
 }
 
+/** @param {Example[]} examples */
 function examplesCard(examples) {
+  /** @param {Example} example */
   const example = ([text, code]) => h('div', h('dt', prose(text)), h('dd', h('code', code)));
   return card(
     { title: 'How to subscribe', note: 'With any MQTT client' },

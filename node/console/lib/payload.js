@@ -1,9 +1,12 @@
 /** Message payloads: as a one-line preview, and in full as JSON, text or a hex dump. */
 
+import { present } from './assert.js';
 import { badge, inline, mono, muted, notice } from './components.js';
 import { h, patch } from './dom.js';
 import { segmented } from './form.js';
 import { bytes, printableLines } from './format.js';
+
+/** @import { Choice } from './form.js' */
 
 const MAX_TEXT_LENGTH = 65_536;
 const MAX_HEX_BYTES = 4_096;
@@ -11,12 +14,14 @@ const MAX_JSON_INDENT = 20;
 const BYTES_PER_LINE = 16;
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
+/** @param {Api.Payload} payload */
 export function payloadPreview(payload) {
   if (payload.size === 0) return muted('Empty');
   if (payload.encoding === 'plain') return mono(payload.data);
   return inline(badge('Binary'), mono(hex(toBytes(payload).subarray(0, BYTES_PER_LINE))));
 }
 
+/** @param {Api.Payload} payload */
 export function payloadViewer(payload) {
   const viewer = createPayloadViewer();
   viewer.show(payload);
@@ -27,15 +32,18 @@ export function payloadViewer(payload) {
 export function createPayloadViewer() {
   const choices = h('div');
   const output = h('div.payload-output');
+  /** @type {Api.Payload} */
   let payload;
-  let chosen;
+  let chosen = '';
   let offered = '';
 
+  /** @param {string} format */
   function choose(format) {
     chosen = format;
     show(payload);
   }
 
+  /** @param {Api.Payload} next */
   function show(next) {
     payload = next;
     const formats = formatsOf(payload);
@@ -43,10 +51,11 @@ export function createPayloadViewer() {
     const format = formats.has(chosen) ? chosen : names[0];
     if (names.join() !== offered) {
       offered = names.join();
+      /** @type {Choice[]} */
       const options = names.map((name) => [name, name]);
       choices.replaceChildren(segmented('Payload format', options, format, choose));
     }
-    const content = printableLines(formats.get(format)());
+    const content = printableLines(present(formats.get(format))());
     const isPartial = isCut(payload) || (format === 'Hex' && payload.size > MAX_HEX_BYTES);
     patch(
       output,
@@ -57,14 +66,20 @@ export function createPayloadViewer() {
   return { element: h('div.payload', choices, output), show };
 }
 
+/** @param {Api.Payload} payload */
 function isCut(payload) {
   return payload.truncated || payload.size > MAX_TEXT_LENGTH;
 }
 
-/** Returns a renderer for each format that suits the payload, best first. */
+/**
+ * Returns a renderer for each format that suits the payload, best first.
+ *
+ * @param {Api.Payload} payload
+ */
 function formatsOf(payload) {
   const isText = payload.encoding === 'plain';
   const text = payload.data.slice(0, MAX_TEXT_LENGTH);
+  /** @type {Map<string, () => string>} */
   const formats = new Map();
   if (isText && !isCut(payload) && isJson(text)) formats.set('JSON', () => indentJson(text));
   if (isText) formats.set('Text', () => text);
@@ -72,16 +87,20 @@ function formatsOf(payload) {
   return formats;
 }
 
+/** @param {Api.Payload} payload */
 function toBytes({ data, encoding }) {
   if (encoding === 'plain') return new TextEncoder().encode(data);
   return Uint8Array.from(atob(data), (character) => character.charCodeAt(0));
 }
 
+/** @param {Uint8Array} data */
 function hex(data) {
   return Array.from(data, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 }
 
+/** @param {Uint8Array} data */
 function hexDump(data) {
+  /** @param {number} byte */
   const ascii = (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : '.');
   const lines = [];
   for (let offset = 0; offset < data.length; offset += BYTES_PER_LINE) {
@@ -93,6 +112,7 @@ function hexDump(data) {
   return lines.join('\n');
 }
 
+/** @param {string} text */
 function isJson(text) {
   try {
     return typeof JSON.parse(text) === 'object';
@@ -101,11 +121,15 @@ function isJson(text) {
   }
 }
 
-/** Indents token by token, because parsing would round large numbers and drop duplicate keys. */
+/**
+ * Indents token by token, because parsing would round large numbers and drop duplicate keys.
+ *
+ * @param {string} text
+ */
 export function indentJson(text) {
   let depth = 0;
   const newline = () => `\n${'  '.repeat(Math.min(depth, MAX_JSON_INDENT))}`;
-  const pieces = text.match(JSON_TOKEN).map((token) => {
+  const pieces = present(text.match(JSON_TOKEN)).map((token) => {
     if (token === '{' || token === '[') {
       depth += 1;
       return token + newline();

@@ -4,18 +4,34 @@ import { errorNotice, link, notice } from './components.js';
 import { h, patch } from './dom.js';
 import { ago } from './format.js';
 
+/** @import { Child } from './dom.js' */
+/** @import { Failure } from './http.js' */
+
 const MIN_INTERVAL_MS = 4_000;
 const MAX_INTERVAL_MS = 15_000;
 /** Without a fixed interval, a resource waits this many times as long as its request took. */
 const IDLE_RATIO = 30;
 
+/** @type {Set<Resource<unknown>>} */
 const active = new Set();
 
-/** Data that is loaded repeatedly, one request at a time, by default only in a visible tab. */
+/**
+ * Data that is loaded repeatedly, one request at a time, by default only in a visible tab.
+ *
+ * @template T
+ */
 export class Resource {
-  /** The latest result, which is kept while requests fail; undefined before the first. */
+  /**
+   * The latest result, which is kept while requests fail; undefined before the first.
+   *
+   * @type {T | undefined}
+   */
   data;
-  /** Why the latest request failed; null if it succeeded. */
+  /**
+   * Why the latest request failed; null if it succeeded.
+   *
+   * @type {?Failure}
+   */
   error = null;
   /** When `data` was loaded, in milliseconds since the Unix epoch. */
   loadedAt = 0;
@@ -25,14 +41,17 @@ export class Resource {
   #load;
   #intervalMs;
   #pollsWhenHidden;
+  /** @type {AbortController | undefined} */
   #request;
+  /** @type {number | undefined} */
   #timer;
   #events = new EventTarget();
 
   /**
    * @param {AbortSignal} lifetime Stops the polling.
-   * @param {(signal: AbortSignal) => Promise<*>} load
+   * @param {(signal: AbortSignal) => Promise<T>} load
    * @param {number} [intervalMs] By default, expensive requests are repeated less often.
+   * @param {{pollsWhenHidden?: boolean}} [options]
    */
   constructor(lifetime, load, intervalMs, { pollsWhenHidden = false } = {}) {
     this.#pollsWhenHidden = pollsWhenHidden;
@@ -46,7 +65,12 @@ export class Resource {
     this.refresh();
   }
 
-  /** Calls `listener` now and after every request, until `signal` aborts. */
+  /**
+   * Calls `listener` now and after every request, until `signal` aborts.
+   *
+   * @param {(resource: Resource<T>) => void} listener
+   * @param {AbortSignal} [signal]
+   */
   subscribe(listener, signal) {
     this.#events.addEventListener('change', () => listener(this), { signal });
     listener(this);
@@ -70,14 +94,15 @@ export class Resource {
       Object.assign(this, { data, error: null, loadedAt: Date.now() });
     } catch (error) {
       if (signal.aborted) return;
-      this.error = error;
-      if (this.isOutdated || error.needsQuorum) this.data = undefined;
+      this.error = /** @type {Failure} */ (error);
+      if (this.isOutdated || this.error.needsQuorum) this.data = undefined;
     }
     this.isOutdated = false;
     this.#schedule(this.error ? 0 : Date.now() - startedAt);
     this.#events.dispatchEvent(new Event('change'));
   }
 
+  /** @param {number} costMs */
   #schedule(costMs) {
     const adaptive = Math.min(Math.max(costMs * IDLE_RATIO, MIN_INTERVAL_MS), MAX_INTERVAL_MS);
     const poll = () => (this.#pollsWhenHidden || !document.hidden) && this.refresh();
@@ -96,7 +121,13 @@ export function refreshAll() {
 
 document.addEventListener('visibilitychange', () => document.hidden || refreshAll());
 
-/** Renders the state of a resource: loading, failed, or its data, with its age if it is stale. */
+/**
+ * Renders the state of a resource: loading, failed, or its data, with its age if it is stale.
+ *
+ * @template T
+ * @param {Resource<T>} resource
+ * @param {(data: NoInfer<T>) => Child} render
+ */
 export function resourceView(resource, render) {
   const { data, error, loadedAt } = resource;
   if (data !== undefined) {
@@ -121,14 +152,26 @@ function quorumNotice() {
   );
 }
 
-/** Returns a region that follows `resource`. See `patch` for what `render` may return. */
+/**
+ * Returns a region that follows `resource`. See `patch` for what `render` may return.
+ *
+ * @template T
+ * @param {Resource<T>} resource
+ * @param {AbortSignal} signal
+ * @param {(data: NoInfer<T>) => Child} render
+ */
 export function live(resource, signal, render) {
   const element = h('div.live');
   resource.subscribe(() => patch(element, resourceView(resource, render)), signal);
   return element;
 }
 
-/** Resolves to null instead of failing if the requested object does not exist. */
+/**
+ * Resolves to null instead of failing if the requested object does not exist.
+ *
+ * @template T
+ * @param {Promise<T>} promise
+ */
 export function orNull(promise) {
   return promise.catch((error) => (error.status === 404 ? null : Promise.reject(error)));
 }

@@ -1,11 +1,23 @@
 /** Locations are `#/path?query`. IDs and topics go in the query, where any text is safe. */
 
-/** Returns `?name=value&...` for the parameters that have a value, or '' if none has. */
+/** @typedef {Record<string, Maybe<string | number | boolean>>} Params */
+
+/**
+ * Returns `?name=value&...` for the parameters that have a value, or '' if none has.
+ *
+ * @param {Params} [params]
+ */
 export function queryString(params = {}) {
-  const entries = Object.entries(params).filter(([, value]) => (value ?? '') !== '');
+  const entries = Object.entries(params)
+    .map(([name, value]) => [name, String(value ?? '')])
+    .filter(([, value]) => value !== '');
   return entries.length > 0 ? `?${new URLSearchParams(entries)}` : '';
 }
 
+/**
+ * @param {string} path
+ * @param {Params} [params]
+ */
 export function href(path, params) {
   return `#${path}${queryString(params)}`;
 }
@@ -18,12 +30,20 @@ function currentParams() {
   return new URLSearchParams(location.hash.replace(/^[^?]*/, ''));
 }
 
-/** Returns a parameter of the current location, or '' if it is absent. */
+/**
+ * Returns a parameter of the current location, or '' if it is absent.
+ *
+ * @param {string} name
+ */
 export function param(name) {
   return currentParams().get(name) ?? '';
 }
 
-/** Records the state of the current page in the URL, without loading the page again. */
+/**
+ * Records the state of the current page in the URL, without loading the page again.
+ *
+ * @param {Params} changes
+ */
 export function setParams(changes) {
   const params = { ...Object.fromEntries(currentParams()), ...changes };
   history.replaceState(null, '', href(currentPath(), params));

@@ -2,16 +2,24 @@
 
 import { ApiError, request } from './http.js';
 
+/** @import { BodyCall, Method, QueryCall } from '../types.js' */
+
 const HANDOVER_TIMEOUT_MS = 250;
 
 // Consoles behind one proxy share an origin, but not their keys.
 const storageKey = `quorate.key:${location.pathname}`;
 const tabs = new BroadcastChannel(storageKey);
 
+/** @type {?string} */
 let key = null;
+/** @type {(error?: Error) => void} */
 let notify = () => {};
 
-/** The response of `whoami`, or null without a session. */
+/**
+ * The response of `whoami`, or null without a session.
+ *
+ * @type {?Api.Identity}
+ */
 export let identity = null;
 
 export function isAdmin() {
@@ -23,14 +31,19 @@ export function onSessionChange(listener) {
   notify = listener;
 }
 
+/**
+ * @param {string} name
+ * @param {string} password
+ */
 export async function logInWithPassword(name, password) {
-  const login = await request('POST', 'login', { body: { name, password } });
+  const login = await withKey(null).post('login', { name, password });
   await logInWithKey(login.key);
 }
 
+/** @param {string} candidate */
 export async function logInWithKey(candidate) {
   if (!/^[!-~]+$/.test(candidate)) throw new ApiError(401, 'this is not an API key');
-  identity = await request('GET', 'whoami', { key: candidate });
+  identity = await withKey(candidate).get('whoami');
   key = candidate;
   sessionStorage.setItem(storageKey, key);
   notify();
@@ -43,22 +56,31 @@ export async function resumeSession() {
   try {
     await logInWithKey(known);
   } catch (error) {
-    if (error.status !== 401) throw error;
+    if (!isUnauthorised(error)) throw error;
     expireSession();
   }
 }
 
 export function logOut() {
   // Only the key of a login can be revoked. If that fails, it still expires within an hour.
-  if (identity.operator) request('POST', 'logout', { key }).catch(() => {});
+  if (identity?.operator)
+    withKey(key)
+      .post('logout')
+      .catch(() => {});
   tabs.postMessage({ type: 'logout', key });
   endSession();
+}
+
+/** @param {unknown} error */
+function isUnauthorised(error) {
+  return error instanceof ApiError && error.status === 401;
 }
 
 function expireSession() {
   endSession(new ApiError(401, 'your session has ended', 'log in again to continue'));
 }
 
+/** @param {Error} [error] */
 function endSession(error) {
   key = null;
   identity = null;
@@ -66,6 +88,7 @@ function endSession(error) {
   notify(error);
 }
 
+/** @returns {Promise<string | undefined>} */
 function askOtherTabs() {
   return new Promise((resolve) => {
     tabs.addEventListener('message', ({ data }) => data.type === 'offer' && resolve(data.key));
@@ -79,20 +102,43 @@ tabs.addEventListener('message', ({ data }) => {
   if (data.type === 'logout' && data.key === key) endSession();
 });
 
+/**
+ * @param {Method} method
+ * @param {string} path
+ * @param {Parameters<typeof request>[2]} options
+ */
 async function authenticated(method, path, options) {
   const usedKey = key;
   try {
     return await request(method, path, { ...options, key });
   } catch (error) {
-    if (error.status === 401 && key && key === usedKey) expireSession();
+    if (isUnauthorised(error) && key && key === usedKey) expireSession();
     throw error;
   }
 }
 
+/**
+ * Gives each request and its response the types of its endpoint.
+ *
+ * @param {typeof request} send
+ */
+function typedClient(send) {
+  return {
+    /** @type {QueryCall<'get'>} */
+    get: (path, query, signal) => send('get', path, { query, signal }),
+    /** @type {BodyCall<'post'>} */
+    post: (path, body, options) => send('post', path, { ...options, body }),
+    /** @type {BodyCall<'patch'>} */
+    patch: (path, body, options) => send('patch', path, { ...options, body }),
+    /** @type {QueryCall<'delete'>} */
+    delete: (path, query, signal) => send('delete', path, { query, signal }),
+  };
+}
+
+/** @param {?string} key */
+function withKey(key) {
+  return typedClient((method, path, options) => request(method, path, { ...options, key }));
+}
+
 /** The admin API, called with the operator's key. Paths are relative to `/api/v1/`. */
-export const api = {
-  get: (path, query, signal) => authenticated('GET', path, { query, signal }),
-  post: (path, body, signal) => authenticated('POST', path, { body, signal }),
-  patch: (path, body) => authenticated('PATCH', path, { body }),
-  delete: (path, query) => authenticated('DELETE', path, { query }),
-};
+export const api = typedClient(authenticated);

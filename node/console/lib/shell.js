@@ -1,8 +1,9 @@
 /** The frame around every page: navigation, the cluster's status and the page's heading. */
 
+import { present } from './assert.js';
 import { hasQuorum, topology } from './cluster.js';
 import { badge, link, muted, notice, prose, status, untrusted } from './components.js';
-import { h, patch } from './dom.js';
+import { descendant, h, patch } from './dom.js';
 import { iconButton } from './form.js';
 import { ago, printable } from './format.js';
 import { health, onHealthChange } from './health.js';
@@ -12,10 +13,19 @@ import { href } from './router.js';
 import { identity, isAdmin, logOut } from './session.js';
 import { toggleTheme } from './theme.js';
 
+/** @import { Page, Route, RouteGroup } from '../routes.js' */
+/** @import { Resource } from './resource.js' */
+
+const UNKNOWN_HEALTH = /** @type {const} */ ({ label: 'Unknown', tone: 'bad' });
+
 export function logo() {
   return h('span.logo', h('img', { src: 'console/favicon.svg', alt: '' }), 'Quorate');
 }
 
+/**
+ * @param {RouteGroup[]} groups
+ * @param {AbortSignal} signal
+ */
 export function createShell(groups, signal) {
   const navigation = h('nav', { 'aria-label': 'Main' });
   const sidebar = h('div.sidebar', { id: 'sidebar' }, navigation);
@@ -24,6 +34,7 @@ export function createShell(groups, signal) {
   const banner = h('div.banner', { role: 'status', 'aria-label': 'Cluster status' });
   const main = h('main', { id: 'main', tabindex: -1 });
 
+  /** @param {boolean} isOpen */
   function showMenu(isOpen) {
     menuButton.ariaExpanded = String(isOpen);
     sidebar.classList.toggle('open', isOpen);
@@ -32,6 +43,7 @@ export function createShell(groups, signal) {
 
   /** Avoids `scrollIntoView`, which would also move the starting point of the Tab key. */
   function revealCurrentLink() {
+    /** @type {?HTMLElement} */
     const current = navigation.querySelector('[aria-current]');
     if (!current) return;
     const top = current.offsetTop - sidebar.scrollTop;
@@ -39,13 +51,15 @@ export function createShell(groups, signal) {
     if (!isVisible) sidebar.scrollTop = current.offsetTop - sidebar.clientHeight / 2;
   }
 
+  /** @param {Event} event */
   function skipToContent(event) {
     event.preventDefault();
     main.focus();
   }
 
   menuButton.classList.add('menu-button');
-  navigation.onclick = ({ target }) => target.closest('a') && showMenu(false);
+  navigation.onclick = ({ target }) =>
+    target instanceof Element && target.closest('a') && showMenu(false);
   onHealthChange(() => {
     patch(summary, clusterSummary(topology));
     patch(banner, clusterWarning(topology));
@@ -60,7 +74,13 @@ export function createShell(groups, signal) {
     h('div.workspace', banner, main),
   );
 
-  /** Replaces the page. `subject` names what a detail page shows. */
+  /**
+   * Replaces the page. `subject` names what a detail page shows.
+   *
+   * @param {Route} route
+   * @param {string | undefined} subject
+   * @param {Page} page
+   */
   function show(route, subject, page) {
     const isFirstPage = !main.hasChildNodes();
     const current = route.parent ?? route;
@@ -74,13 +94,18 @@ export function createShell(groups, signal) {
     main.replaceChildren(pageHeader(route, subject, page), h('div.stack', page.content));
     showMenu(false);
     window.scrollTo(0, 0);
-    if (!isFirstPage) main.querySelector('h1').focus({ preventScroll: true });
+    if (!isFirstPage) descendant(main, 'h1').focus({ preventScroll: true });
   }
 
   return { element, show };
 }
 
+/**
+ * @param {RouteGroup} group
+ * @param {Route} current
+ */
 function navGroup({ title, routes }, current) {
+  /** @param {RouteGroup['routes'][number]} route */
   const item = (route) => {
     const attributes = { href: href(route.path), 'aria-current': route === current && 'page' };
     return h('li', h('a', attributes, icon(route.icon), route.title));
@@ -88,6 +113,11 @@ function navGroup({ title, routes }, current) {
   return [title && h('p.nav-title', title), h('ul', { 'aria-label': title }, routes.map(item))];
 }
 
+/**
+ * @param {Route} route
+ * @param {string | undefined} subject
+ * @param {Page} page
+ */
 function pageHeader({ title, parent }, subject, { description, actions }) {
   return h(
     'div.page-header',
@@ -102,8 +132,9 @@ function pageHeader({ title, parent }, subject, { description, actions }) {
 }
 
 function account() {
+  const { operator, actor } = present(identity);
   // The actor of an API key is `key:ID (DESCRIPTION)`.
-  const name = identity.operator ?? identity.actor.match(/\((.+)\)$/s)?.[1] ?? identity.actor;
+  const name = operator ?? actor.match(/\((.+)\)$/s)?.[1] ?? actor;
   return h(
     'div.account',
     h('span.account-name', icon('user'), untrusted(name)),
@@ -113,9 +144,10 @@ function account() {
   );
 }
 
+/** @param {Resource<Api.Topology>} resource */
 function clusterSummary({ data, error }) {
   if (!data && !error) return muted('Connecting…');
-  const { label, tone } = error ? { label: 'Unknown', tone: 'bad' } : health(data);
+  const { label, tone } = data && !error ? health(data) : UNKNOWN_HEALTH;
   return [
     data && h('strong', untrusted(data.cluster_name)),
     status(label, tone),
@@ -123,6 +155,7 @@ function clusterSummary({ data, error }) {
   ];
 }
 
+/** @param {Resource<Api.Topology>} resource */
 function clusterWarning({ data, error, loadedAt }) {
   if (error) {
     // The age changes with every poll, which a screen reader should not announce.

@@ -3,8 +3,27 @@
  * messages comes from a window of offsets before the end.
  */
 
+import { present } from './assert.js';
 import { MAX_PAGE_SIZE } from './http.js';
 import { api } from './session.js';
+
+/** @import { ListQuery, Loader } from './table.js' */
+
+/**
+ * @typedef {'streams/{}'} StreamPath
+ * @typedef {Awaited<ReturnType<typeof readStats>>} Stats
+ * @typedef {ListQuery<'start' | 'offset' | 'time' | 'topic'>} ReadQuery
+ */
+
+/**
+ * A page that was read backwards has the `range` of offsets that was searched for it.
+ *
+ * @typedef {object} MessagePage
+ * @property {Api.StoredMessageInfo[]} messages
+ * @property {?string} next
+ * @property {boolean} [skipped]
+ * @property {{begin: number, end: number}} [range]
+ */
 
 /** The offsets that one backward page searches for a topic filter. */
 const FILTER_WINDOW = 1_000;
@@ -14,8 +33,14 @@ const WINDOW_BYTES = 2 * 1024 * 1024;
 const SEARCH_STEPS = [1, 4, 20, 75];
 const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
 
-/** Returns a loader for `list`, which reads a page again only if that can have grown. */
+/**
+ * Returns a loader for `list`, which reads a page again only if that can have grown.
+ *
+ * @param {StreamPath} path
+ * @returns {Loader<ReadQuery & {follow: string}, MessagePage>}
+ */
 export function streamLoader(path) {
+  /** @type {{key?: string, page?: MessagePage}} */
   let cached = {};
   return async ({ follow, ...query }, signal) => {
     const key = JSON.stringify(query);
@@ -30,6 +55,11 @@ export function streamLoader(path) {
   };
 }
 
+/**
+ * @param {StreamPath} path
+ * @param {ReadQuery} query
+ * @param {AbortSignal} signal
+ */
 async function readForwards(path, { start, offset, time, from, topic, limit }, signal) {
   const position = { offset, time: time && new Date(time).toISOString() }[start];
   const query = { from: from || position, topic, limit, skip_removed: true };
@@ -37,32 +67,49 @@ async function readForwards(path, { start, offset, time, from, topic, limit }, s
   return { messages, skipped, next: at_end ? null : String(next) };
 }
 
-/** Returns the matches from `begin` up to `end`, newest first, reusing those of `previous`. */
+/**
+ * Returns the matches from `begin` up to `end`, newest first, reusing those of `previous`.
+ *
+ * @param {StreamPath} path
+ * @param {ReadQuery} query
+ * @param {Maybe<MessagePage>} previous
+ * @param {AbortSignal} signal
+ */
 async function readBackwards(path, { from, topic, limit }, previous, signal) {
-  const { stats } = await api.get(path, {}, signal);
-  if (!stats) throw new Error('the message log did not respond');
+  const stats = await readStats(path, signal);
   const end = from ? Number(from) : stats.next_offset;
   const width = Math.min(topic ? FILTER_WINDOW : limit, messagesIn(WINDOW_BYTES, stats));
 
-  const isAdjacent = previous?.end >= end - width && previous.end <= end;
+  const earlier = previous?.range && { messages: previous.messages, ...previous.range };
+  const isAdjacent = earlier && earlier.end >= end - width && earlier.end <= end;
   const windowEnd = isAdjacent ? end : await skipGap(path, stats, end, signal);
   const windowStart = Math.max(windowEnd - width, stats.first_offset);
-  const known = isAdjacent ? previous : { messages: [], begin: windowStart, end: windowStart };
+  const known = isAdjacent ? earlier : { messages: [], begin: windowStart, end: windowStart };
   const added = await readRange(path, topic, known.end, windowEnd, signal);
   const matches = [...added.reverse(), ...known.messages];
-  const messages = matches.filter(({ offset }) => offset >= stats.first_offset).slice(0, limit);
-  const begin = messages.length === limit ? messages.at(-1).offset : known.begin;
-  return { messages, begin, end, next: begin > stats.first_offset ? String(begin) : null };
+  const messages = matches
+    .filter(({ offset }) => present(offset) >= stats.first_offset)
+    .slice(0, limit);
+  const begin = messages.length === limit ? present(messages.at(-1)?.offset) : known.begin;
+  return {
+    messages,
+    range: { begin, end },
+    next: begin > stats.first_offset ? String(begin) : null,
+  };
 }
 
 /**
  * Returns up to `limit` of a topic's latest messages from the offset `from` on, oldest first, and
  * the offset at which to continue. The search is bounded, so it may miss those of a rare topic.
+ *
+ * @param {StreamPath} path
+ * @param {{topic: string, from: number, limit: number}} query
+ * @param {AbortSignal} signal
  */
 export async function readRecent(path, { topic, from, limit }, signal) {
-  const { stats } = await api.get(path, {}, signal);
-  if (!stats) throw new Error('the message log did not respond');
+  const stats = await readStats(path, signal);
   const first = Math.max(from, stats.first_offset);
+  /** @type {Api.StoredMessageInfo[]} */
   let messages = [];
   let end = stats.next_offset;
   for (const factor of SEARCH_STEPS) {
@@ -77,11 +124,36 @@ export async function readRecent(path, { topic, from, limit }, signal) {
   return { messages: messages.slice(-limit), next: stats.next_offset };
 }
 
+/**
+ * @param {StreamPath} path
+ * @param {AbortSignal} signal
+ */
+async function readStats(path, signal) {
+  const { stats } = await api.get(path, {}, signal);
+  if (!stats) throw new Error('the message log did not respond');
+  return {
+    ...stats,
+    first_offset: present(stats.first_offset),
+    next_offset: present(stats.next_offset),
+  };
+}
+
+/**
+ * @param {number} bytes
+ * @param {Stats} stats
+ */
 function messagesIn(bytes, stats) {
   return stats.bytes > 0 ? Math.ceil((bytes * stats.messages) / stats.bytes) : 1;
 }
 
-/** Returns the offset after the last message before `end`. A restore leaves unused offsets. */
+/**
+ * Returns the offset after the last message before `end`. A restore leaves unused offsets.
+ *
+ * @param {StreamPath} path
+ * @param {Stats} stats
+ * @param {number} end
+ * @param {AbortSignal} signal
+ */
 async function skipGap(path, stats, end, signal) {
   const hasGaps = stats.next_offset - stats.first_offset > stats.messages;
   if (!hasGaps) return end;
@@ -90,22 +162,35 @@ async function skipGap(path, stats, end, signal) {
   // A binary search, whose first probe usually shows that there is no gap here.
   let from = end - 1;
   while (low < high) {
-    const query = { from, limit: 1, skip_removed: true };
+    const query = { from: String(from), limit: 1, skip_removed: true };
     const { messages } = await api.get(`${path}/messages`, query, signal);
-    if (messages[0]?.offset < end) low = messages[0].offset + 1;
+    const offset = messages[0]?.offset ?? end;
+    if (offset < end) low = offset + 1;
     else high = from;
     from = low + Math.floor((high - low) / 2);
   }
   return low;
 }
 
+/**
+ * @param {StreamPath} path
+ * @param {string} topic
+ * @param {number} begin
+ * @param {number} end
+ * @param {AbortSignal} signal
+ */
 async function readRange(path, topic, begin, end, signal) {
   const messages = [];
   let from = begin;
   while (from < end) {
-    const query = { from, topic, limit: Math.min(end - from, MAX_PAGE_SIZE), skip_removed: true };
+    const query = {
+      from: String(from),
+      topic,
+      limit: Math.min(end - from, MAX_PAGE_SIZE),
+      skip_removed: true,
+    };
     const page = await api.get(`${path}/messages`, query, signal);
-    messages.push(...page.messages.filter(({ offset }) => offset < end));
+    messages.push(...page.messages.filter(({ offset }) => present(offset) < end));
     if (page.at_end) break;
     from = page.next;
   }

@@ -1,5 +1,6 @@
 /** Shows the rows of the topic tree, with the roles and keys of WAI-ARIA's tree pattern. */
 
+import { present } from './assert.js';
 import { badge, muted, untrusted } from './components.js';
 import { h } from './dom.js';
 import { NONE, byteRate, messageRate } from './format.js';
@@ -7,17 +8,29 @@ import { icon } from './icons.js';
 import { payloadPreview } from './payload.js';
 import { parentOf } from './topic-tree.js';
 
+/** @import { Child, Props } from './dom.js' */
+/** @import { IconName } from './icons.js' */
+/** @import { TreeRow } from './topic-tree.js' */
+
 const INDENT_PX = 16;
 
 /**
- * @param {import('./topic-tree.js').Row[]} rows At least one.
- * @param {object} spec Has the callbacks `focus`, `toggle` and `activate`, which take a row.
- * @param {?string} spec.selected
- * @param {?string} spec.focused The path that had the focus last, and is the tree's tab stop.
+ * @typedef {object} TreeSpec
+ * @property {?string} selected
+ * @property {?string} focused The path that had the focus last, and is the tree's tab stop.
+ * @property {(row: TreeRow) => void} focus
+ * @property {(row: TreeRow) => void} toggle
+ * @property {(row: TreeRow) => void} activate
+ */
+
+/**
+ * @param {TreeRow[]} rows At least one.
+ * @param {TreeSpec} spec
  */
 export function treeView(rows, spec) {
   const tabStop = rows.find(({ path }) => path === spec.focused) ?? rows[0];
   const items = rows.map((row, index) => {
+    /** @type {Props} */
     const attributes = {
       key: row.path,
       class: row.isRemainder && 'more',
@@ -42,10 +55,18 @@ export function treeView(rows, spec) {
   ];
 }
 
+/**
+ * @param {KeyboardEvent & {currentTarget: Element}} event
+ * @param {TreeRow[]} rows
+ * @param {number} index
+ * @param {TreeSpec} spec
+ */
 function handleKey(event, rows, index, { toggle, activate }) {
   if (event.altKey || event.ctrlKey || event.metaKey) return;
   const row = rows[index];
-  const moveTo = (position) => event.currentTarget.parentNode.children[position]?.focus();
+  const items = present(event.currentTarget.parentNode).children;
+  /** @param {number} position */
+  const moveTo = (position) => /** @type {?HTMLElement} */ (items.item(position))?.focus();
   const action = {
     ArrowDown: () => moveTo(index + 1),
     ArrowUp: () => moveTo(index - 1),
@@ -67,8 +88,13 @@ function handleKey(event, rows, index, { toggle, activate }) {
   action();
 }
 
+/** @param {TreeRow} row */
 function cells({ path, depth, hasChildren, isRemainder, branch, retained }) {
   const style = { paddingLeft: `min(${depth * INDENT_PX}px, 50%)` };
+  /**
+   * @param {IconName | Falsy} iconName
+   * @param {...Child} content
+   */
   const label = (iconName, ...content) =>
     h('span.tree-label', { style }, h('span.tree-toggle', iconName && icon(iconName)), content);
   if (isRemainder) return label('funnel', 'Not all are listed: narrow the filter');

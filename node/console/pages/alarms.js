@@ -11,11 +11,15 @@ import {
 } from '../lib/components.js';
 import { capitalise, duration } from '../lib/format.js';
 import { alarms } from '../lib/health.js';
+import { ApiError } from '../lib/http.js';
 import { Resource, live } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import { column, filterBar, numberColumn, searchField, table } from '../lib/table.js';
 
+/** @import { Empty, TableSpec } from '../lib/table.js' */
+
+/** @type {Omit<TableSpec<Api.RecordedAlarm>, 'empty'>} */
 const HISTORY = {
   label: 'Alarm history',
   key: ({ name, node, raised }) => `${name} ${node} ${raised}`,
@@ -32,6 +36,7 @@ const HISTORY = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function alarmsPage(signal) {
   const history = new Resource(signal, loadHistory);
   return {
@@ -47,26 +52,32 @@ export function alarmsPage(signal) {
   };
 }
 
+/** @param {AbortSignal} request */
 async function loadHistory(request) {
   try {
     return await api.get('cluster/alarms/history', {}, request);
   } catch (error) {
-    if (error.code === 'not_allowed') return { refusal: error };
+    if (error instanceof ApiError && error.code === 'not_allowed') return error;
     throw error;
   }
 }
 
-function historyView({ alarms: recorded, refusal }) {
-  if (refusal) return notice('info', prose(refusal.message), refusal.hint && prose(refusal.hint));
+/** @param {Api.AlarmHistory | ApiError} history */
+function historyView(history) {
+  if (history instanceof ApiError)
+    return notice('info', prose(history.message), history.hint && prose(history.hint));
   const search = param('search').toLowerCase();
+  /** @param {Api.RecordedAlarm} alarm */
   const matches = ({ name, node, summary }) =>
     [name, node, summary].join(' ').toLowerCase().includes(search);
+  /** @type {Empty} */
   const empty = search
     ? ['No matches', 'Try other search terms.', 'search']
     : ['No alarms so far', 'An alarm stays in this list after it has cleared.', 'bell'];
-  return table({ ...HISTORY, empty }, recorded.filter(matches));
+  return table({ ...HISTORY, empty }, history.alarms.filter(matches));
 }
 
+/** @param {Api.RecordedAlarm} alarm */
 function activeSeconds({ raised, cleared }) {
   const end = cleared ? Date.parse(cleared) : Date.now();
   return (end - Date.parse(raised)) / 1000;

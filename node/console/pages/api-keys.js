@@ -11,16 +11,17 @@ import {
 import { confirmDialog, formDialog, secretDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { addButton, field, removeButton } from '../lib/form.js';
+import { segment } from '../lib/http.js';
 import { api, identity } from '../lib/session.js';
-import { actionsColumn, column, list } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, unpaged } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function apiKeysPage(signal) {
   return {
     description: 'Keys give scripts and tools access to the admin API.',
     actions: addButton('Create API key', createKey),
-    content: list(signal, {
+    content: list(signal, unpaged(endpoint('api-keys')), {
       label: 'API keys',
-      path: 'api-keys',
       key: (key) => key.id,
       empty: ['No API keys', 'Create one for each tool that calls the API.', 'key'],
       columns: [
@@ -37,8 +38,9 @@ export function apiKeysPage(signal) {
   };
 }
 
+/** @param {Api.ApiKeyInfo} key */
 function isOwn(key) {
-  return key.id === identity.key_id;
+  return key.id === identity?.key_id;
 }
 
 function createKey() {
@@ -50,6 +52,7 @@ function createKey() {
       lifetimeField('Valid for', '2592000', 'Until it is revoked'),
     ],
     action: 'Create',
+    /** @param {{name: string, role: Api.AdminRole, ttl: string}} values */
     submit: ({ name, role, ttl }) =>
       api.post('api-keys', { name: name || null, role, ttl_s: Number(ttl) || null }),
     done: ({ key }) =>
@@ -57,6 +60,7 @@ function createKey() {
   });
 }
 
+/** @param {Api.ApiKeyInfo} key */
 function revokeKey(key) {
   const effect = isOwn(key)
     ? 'You are using it, and will be logged out.'
@@ -65,7 +69,7 @@ function revokeKey(key) {
     title: 'Revoke API key',
     text: ['Revoke ', h('strong', untrusted(key.name ?? key.id)), `? ${effect}`],
     action: 'Revoke',
-    submit: () => api.delete(`api-keys/${key.id}`),
+    submit: () => api.delete(`api-keys/${segment(key.id)}`),
     done: 'API key revoked',
   });
 }

@@ -1,13 +1,12 @@
 import { absoluteTime, badge, mono, untrusted } from '../lib/components.js';
-import { column, list } from '../lib/table.js';
+import { column, endpoint, list, paged } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function auditPage(signal) {
   return {
     description: 'Every change made through the console, the CLI or the API, newest first.',
-    content: list(signal, {
+    content: list(signal, paged(endpoint('audit'), 'entries'), {
       label: 'Audit log',
-      path: 'audit',
-      items: 'entries',
       key: (entry) => entry.id,
       empty: ['No entries', 'No change has been made yet.', 'list'],
       columns: [

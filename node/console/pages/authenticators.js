@@ -22,7 +22,16 @@ import {
 import { live } from '../lib/resource.js';
 import { column, countColumn, table } from '../lib/table.js';
 
-/** `keys` has the label of each key under `auth.` that is shown. */
+/** @import { Fact } from '../lib/components.js' */
+/** @import { Child } from '../lib/dom.js' */
+/** @import { Authenticator, Listener, NodeListeners } from '../lib/listeners.js' */
+/** @import { Column, TableSpec } from '../lib/table.js' */
+
+/**
+ * `keys` has the label of each key under `auth.` that is shown.
+ *
+ * @type {Record<Authenticator, {purpose: string, setup: string, keys: Record<string, string>}>}
+ */
 const AUTHENTICATORS = {
   certificate: {
     purpose:
@@ -65,6 +74,7 @@ const AUTHENTICATORS = {
   },
 };
 
+/** @type {TableSpec<Listener & {node: string}>} */
 const CHAINS = {
   label: 'Order by listener',
   key: (listener) => listener.name,
@@ -77,15 +87,22 @@ const CHAINS = {
   ],
 };
 
-const loginColumn = (title, name) => countColumn(title, (node) => node.details.broker.logins[name]);
+/**
+ * @param {string} title
+ * @param {keyof Api.LoginCounts} name
+ * @returns {Column<Api.TopologyNode>}
+ */
+const loginColumn = (title, name) =>
+  countColumn(title, (node) => node.details?.broker?.logins?.[name]);
 
+/** @type {TableSpec<Api.TopologyNode>} */
 const LOGINS = {
   label: 'Logins',
   key: (node) => node.name,
   empty: ['No node is serving MQTT clients'],
   columns: [
     column('Node', (node) => nodeLink(node.name)),
-    countColumn('Accepted', (node) => node.details.broker.connects),
+    countColumn('Accepted', (node) => node.details?.broker?.connects),
     loginColumn('Failed', 'failed'),
     loginColumn('Being checked', 'pending'),
     loginColumn('HTTP backend errors', 'http_errors'),
@@ -93,11 +110,15 @@ const LOGINS = {
   ],
 };
 
+/** @param {NodeListeners} data */
 const enabledListeners = ({ listeners }) => listeners.filter(({ settings }) => settings.enabled);
 
+/** @param {AbortSignal} signal */
 export function authenticatorsPage(signal) {
   const { resource, picker } = watchListeners(signal);
-  const cards = (data) => Object.keys(AUTHENTICATORS).map((name) => authenticatorCard(name, data));
+  const names = /** @type {Authenticator[]} */ (Object.keys(AUTHENTICATORS));
+  /** @param {NodeListeners} data */
+  const cards = (data) => names.map((name) => authenticatorCard(name, data));
   return {
     description:
       'Each authenticator allows a client, denies it or leaves it to the next. If none decides, the client is refused.',
@@ -116,24 +137,38 @@ export function authenticatorsPage(signal) {
   };
 }
 
+/** @param {NodeListeners} data */
 function chainTable(data) {
   const rows = enabledListeners(data).map((listener) => ({ ...listener, node: data.node }));
   return table(CHAINS, rows);
 }
 
+/** @param {Api.Topology} topology */
 function loginTable({ nodes }) {
   const serving = nodes.filter((node) => node.details?.broker);
   return table(LOGINS, serving);
 }
 
+/**
+ * @param {Authenticator} name
+ * @param {NodeListeners} data
+ */
 function isConfigured(name, { auth, users, listeners }) {
   if (name === 'password') return users > 0;
   if (name !== 'certificate') return externalAuthenticators(auth).includes(name);
   return listeners.some(({ settings }) => ['optional', 'required'].includes(settings.verify));
 }
 
+/**
+ * @param {Authenticator} name
+ * @param {NodeListeners} data
+ */
 function authenticatorCard(name, data) {
   const { purpose, setup, keys } = AUTHENTICATORS[name];
+  /**
+   * @param {Child} state
+   * @param {...Child} content
+   */
   const show = (state, ...content) =>
     card(
       { title: AUTHENTICATOR_LABELS[name], actions: state },
@@ -149,12 +184,14 @@ function authenticatorCard(name, data) {
     return show(status('Unused', 'warn'), h('p.explanation', prose(advice)));
   }
   const present = Object.keys(keys).filter((key) => key in data.auth);
+  /** @type {Fact[]} */
+  const values = present.map((key) => [keys[key], mono(String(data.auth[key]))]);
   return show(
     status('On', 'good'),
     facts([
       ['Listeners', inline(listeners.map((listener) => untrusted(listener.name)))],
       name === 'password' && ['Users', link('/users', {}, plural(data.users, 'user'))],
-      ...present.map((key) => [keys[key], mono(String(data.auth[key]))]),
+      ...values,
     ]),
   );
 }

@@ -3,17 +3,17 @@ import { badge, mono, relativeTime, untrusted } from '../lib/components.js';
 import { confirmDialog } from '../lib/dialog.js';
 import { addButton, removeButton } from '../lib/form.js';
 import { capitalise } from '../lib/format.js';
+import { segment } from '../lib/http.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, list } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, paged } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function bansPage(signal) {
   return {
     description: 'A banned client ID, user, IP address or range cannot connect to any node.',
     actions: addButton('Add ban', () => banDialog()),
-    content: list(signal, {
+    content: list(signal, paged(endpoint('bans'), 'bans'), {
       label: 'Bans',
-      path: 'bans',
-      items: 'bans',
       key: (ban) => ban.subject,
       empty: ['No bans', 'No client, user or address is banned.', 'ban'],
       columns: [
@@ -27,12 +27,13 @@ export function bansPage(signal) {
   };
 }
 
+/** @param {Api.BanInfo} ban */
 function liftBan({ subject }) {
   confirmDialog({
     title: 'Lift ban',
     text: ['Lift the ban on ', mono(subject), '? Matching clients can connect again.'],
     action: 'Lift ban',
-    submit: () => api.delete(`bans/${encodeURIComponent(subject)}`),
+    submit: () => api.delete(`bans/${segment(subject)}`),
     done: 'Ban lifted',
   });
 }

@@ -36,10 +36,14 @@ import { api } from '../lib/session.js';
 import { bytesColumn, column, table } from '../lib/table.js';
 import { notFoundPage } from './not-found.js';
 
+/** @import { ClientState } from '../lib/findings.js' */
+/** @import { TableSpec } from '../lib/table.js' */
+
 const POLL_INTERVAL_MS = 3_000;
 const MAX_DISCONNECTS = 10;
 const NEVER_EXPIRES_S = 0xffff_ffff;
 
+/** @type {TableSpec<Api.SubscriptionInfo>} */
 const SUBSCRIPTIONS = {
   label: 'Subscriptions',
   key: (subscription) => subscription.filter,
@@ -52,6 +56,7 @@ const SUBSCRIPTIONS = {
   ],
 };
 
+/** @type {TableSpec<Api.PendingMessage>} */
 const MESSAGES = {
   label: 'In-flight and queued messages',
   empty: ['No messages are waiting in memory', null, 'good'],
@@ -68,6 +73,7 @@ const MESSAGES = {
   ],
 };
 
+/** @type {TableSpec<Api.DisconnectInfo>} */
 const DISCONNECTS = {
   label: 'Recent disconnects',
   key: ({ epoch, time }) => `${epoch} ${time}`,
@@ -80,6 +86,7 @@ const DISCONNECTS = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function clientPage(signal) {
   const id = param('id');
   if (!id) return notFoundPage();
@@ -87,6 +94,7 @@ export function clientPage(signal) {
   const actions = h('div.buttons');
   resource.subscribe(({ data }) => patch(actions, clientActions(id, data)), signal);
 
+  /** @param {ClientState} state */
   const findings = (state) => diagnose(state).map((finding) => notice(...finding));
   return {
     actions,
@@ -101,7 +109,11 @@ export function clientPage(signal) {
   };
 }
 
-/** @returns {Promise<import('../lib/findings.js').ClientState>} */
+/**
+ * @param {string} id
+ * @param {AbortSignal} request
+ * @returns {Promise<ClientState>}
+ */
 async function loadClient(id, request) {
   const [client, stored, { disconnects }] = await Promise.all([
     orNull(api.get('client', { id }, request)),
@@ -117,12 +129,24 @@ async function loadClient(id, request) {
   return { id, user, client, session, stored, subscriptions, disconnects, bans: bans.flat() };
 }
 
+/**
+ * @param {string} subject
+ * @param {AbortSignal} request
+ */
 async function findBan(subject, request) {
   const { bans } = await api.get('bans', { from: subject, limit: 1 }, request);
   return bans.filter((ban) => ban.subject === subject);
 }
 
+/**
+ * @param {string} id
+ * @param {ClientState} [state]
+ */
 function clientActions(id, state) {
+  /**
+   * @param {string} label
+   * @param {(id: string) => void} run
+   */
   const action = (label, run) => button(label, () => run(id), { kind: 'danger', admin: true });
   const isConnected = state?.session?.connected;
   return [
@@ -133,6 +157,7 @@ function clientActions(id, state) {
   ];
 }
 
+/** @param {Resource<ClientState>} resource */
 function topicCheck(resource) {
   const result = h('div', { role: 'status' });
   const question = form({
@@ -151,6 +176,10 @@ function topicCheck(resource) {
   return h('div.topic-check', question, result);
 }
 
+/**
+ * @param {ClientState} state
+ * @param {string} topic
+ */
 async function checkTopic({ id, user, session, stored, subscriptions }, topic) {
   const match = subscriptions.find(({ filter }) => matchesTopic(filter, topic));
   if (!match) {
@@ -161,7 +190,7 @@ async function checkTopic({ id, user, session, stored, subscriptions }, topic) {
         'It may still receive this topic through a stream or queue.',
       );
     }
-    const isPartial = (session ?? stored)?.subscriptions > subscriptions.length;
+    const isPartial = ((session ?? stored)?.subscriptions ?? 0) > subscriptions.length;
     return isPartial
       ? notice(
           'warn',
@@ -171,21 +200,26 @@ async function checkTopic({ id, user, session, stored, subscriptions }, topic) {
       : notice('bad', 'None of its subscriptions matches this topic');
   }
   const address = session?.address?.replace(/^\[|\]?:\d+$/g, '');
-  const query = { action: 'subscribe', topic, user, client: id, address, qos: match.qos };
+  const query = { topic, user, client: id, address, qos: match.qos };
   return [
     notice('good', ['It matches the subscription ', mono(match.filter)]),
-    decisionNotice(await api.get('acl/check', query)),
+    decisionNotice(await api.get('acl/check', { action: 'subscribe', ...query })),
   ];
 }
 
+/** @param {ClientState} state */
 function details({ client, session, stored, subscriptions, disconnects }) {
-  const total = (session ?? stored)?.subscriptions;
+  const total = (session ?? stored)?.subscriptions ?? 0;
   const subscriptionNote =
     total > subscriptions.length && `The first ${subscriptions.length} of ${count(total)}`;
   return h(
     'div.stack',
     (session || stored) && [
-      h('div.columns', session && connectionCard(client), sessionCard(session, stored)),
+      h(
+        'div.columns',
+        client && session && connectionCard(client, session),
+        sessionCard(session, stored),
+      ),
       card(
         { title: SUBSCRIPTIONS.label, note: subscriptionNote },
         table(SUBSCRIPTIONS, subscriptions),
@@ -196,7 +230,11 @@ function details({ client, session, stored, subscriptions, disconnects }) {
   );
 }
 
-function connectionCard({ node, session }) {
+/**
+ * @param {Api.ClientInfo} client
+ * @param {Api.SessionInfo} session
+ */
+function connectionCard({ node }, session) {
   const timeout = session.keepalive_timeout_s;
   return card(
     { title: 'Connection' },
@@ -211,13 +249,17 @@ function connectionCard({ node, session }) {
   );
 }
 
+/**
+ * @param {Maybe<Api.SessionInfo>} session
+ * @param {?Api.PersistentSessionInfo} stored
+ */
 function sessionCard(session, stored) {
   return card(
     { title: 'Session' },
     facts([
       ['Storage', stored ? badge('Persistent', 'info') : badge('In memory')],
       ['Expires', expiry(session, stored)],
-      !session && ['User', userName(stored.user)],
+      !session && ['User', userName(stored?.user)],
       session && ['Published', trafficRate(session.published)],
       session && ['Delivered', trafficRate(session.delivered)],
       session && ['In flight', count(session.inflight)],
@@ -228,6 +270,10 @@ function sessionCard(session, stored) {
   );
 }
 
+/**
+ * @param {Maybe<Api.SessionInfo>} session
+ * @param {?Api.PersistentSessionInfo} stored
+ */
 function expiry(session, stored) {
   if (stored?.expires) return relativeTime(stored.expires);
   if (!session || session.expiry_s === NEVER_EXPIRES_S) return 'Never';

@@ -14,26 +14,30 @@ import {
   actionsColumn,
   column,
   countColumn,
+  endpoint,
   filterField,
   list,
+  paged,
   searchField,
 } from '../lib/table.js';
 
+/** @import { Choice } from '../lib/form.js' */
+
+/** @type {Choice[]} */
 const STATES = [
   ['', 'Any state'],
   ['true', 'Connected'],
   ['false', 'Offline'],
 ];
 
+/** @param {AbortSignal} signal */
 export function clientsPage(signal) {
   return {
     description:
       'The MQTT clients of all nodes. Open one to see why it does or does not get its messages.',
     actions: linkButton('Busiest and slowest', 'bars', '/traffic'),
-    content: list(signal, {
+    content: list(signal, paged(endpoint('clients'), 'clients'), {
       label: 'Clients',
-      path: 'clients',
-      items: 'clients',
       key: (client) => client.id,
       filters: [
         searchField('Client ID or user name'),

@@ -22,6 +22,9 @@ import {
   table,
 } from '../lib/table.js';
 
+/** @import { Column, TableSpec } from '../lib/table.js' */
+
+/** @type {TableSpec<Api.TopologyNode>} */
 const NODES = {
   label: 'Nodes',
   key: (node) => node.name,
@@ -39,6 +42,7 @@ const NODES = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function clusterPage(signal) {
   const consensus = h('div.buttons');
   topology.subscribe(({ data }) => patch(consensus, data && consensusBadges(data)), signal);
@@ -52,6 +56,7 @@ export function clusterPage(signal) {
   };
 }
 
+/** @param {Api.Topology} cluster */
 function consensusBadges(cluster) {
   const { alive, voters } = cluster.quorum;
   return [
@@ -60,15 +65,18 @@ function consensusBadges(cluster) {
   ];
 }
 
+/** @param {Api.Topology} topology */
 function nodeTable({ nodes }) {
+  /** @type {Column<Api.TopologyNode>} */
   const actions = actionsColumn((node) => forceLeaveButton(node, 'quiet danger'));
   const columns = nodes.some(isDown) ? [...NODES.columns, actions] : NODES.columns;
   return table(
     { ...NODES, columns },
-    nodes.toSorted((a, b) => isCore(b) - isCore(a)),
+    nodes.toSorted((a, b) => Number(isCore(b)) - Number(isCore(a))),
   );
 }
 
+/** @param {Api.TopologyNode} node */
 function warnings(node) {
   const total = nodeProblems(node).length + (node.details?.degraded_links.length ?? 0);
   return total > 0 && badge(plural(total, 'warning'), 'warn');

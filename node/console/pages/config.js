@@ -13,14 +13,19 @@ import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { addButton, button, field, removeButton } from '../lib/form.js';
 import { printable } from '../lib/format.js';
+import { segment } from '../lib/http.js';
 import { Resource, live } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, list, searchField, table } from '../lib/table.js';
+import { actionsColumn, column, list, searchField, singlePage, table } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @import { ListQuery, TableSpec } from '../lib/table.js' */
+
+/** @param {Api.ConfigEntry} entry */
 const isDefault = (entry) => entry.origin === 'default';
 
+/** @type {TableSpec<[string, string]>} */
 const CLUSTER_VALUES = {
   label: 'Cluster-wide values',
   key: ([key]) => key,
@@ -32,6 +37,7 @@ const CLUSTER_VALUES = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function configPage(signal) {
   const cluster = new Resource(signal, (request) => api.get('cluster/config', {}, request));
   return {
@@ -48,11 +54,10 @@ export function configPage(signal) {
   };
 }
 
+/** @param {AbortSignal} signal */
 function nodeValues(signal) {
-  return list(signal, {
+  return list(signal, singlePage(loadEntries, 'entries'), {
     label: 'Configuration',
-    load: loadEntries,
-    items: 'entries',
     key: (entry) => entry.key,
     filters: [
       searchField('Key or value'),
@@ -73,8 +78,13 @@ function nodeValues(signal) {
   });
 }
 
+/**
+ * @param {ListQuery<'node' | 'search' | 'changed'>} query
+ * @param {AbortSignal} request
+ */
 async function loadEntries({ node, search, changed }, request) {
   const { entries } = await api.get('config', { node }, request);
+  /** @param {Api.ConfigEntry} entry */
   const matches = ({ key, value }) =>
     `${key} ${value}`.toLowerCase().includes(search.toLowerCase());
   return { entries: entries.filter((entry) => matches(entry) && !(changed && isDefault(entry))) };
@@ -95,16 +105,21 @@ function setKey() {
   });
 }
 
+/** @param {string} key */
 function unsetKey(key) {
   confirmDialog({
     title: 'Unset cluster-wide value',
     text: ['Unset ', mono(key), '? Each node uses its own value again.'],
     action: 'Unset',
-    submit: () => api.delete(`cluster/config/${encodeURIComponent(key)}`),
+    submit: () => api.delete(`cluster/config/${segment(key)}`),
     done: (outcome) => showOutcome('Value unset', outcome),
   });
 }
 
+/**
+ * @param {string} title
+ * @param {Api.ConfigApplied} outcome
+ */
 function showOutcome(title, { warnings, unconfirmed }) {
   if (warnings.length + unconfirmed.length === 0) return toast(title);
   openDialog(title, (close) =>

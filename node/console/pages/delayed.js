@@ -1,3 +1,4 @@
+import { present } from '../lib/assert.js';
 import {
   absoluteTime,
   badge,
@@ -12,18 +13,19 @@ import { confirmDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { button, removeButton } from '../lib/form.js';
 import { ago, bytes, count, plural } from '../lib/format.js';
+import { segment } from '../lib/http.js';
 import { CONTENT_COLUMNS, viewButton } from '../lib/messages.js';
 import { api, isAdmin } from '../lib/session.js';
-import { actionsColumn, column, list } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, paged } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @param {AbortSignal} signal */
 export function delayedPage(signal) {
   return {
-    description: 'Messages that will be published later. They are listed in the order in which they arrived.',
-    content: list(signal, {
+    description:
+      'Messages that will be published later. They are listed in the order in which they arrived.',
+    content: list(signal, paged(endpoint('delayed'), 'messages'), {
       label: 'Delayed messages',
-      path: 'delayed',
-      items: 'messages',
       key: (message) => message.id,
       empty: [
         'No delayed messages',
@@ -33,7 +35,10 @@ export function delayedPage(signal) {
       above: (page) => page.total > 0 && summary(page),
       columns: [
         column('Due', ({ due, attempts }) =>
-          inline(absoluteTime(due), attempts > 0 ? badge('Retrying', 'warn') : muted(ago(due))),
+          inline(
+            absoluteTime(present(due)),
+            attempts ? badge('Retrying', 'warn') : muted(ago(present(due))),
+          ),
         ),
         ...CONTENT_COLUMNS,
         column('Publisher', (message) => clientLink(message.client)),
@@ -47,6 +52,7 @@ export function delayedPage(signal) {
   };
 }
 
+/** @param {Api.StoredMessagePage} page */
 function summary(page) {
   return h(
     'div.card-header',
@@ -55,16 +61,18 @@ function summary(page) {
   );
 }
 
+/** @param {Api.StoredMessageInfo} message */
 function cancelOne({ id, topic }) {
   confirmDialog({
     title: 'Cancel delayed message',
     text: ['Discard the message for ', mono(topic), '? It will not be published.'],
     action: 'Discard',
-    submit: () => api.delete(`delayed/${id}`),
+    submit: () => api.delete(`delayed/${segment(present(id))}`),
     done: 'Delayed message cancelled',
   });
 }
 
+/** @param {number} total */
 function cancelAll(total) {
   confirmDialog({
     title: 'Cancel all delayed messages',

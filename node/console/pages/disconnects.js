@@ -7,15 +7,14 @@ import {
   untrusted,
 } from '../lib/components.js';
 import { reasonColumn } from '../lib/mqtt.js';
-import { column, list, searchField } from '../lib/table.js';
+import { column, endpoint, list, searchField, singlePage } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function disconnectsPage(signal) {
   return {
     description: 'The most recent connections that ended or were refused, and why.',
-    content: list(signal, {
+    content: list(signal, singlePage(endpoint('disconnects'), 'disconnects'), {
       label: 'Disconnects',
-      path: 'disconnects',
-      items: 'disconnects',
       limit: 100,
       key: ({ epoch, client, time, address }) => `${epoch} ${client} ${time} ${address}`,
       filters: [searchField('Exact client ID', 'client', 'Client ID')],

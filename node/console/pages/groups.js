@@ -3,19 +3,20 @@ import { h } from '../lib/dom.js';
 import { count, messageRate, plural } from '../lib/format.js';
 import { backlogSize } from '../lib/mqtt.js';
 import { api } from '../lib/session.js';
-import { column, list, numberColumn, searchField } from '../lib/table.js';
+import { column, list, numberColumn, paged, searchField } from '../lib/table.js';
+
+/** @import { ListQuery } from '../lib/table.js' */
 
 const POLL_INTERVAL_MS = 3_000;
 
+/** @param {AbortSignal} signal */
 export function groupsPage(signal) {
   return {
     description:
       'Each message goes to one member of a group. Lag counts the messages that are waiting.',
-    content: list(signal, {
+    content: list(signal, paged(groupLoader(), 'groups'), {
       label: 'Shared groups',
-      load: groupLoader(),
       intervalMs: POLL_INTERVAL_MS,
-      items: 'groups',
       key: (group) => group.filter,
       filters: [searchField('Group name or topic filter')],
       empty: [
@@ -48,18 +49,28 @@ export function groupsPage(signal) {
 
 /** Returns a loader that adds each group's `rate` of deliveries since the previous request. */
 function groupLoader() {
+  /** @type {Map<string, number>} */
   let previousCounts = new Map();
   let previousTime = 0;
-  return async (query, request) => {
+
+  /**
+   * @param {ListQuery<'search'>} query
+   * @param {AbortSignal} request
+   */
+  async function load(query, request) {
     const page = await api.get('groups', query, request);
     const now = performance.now();
     const seconds = (now - previousTime) / 1000;
-    for (const group of page.groups.filter(({ filter }) => previousCounts.has(filter))) {
+    const groups = page.groups.map((group) => {
+      const { filter, delivered = 0 } = group;
+      const previous = previousCounts.get(filter);
       // The counter falls when a node's last member leaves.
-      group.rate = Math.max(group.delivered - previousCounts.get(group.filter), 0) / seconds;
-    }
-    previousCounts = new Map(page.groups.map((group) => [group.filter, group.delivered]));
+      const rate = previous === undefined ? null : Math.max(delivered - previous, 0) / seconds;
+      return { ...group, delivered, rate };
+    });
+    previousCounts = new Map(groups.map((group) => [group.filter, group.delivered]));
     previousTime = now;
-    return page;
-  };
+    return { ...page, groups };
+  }
+  return load;
 }

@@ -5,8 +5,11 @@ import { Resource, live } from '../lib/resource.js';
 import { api } from '../lib/session.js';
 import { column, countColumn, table } from '../lib/table.js';
 
+/** @import { TableSpec } from '../lib/table.js' */
+
 const MAX_EVENTS = 200;
 
+/** @type {TableSpec<Api.HistoryEvent>} */
 const HISTORY = {
   label: 'Membership history',
   key: (event) => event.revision,
@@ -19,8 +22,11 @@ const HISTORY = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function historyPage(signal) {
+  /** @param {AbortSignal} request */
   const load = (request) => api.get('cluster/history', { limit: MAX_EVENTS }, request);
+  /** @param {Api.HistoryEvent[]} events */
   const render = (events) => table(HISTORY, events.toReversed());
   return {
     description: 'Nodes that joined, left, went down or came back, newest first.',

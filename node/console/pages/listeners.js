@@ -17,6 +17,11 @@ import { anonymousAccess, chainSteps, watchListeners } from '../lib/listeners.js
 import { live } from '../lib/resource.js';
 import { column, countColumn, table } from '../lib/table.js';
 
+/** @import { Fact } from '../lib/components.js' */
+/** @import { Listener, NodeListeners, Section } from '../lib/listeners.js' */
+/** @import { TableSpec } from '../lib/table.js' */
+
+/** @type {Record<string, string>} */
 const TRANSPORTS = {
   tcp: 'TCP',
   tls: 'TLS',
@@ -25,6 +30,7 @@ const TRANSPORTS = {
   quic: 'QUIC',
 };
 
+/** @type {TableSpec<Api.ListenerInfo & {node: string}>} */
 const LISTENERS = {
   label: 'Listeners',
   key: ({ node, name }) => `${node} ${name}`,
@@ -38,8 +44,10 @@ const LISTENERS = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function listenersPage(signal) {
   const { resource, picker } = watchListeners(signal);
+  /** @param {NodeListeners} data */
   const cards = ({ node, listeners }) => listeners.map((listener) => settingsCard(node, listener));
   return {
     description: prose(
@@ -56,6 +64,7 @@ export function listenersPage(signal) {
   };
 }
 
+/** @param {Api.Topology} topology */
 function openListeners({ nodes }) {
   const silent = nodes.filter((node) => isReplicant(node) && !node.details);
   const rows = nodes.flatMap(({ name, details }) => {
@@ -65,6 +74,10 @@ function openListeners({ nodes }) {
   return [unreachableNotice(silent.map((node) => node.name)), table(LISTENERS, rows)];
 }
 
+/**
+ * @param {string} node
+ * @param {Listener} listener
+ */
 function settingsCard(node, listener) {
   const { name, settings } = listener;
   const header = { title: name, note: `On ${printable(node)}` };
@@ -92,6 +105,10 @@ function settingsCard(node, listener) {
   );
 }
 
+/**
+ * @param {Section} settings
+ * @returns {Fact[]}
+ */
 function transportFacts(settings) {
   const { cert, verify, client_ca: ca, crl, path, allowed_origins: origins = [] } = settings;
   return [
@@ -105,6 +122,10 @@ function transportFacts(settings) {
   ];
 }
 
+/**
+ * @param {string | number} value
+ * @param {string} unit
+ */
 function limit(value, unit) {
   if (value === 'off') return muted('No limit');
   return `Up to ${typeof value === 'number' ? count(value) : value}${unit}`;

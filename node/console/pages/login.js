@@ -4,6 +4,9 @@ import { field, form, submitButton } from '../lib/form.js';
 import { logInWithKey, logInWithPassword } from '../lib/session.js';
 import { logo } from '../lib/shell.js';
 
+/** @import { Failure } from '../lib/http.js' */
+
+/** @param {Failure} [error] */
 export function loginPage(error) {
   const byPassword = form({
     label: 'Log in with a password',

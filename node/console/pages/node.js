@@ -21,6 +21,9 @@ import { live } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { column, countColumn, table } from '../lib/table.js';
 
+/** @import { Column, Empty, TableSpec } from '../lib/table.js' */
+
+/** @type {TableSpec<Api.ListenerInfo>} */
 const LISTENERS = {
   label: 'Listeners',
   empty: ['No listeners'],
@@ -31,12 +34,15 @@ const LISTENERS = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function nodePage(signal) {
   const name = param('name');
+  /** @param {Api.Topology} [cluster] */
   const find = (cluster) => cluster?.nodes.find((node) => node.name === name);
   const actions = h('div.buttons');
   topology.subscribe(({ data }) => patch(actions, nodeActions(find(data))), signal);
 
+  /** @param {Api.Topology} cluster */
   function render(cluster) {
     const node = find(cluster);
     if (node) return h('div.stack', nodeView(node));
@@ -48,6 +54,7 @@ export function nodePage(signal) {
   return { actions, content: live(topology, signal, render) };
 }
 
+/** @param {Api.TopologyNode} [node] */
 function nodeActions(node) {
   if (!node) return null;
   return [
@@ -58,6 +65,7 @@ function nodeActions(node) {
   ];
 }
 
+/** @param {Api.TopologyNode} node */
 function nodeView(node) {
   const { details } = node;
   if (!details) {
@@ -71,7 +79,7 @@ function nodeView(node) {
     configNotices(details),
     details.degraded_links.map(linkNotice),
     broker && brokerFigures(broker),
-    h('div.columns', membership(node), processCard(node)),
+    h('div.columns', membership(node), processCard(node, details)),
     broker &&
       h(
         'div.columns',
@@ -82,7 +90,8 @@ function nodeView(node) {
   ];
 }
 
-function configNotices({ config_problems: problems, needs_restart: keys }) {
+/** @param {Api.NodeDetails} details */
+function configNotices({ config_problems: problems = [], needs_restart: keys = [] }) {
   return [
     problems.map((problem) =>
       notice('warn', 'A cluster-wide value is not in force', prose(problem)),
@@ -91,12 +100,14 @@ function configNotices({ config_problems: problems, needs_restart: keys }) {
   ];
 }
 
+/** @param {Api.DegradedLink} link */
 function linkNotice({ to, state }) {
   return state === 'broken'
     ? notice('bad', ['The link to ', nodeLink(to), ' is broken'], 'Nothing gets through.')
     : notice('warn', ['The link to ', nodeLink(to), ' is relayed'], 'It goes through a core.');
 }
 
+/** @param {Api.TopologyNode} node */
 function membership(node) {
   const { details } = node;
   return card(
@@ -114,7 +125,11 @@ function membership(node) {
   );
 }
 
-function processCard({ version, details }) {
+/**
+ * @param {Api.TopologyNode} node
+ * @param {Api.NodeDetails} details
+ */
+function processCard({ version }, details) {
   const limit = details.memory_limit_bytes;
   return card(
     { title: 'Process' },
@@ -129,7 +144,12 @@ function processCard({ version, details }) {
   );
 }
 
+/** @param {Api.BrokerDetails} broker */
 function brokerFigures(broker) {
+  /**
+   * @param {string} label
+   * @param {number} value
+   */
   const total = (label, value) => ({ label, value: count(value), detail: 'Since the start' });
   return tiles([
     { label: 'Connected clients', value: count(broker.clients), detail: 'On this node' },
@@ -141,12 +161,19 @@ function brokerFigures(broker) {
   ]);
 }
 
+/**
+ * @param {string} title
+ * @param {Record<string, number>} byReason
+ * @param {(reason: string) => string} describe
+ */
 function counters(title, byReason, describe) {
   const rows = Object.entries(byReason).filter(([, total]) => total > 0);
+  /** @type {Column<[string, number]>[]} */
   const columns = [
     column('Reason', ([reason]) => describe(reason)),
     countColumn('Total', ([, total]) => total),
   ];
+  /** @type {Empty} */
   const empty = ['None since the start', null, 'good'];
   return card({ title }, table({ label: title, columns, empty }, rows));
 }

@@ -18,9 +18,15 @@ import { Resource, live } from '../lib/resource.js';
 import { api } from '../lib/session.js';
 import { actionsColumn, column, countColumn, table, tableFooter } from '../lib/table.js';
 
+/** @import { Tone } from '../lib/components.js' */
+/** @import { Child } from '../lib/dom.js' */
+/** @import { TableSpec } from '../lib/table.js' */
+
 const POLL_INTERVAL_MS = 2_000;
+/** @type {Record<Api.RebalanceState, Tone>} */
 const REBALANCE_TONES = { idle: 'neutral', running: 'info', balanced: 'good', stalled: 'warn' };
 
+/** @type {TableSpec<Api.TopologyNode>} */
 const SERVING_NODES = {
   label: 'Clients per node',
   key: (node) => node.name,
@@ -28,11 +34,12 @@ const SERVING_NODES = {
   columns: [
     column('Node', (node) => nodeLink(node.name)),
     column('Drain status', (node) => drainStatus(node) ?? muted('Not drained')),
-    countColumn('Clients', (node) => node.details.broker.clients),
+    countColumn('Clients', (node) => node.details?.broker?.clients),
     actionsColumn((node) => drainButtons(node, 'quiet')),
   ],
 };
 
+/** @type {TableSpec<Api.UpgradeNode>} */
 const RELEASES = {
   label: 'Releases',
   key: (node) => node.name,
@@ -46,9 +53,14 @@ const RELEASES = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function operationsPage(signal) {
-  function poll(path, render) {
-    const load = (request) => api.get(path, {}, request);
+  /**
+   * @template T
+   * @param {(request: AbortSignal) => Promise<T>} load
+   * @param {(data: NoInfer<T>) => Child} render
+   */
+  function poll(load, render) {
     return live(new Resource(signal, load, POLL_INTERVAL_MS), signal, render);
   }
   return {
@@ -57,17 +69,18 @@ export function operationsPage(signal) {
       card(
         { title: 'Drain and rebalance', note: 'Drain a node before you stop it.' },
         live(topology, signal, ({ nodes }) => table(SERVING_NODES, nodes.filter(servesClients))),
-        poll('cluster/rebalance', rebalanceView),
+        poll((request) => api.get('cluster/rebalance', {}, request), rebalanceView),
       ),
       card(
         { title: 'Upgrade', note: 'You can roll back until you finalize.' },
-        poll('cluster/upgrade', upgradeView),
+        poll((request) => api.get('cluster/upgrade', {}, request), upgradeView),
       ),
       backupCard(),
     ],
   };
 }
 
+/** @param {Api.RebalanceStatus} status */
 function rebalanceView({ state, moved }) {
   const advice = 'Check that the load balancer knows every node, and does not pin clients.';
   return tableFooter(
@@ -107,13 +120,16 @@ function cancelRebalance() {
   });
 }
 
+/** @param {Api.UpgradeStatus} status */
 function upgradeView({ cluster_version: current, target_version: target, state, nodes }) {
   const remaining = plural(nodes.filter((node) => node.is_blocking).length, 'node');
-  const [label, tone, blocked] = {
+  /** @type {Record<Api.UpgradeState, [label: string, tone: Tone, blocked?: string]>} */
+  const states = {
     current: ['Up to date', 'good', 'There is no upgrade to finalize.'],
     in_progress: [`Upgrading to ${target}`, 'warn', `Upgrade ${remaining} first.`],
     ready_to_finalize: [`Ready for version ${target}`, 'info'],
-  }[state];
+  };
+  const [label, tone, blocked] = states[state];
   return [
     table(RELEASES, nodes),
     tableFooter(
@@ -123,6 +139,7 @@ function upgradeView({ cluster_version: current, target_version: target, state, 
   ];
 }
 
+/** @param {number} target */
 function finalize(target) {
   confirmDialog({
     title: 'Finalize upgrade',

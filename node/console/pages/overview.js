@@ -10,13 +10,33 @@ import { icon } from '../lib/icons.js';
 import { live, resourceView } from '../lib/resource.js';
 import { param, setParams } from '../lib/router.js';
 
+/** @import { Series } from '../lib/chart.js' */
+/** @import { Choice } from '../lib/form.js' */
+
+/**
+ * The fields of a sample that hold a `V`.
+ *
+ * @template V
+ * @typedef {keyof {[K in keyof Api.Sample as Api.Sample[K] extends Maybe<V> ? K : never]: K}} Metric
+ */
+
+/** @type {Choice[]} */
 const RANGES = [
   ['5', '5 min'],
   ['15', '15 min'],
   ['60', '1 h'],
 ];
 
+/**
+ * @param {string} label
+ * @param {Metric<number>} name
+ * @returns {Series<Api.Sample>}
+ */
 const series = (label, name) => ({ label, value: (sample) => sample[name] });
+/**
+ * @param {Metric<Api.Latency>} name
+ * @returns {Series<Api.Sample>[]}
+ */
 const percentiles = (name) => [
   { label: 'p50', value: (sample) => sample[name]?.p50_ms },
   { label: 'p99', value: (sample) => sample[name]?.p99_ms },
@@ -64,15 +84,19 @@ const CHARTS = [
   },
 ];
 
+/** @param {AbortSignal} signal */
 export function overviewPage(signal) {
   const summary = h('section', { 'aria-label': 'Health' });
   const charts = CHARTS.map((spec) => createChart(spec, signal));
   let [minutes] = RANGES.find(([value]) => value === param('range')) ?? RANGES[0];
 
   function drawCharts() {
-    if (stats.data) charts.forEach((chart) => chart.update(stats.data, minutes * 60_000));
+    if (!stats.data) return;
+    const { samples, interval_ms: intervalMs } = stats.data;
+    charts.forEach((chart) => chart.update(samples, Number(minutes) * 60_000, intervalMs));
   }
 
+  /** @param {string} range */
   function selectRange(range) {
     minutes = range;
     setParams({ range });
@@ -98,9 +122,11 @@ export function overviewPage(signal) {
   };
 }
 
+/** @param {Api.Topology} cluster */
 function healthSummary(cluster) {
   const { label, tone, cause } = health(cluster);
   const { nodes, quorum, shards } = cluster;
+  /** @param {Api.TopologyNode[]} members */
   const up = (members) =>
     `${members.filter((node) => !isDown(node)).length} of ${members.length} up`;
   const replicants = nodes.filter(isReplicant);
@@ -123,8 +149,10 @@ function healthSummary(cluster) {
   );
 }
 
+/** @param {Partial<Api.Sample>} sample */
 function keyFigures(sample) {
-  const rate = (value) => [value < 100 ? compact(value) : count(value), h('small', '/s')];
+  /** @param {number} [value] */
+  const rate = (value) => [(value ?? 0) < 100 ? compact(value) : count(value), h('small', '/s')];
   return tiles([
     {
       label: 'Connected clients',

@@ -7,6 +7,11 @@ import { api } from '../lib/session.js';
 import { column, filterField } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/**
+ * @typedef {Pick<Api.PublishRequest, 'topic' | 'payload' | 'payload_encoding' | 'retain'>} Draft
+ */
+
+/** @param {AbortSignal} signal */
 export function publishPage(signal) {
   const log = new EventLog(signal, {
     title: 'Messages',
@@ -44,6 +49,7 @@ function publishForm() {
       ),
     ],
     buttons: submitButton('Publish', { iconName: 'send', admin: true }),
+    /** @param {Draft & {qos: string}} message */
     async submit(message) {
       const result = await api.post('publish', { ...message, qos: Number(message.qos) });
       if (message.topic.startsWith('$delayed/')) return toast('Message scheduled');
@@ -52,6 +58,7 @@ function publishForm() {
   });
 }
 
+/** @param {EventLog} log */
 function subscribeForm(log) {
   const hint =
     'Shows new messages from all nodes. It only observes, so MQTT clients are unaffected.';

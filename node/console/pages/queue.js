@@ -4,11 +4,15 @@ import { count, plural } from '../lib/format.js';
 import { subscribablePage } from '../lib/objects.js';
 import { column, countColumn } from '../lib/table.js';
 
+/** @import { MessageColumn, View } from '../lib/backlog.js' */
+
+/** @type {MessageColumn[]} */
 const FAILURE_COLUMNS = [
   countColumn('Failed attempts', (message) => message.attempts),
   reasonColumn('Last failure'),
 ];
 
+/** @type {{waiting: View, dead: View}} */
 const VIEWS = {
   waiting: {
     explanation: 'A message is listed here until a consumer acknowledges it.',
@@ -20,15 +24,16 @@ const VIEWS = {
   },
 };
 
+/** @param {AbortSignal} signal */
 export function queuePage(signal) {
   return subscribablePage(signal, {
     kind: 'queue',
     actions: ({ name }) =>
       linkButton('Show consumers', 'chip', '/subscribers', { filter: `$queue/${name}` }),
-    tile: ({ stats, delivery }) => ({
+    tile: (stats, { delivery }) => ({
       label: 'Dead letters',
       value: count(stats.dead_letters),
-      detail: `limit: ${plural(delivery.max_attempts, 'attempt')}`,
+      detail: `limit: ${plural(delivery?.max_attempts, 'attempt')}`,
     }),
     examples: (name) => [
       [

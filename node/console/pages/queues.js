@@ -1,5 +1,6 @@
 import { objectListPage } from '../lib/objects.js';
 
+/** @param {AbortSignal} signal */
 export function queuesPage(signal) {
   return objectListPage(signal, {
     kind: 'queue',

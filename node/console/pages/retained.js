@@ -7,17 +7,24 @@ import { messageFacts } from '../lib/messages.js';
 import { payloadPreview, payloadViewer } from '../lib/payload.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, bytesColumn, column, list, searchField } from '../lib/table.js';
+import {
+  actionsColumn,
+  bytesColumn,
+  column,
+  endpoint,
+  list,
+  paged,
+  searchField,
+} from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @param {AbortSignal} signal */
 export function retainedPage(signal) {
   return {
     description: 'The last retained message of each topic, which new subscribers receive first.',
     actions: button('Delete by filter', askForFilter, { kind: 'danger', admin: true }),
-    content: list(signal, {
+    content: list(signal, paged(endpoint('retained'), 'messages'), {
       label: 'Retained messages',
-      path: 'retained',
-      items: 'messages',
       key: (message) => message.topic,
       filters: [
         searchField('Part of a topic'),
@@ -38,6 +45,7 @@ export function retainedPage(signal) {
   };
 }
 
+/** @param {string} topic */
 function showMessage(topic) {
   const content = h('div.stack', muted('Loading…'));
   openDialog('Retained message', () => content, { wide: true });
@@ -47,6 +55,7 @@ function showMessage(topic) {
   );
 }
 
+/** @param {string} topic */
 function deleteMessage(topic) {
   confirmDialog({
     title: 'Delete retained message',
@@ -74,6 +83,7 @@ function askForFilter() {
   });
 }
 
+/** @param {Api.RetainedPage & {filter: string}} matches */
 function confirmDeleteMatching({ filter, total }) {
   if (total === 0) return toast('No retained message matches', mono(filter), 'info');
   confirmDialog({
@@ -89,7 +99,11 @@ function confirmDeleteMatching({ filter, total }) {
   });
 }
 
-/** Repeats the request, which works for a limited time, until no matching message is left. */
+/**
+ * Repeats the request, which works for a limited time, until no matching message is left.
+ *
+ * @param {string} filter
+ */
 async function deleteMatching(filter) {
   let total = 0;
   for (;;) {

@@ -1,14 +1,13 @@
 import { link, mono, nodeLinks } from '../lib/components.js';
-import { column, list, searchField } from '../lib/table.js';
+import { column, endpoint, list, paged, searchField } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function routesPage(signal) {
   return {
     description:
       'The topic filters that have subscribers, and where matching messages are forwarded.',
-    content: list(signal, {
+    content: list(signal, paged(endpoint('routes'), 'routes'), {
       label: 'Routes',
-      path: 'routes',
-      items: 'routes',
       key: (route) => route.filter,
       filters: [searchField('Part of a topic filter')],
       empty: ['No routes', 'A route appears when a client subscribes.', 'route'],

@@ -6,6 +6,11 @@ import { param, setParams } from '../lib/router.js';
 import { EXAMPLE_RULE, ruleField, selectMistake } from '../lib/rule-field.js';
 import { api, isAdmin } from '../lib/session.js';
 
+/** @import { NoticeTone } from '../lib/components.js' */
+
+/** @typedef {Pick<Api.RuleTest, 'sql' | 'topic' | 'payload' | 'payload_encoding'>} TestValues */
+
+/** @type {Record<string, [NoticeTone, string]>} */
 const OUTCOMES = {
   output: ['good', 'Would be delivered'],
   other_topic: ['info', 'Would not be captured'],
@@ -13,6 +18,7 @@ const OUTCOMES = {
   dead_letter: ['bad', 'Would become a dead letter'],
 };
 
+/** @param {AbortSignal} signal */
 export function ruleTesterPage(signal) {
   return {
     description: "Try a sink's rule on a sample message. Nothing is stored or sent.",
@@ -26,15 +32,17 @@ export function ruleTesterPage(signal) {
   };
 }
 
+/** @param {AbortSignal} signal */
 function tester(signal) {
   const rule = ruleField(param('sql') || EXAMPLE_RULE);
   const result = h('div', { role: 'status' }, noResult());
 
+  /** @param {TestValues & Record<'qos' | 'client' | 'user', string>} values */
   async function submit({ qos, client, user, ...test }) {
     setParams({ sql: test.sql, topic: test.topic });
     const request = { ...test, qos: Number(qos), client: client || null, user: user || null };
     try {
-      patch(result, describe(await api.post('rule-test', request, signal)));
+      patch(result, describe(await api.post('rule-test', request, { signal })));
       result.scrollIntoView({ block: 'nearest' });
     } catch (error) {
       patch(result, noResult());
@@ -83,6 +91,7 @@ function noResult() {
   return emptyState('No result', 'Select Test to evaluate the rule.', 'funnel');
 }
 
+/** @param {Api.RuleTestResult} result */
 function describe({ outcome, output, reason }) {
   const [tone, title] = OUTCOMES[outcome];
   return [notice(tone, title, reason && prose(reason)), output && codeBlock(indentJson(output))];

@@ -18,25 +18,47 @@ import {
   submitButton,
 } from '../lib/form.js';
 import { capitalise } from '../lib/format.js';
+import { segment } from '../lib/http.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, countColumn, filterField, list } from '../lib/table.js';
+import {
+  actionsColumn,
+  column,
+  countColumn,
+  endpoint,
+  filterField,
+  list,
+  paged,
+} from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @import { Choice } from '../lib/form.js' */
+/** @import { Query } from '../types.js' */
+
+/**
+ * @typedef {'user' | 'client' | 'address' | 'qos' | 'group'} Condition
+ * @typedef {Pick<Api.NewRule, 'permission' | 'action' | 'topic' | 'anonymous'>} RuleValues
+ */
+
+/** @type {Choice<Api.Permission>[]} */
 const PERMISSIONS = [
   ['allow', 'Allow'],
   ['deny', 'Deny'],
 ];
+/** @type {Choice<Api.Action>[]} */
 const REQUESTS = [
   ['publish', 'Publish'],
   ['subscribe', 'Subscribe'],
 ];
+/** @type {Choice<Api.Action>[]} */
 const ACTIONS = [['all', 'Publish and subscribe'], ...REQUESTS];
+/** @type {Choice[]} */
 const POSITIONS = [
   ['', 'After the other rules of priority 0'],
   ['first', 'Before all other rules'],
 ];
 
+/** @param {AbortSignal} signal */
 export function rulesPage(signal) {
   return {
     description:
@@ -44,11 +66,9 @@ export function rulesPage(signal) {
     actions: addButton('Add rule', addRule),
     content: [
       tester(),
-      list(signal, {
+      list(signal, paged(endpoint('acl'), 'rules'), {
         label: 'Rules',
-        path: 'acl',
         hasFixedOrder: true,
-        items: 'rules',
         key: (rule) => rule.id,
         above: ({ no_match: permission }) =>
           h(
@@ -74,6 +94,7 @@ export function rulesPage(signal) {
   };
 }
 
+/** @param {Api.Permission} permission */
 function permissionBadge(permission) {
   return badge(capitalise(permission), permission === 'allow' ? 'good' : 'bad');
 }
@@ -93,6 +114,7 @@ function tester() {
       field('retain', 'Retain', { type: 'checkbox' }),
     ],
     buttons: submitButton('Test', { kind: null }),
+    /** @param {Pick<Query<'get', 'acl/check'>, Condition | 'topic' | 'action' | 'retain'>} query */
     async submit(query) {
       patch(result);
       patch(result, decisionNotice(await api.get('acl/check', query)));
@@ -130,6 +152,7 @@ function addRule() {
       field('anonymous', 'Only anonymous clients', { type: 'checkbox' }),
     ],
     action: 'Add',
+    /** @param {RuleValues & Record<Condition | 'position', string>} values */
     submit: ({ user, client, address, qos, group, position, ...rule }) =>
       api.post('acl', {
         ...rule,
@@ -148,6 +171,7 @@ function addRule() {
   });
 }
 
+/** @param {Api.RuleInfo} rule */
 function removeRule(rule) {
   confirmDialog({
     title: 'Remove rule',
@@ -157,7 +181,7 @@ function removeRule(rule) {
       ')? This also affects connected clients.',
     ],
     action: 'Remove',
-    submit: () => api.delete(`acl/${rule.id}`),
+    submit: () => api.delete(`acl/${segment(rule.id)}`),
     done: 'Rule removed',
   });
 }

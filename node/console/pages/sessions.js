@@ -9,6 +9,7 @@ import {
   relativeTime,
 } from '../lib/components.js';
 import { confirmDialog } from '../lib/dialog.js';
+import { descendant } from '../lib/dom.js';
 import { button, field, removeButton } from '../lib/form.js';
 import { NONE, count } from '../lib/format.js';
 import { backlogSize, confirmDrop, isGroup } from '../lib/mqtt.js';
@@ -19,21 +20,27 @@ import {
   countColumn,
   filterField,
   list,
+  paged,
   searchField,
 } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @import { Choice } from '../lib/form.js' */
+/** @import { ListQuery } from '../lib/table.js' */
+
+/** @type {Choice[]} */
 const ORDERS = [
   ['', 'Client ID'],
   ['backlog', 'Largest backlog'],
 ];
 
+/** @param {AbortSignal} signal */
 export function sessionsPage(signal) {
   const search = searchField('Client ID');
   const order = filterField('order', 'Sort by', { options: ORDERS });
   // The ranking by backlog cannot be searched.
   const updateSearch = () => {
-    search.querySelector('input').disabled = order.querySelector('select').value === 'backlog';
+    descendant(search, 'input').disabled = descendant(order, 'select').value === 'backlog';
   };
   order.addEventListener('input', updateSearch);
   updateSearch();
@@ -42,13 +49,8 @@ export function sessionsPage(signal) {
     description:
       'Persistent sessions outlive their node, and collect messages while the client is offline.',
     actions: button('Drop by user', dropByUser, { kind: 'danger', admin: true }),
-    content: list(signal, {
+    content: list(signal, paged(loadSessions, 'sessions'), {
       label: 'Sessions',
-      load: ({ order, ...query }, request) =>
-        order === 'backlog'
-          ? api.get('sessions/backlog', { limit: query.limit }, request)
-          : api.get('sessions', query, request),
-      items: 'sessions',
       key: (session) => session.client,
       filters: [search, order],
       empty: [
@@ -81,6 +83,17 @@ export function sessionsPage(signal) {
   };
 }
 
+/**
+ * @param {ListQuery<'search' | 'order'>} query
+ * @param {AbortSignal} request
+ */
+function loadSessions({ order, ...query }, request) {
+  return order === 'backlog'
+    ? api.get('sessions/backlog', { limit: query.limit }, request)
+    : api.get('sessions', query, request);
+}
+
+/** @param {Api.PersistentSessionInfo} session */
 function expiry({ client, node, expires }) {
   // A group's time is only that of the next check for members.
   if (isGroup(client)) return muted('When unused');

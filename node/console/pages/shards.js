@@ -5,6 +5,9 @@ import { count, printable } from '../lib/format.js';
 import { live } from '../lib/resource.js';
 import { bytesColumn, column, countColumn, table } from '../lib/table.js';
 
+/** @import { Column, Empty } from '../lib/table.js' */
+
+/** @param {AbortSignal} signal */
 export function shardsPage(signal) {
   return {
     description:
@@ -13,8 +16,17 @@ export function shardsPage(signal) {
   };
 }
 
+/** @param {Api.Topology} topology */
 function shardTable({ shards, nodes }) {
+  /**
+   * @param {Api.ShardInfo} shard
+   * @param {'term' | 'applied' | 'messages' | 'bytes'} name
+   */
   const largest = (shard, name) => Math.max(...shard.replicas.map((replica) => replica[name]));
+  /**
+   * @param {Api.TopologyNode} node
+   * @returns {Column<Api.ShardInfo>}
+   */
   const replicaColumn = ({ name }) =>
     column(printable(name, 60), (shard) => {
       const replica = shard.replicas.find(({ node }) => node === name);
@@ -22,6 +34,7 @@ function shardTable({ shards, nodes }) {
       const lag = largest(shard, 'applied') - replica.applied;
       return inline(stateBadge(replica.state), lag > 0 && muted(`lag ${count(lag)}`));
     });
+  /** @type {Column<Api.ShardInfo>[]} */
   const columns = [
     column('Shard', (shard) => h('strong', shard.shard)),
     column('Stores', (shard) =>
@@ -36,6 +49,7 @@ function shardTable({ shards, nodes }) {
     countColumn('Messages', (shard) => largest(shard, 'messages')),
     bytesColumn('Size', (shard) => largest(shard, 'bytes')),
   ];
+  /** @type {Empty} */
   const empty = ['No shards', 'No core has reported one.', 'database'];
   return table({ label: 'Shards', columns, empty, key: (shard) => shard.shard }, shards);
 }

@@ -6,6 +6,9 @@ import { keyFigures } from '../lib/objects.js';
 import { isAdmin } from '../lib/session.js';
 import { column } from '../lib/table.js';
 
+/** @import { View } from '../lib/backlog.js' */
+
+/** @type {{waiting: View, dead: View}} */
 const VIEWS = {
   waiting: {
     explanation: 'A message is listed here until the target accepts it.',
@@ -17,6 +20,7 @@ const VIEWS = {
   },
 };
 
+/** @param {AbortSignal} signal */
 export function sinkPage(signal) {
   return connectorPage(signal, {
     kind: 'sink',
@@ -27,19 +31,25 @@ export function sinkPage(signal) {
   });
 }
 
-function deadLettersTile({ stats }) {
+/** @param {Api.ObjectStatistics} stats */
+function deadLettersTile(stats) {
   return { label: 'Dead letters', value: count(stats.dead_letters), detail: 'to retry or purge' };
 }
 
+/** @param {Api.ObjectInfo} object */
 function testerLink({ topics, connector }) {
   const filters = topics.map((filter) => JSON.stringify(filter));
   return linkButton('Test rule', 'funnel', '/rule-tester', {
-    sql: connector.sql ?? `SELECT * FROM ${filters.join(', ')}`,
+    sql: connector?.sql ?? `SELECT * FROM ${filters.join(', ')}`,
     topic: sampleTopic(topics[0]),
   });
 }
 
-/** A sink captures client events by their `$SYS` topics, but the tester takes their names. */
+/**
+ * A sink captures client events by their `$SYS` topics, but the tester takes their names.
+ *
+ * @param {string} filter
+ */
 function sampleTopic(filter) {
   const event = filter.match(/^\$SYS\/brokers\/\+\/clients\/\+\/(connected|disconnected)$/)?.[1];
   return event ? `$events/client/${event}` : filter.replace(/[+#]/g, 'test');

@@ -3,6 +3,7 @@ import { LAST_ERROR_COLUMN, LOCATION_COLUMNS } from '../lib/connectors.js';
 import { DEAD_LETTERS_COLUMN, OLDEST_COLUMN, objectListPage } from '../lib/objects.js';
 import { countColumn } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function sinksPage(signal) {
   return objectListPage(signal, {
     kind: 'sink',

@@ -1,5 +1,6 @@
 import { connectorPage } from '../lib/connectors.js';
 
+/** @param {AbortSignal} signal */
 export function sourcePage(signal) {
   return connectorPage(signal, {
     kind: 'source',

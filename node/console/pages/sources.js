@@ -3,6 +3,7 @@ import { LAST_ERROR_COLUMN, LOCATION_COLUMNS } from '../lib/connectors.js';
 import { objectListPage } from '../lib/objects.js';
 import { countColumn } from '../lib/table.js';
 
+/** @param {AbortSignal} signal */
 export function sourcesPage(signal) {
   return objectListPage(signal, {
     kind: 'source',
@@ -12,7 +13,7 @@ export function sourcesPage(signal) {
     create: createConnector,
     columns: [
       ...LOCATION_COLUMNS,
-      countColumn('Published', ({ connector }) => connector.worker?.delivered),
+      countColumn('Published', ({ connector }) => connector?.worker?.delivered),
       LAST_ERROR_COLUMN,
     ],
   });

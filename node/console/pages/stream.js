@@ -13,7 +13,13 @@ import {
   searchField,
 } from '../lib/table.js';
 
+/** @import { ControlEvent } from '../lib/dom.js' */
+/** @import { Choice } from '../lib/form.js' */
+/** @import { MessagePage, StreamPath } from '../lib/stream-reader.js' */
+/** @import { Empty } from '../lib/table.js' */
+
 const POLL_INTERVAL_MS = 1_000;
+/** @type {Choice[]} */
 const STARTS = [
   ['', 'Newest'],
   ['earliest', 'Earliest'],
@@ -21,10 +27,11 @@ const STARTS = [
   ['time', 'A time'],
 ];
 
+/** @param {AbortSignal} signal */
 export function streamPage(signal) {
   return subscribablePage(signal, {
     kind: 'stream',
-    tile: ({ stats }) => ({
+    tile: (stats) => ({
       label: 'Next offset',
       value: stats.next_offset,
       detail: `kept from ${stats.first_offset}`,
@@ -40,15 +47,20 @@ export function streamPage(signal) {
   });
 }
 
+/**
+ * @param {AbortSignal} signal
+ * @param {StreamPath} path
+ */
 function messageBrowser(signal, path) {
-  return list(signal, {
+  /** @param {MessagePage} page */
+  const read = ({ messages, next }) => ({ rows: messages, next });
+  const source = { load: streamLoader(path), read };
+  return list(signal, source, {
     label: 'Messages',
-    load: streamLoader(path),
     intervalMs: POLL_INTERVAL_MS,
-    items: 'messages',
     key: (message) => message.offset,
     filters: filters(),
-    explainEmpty,
+    empty: explainEmpty,
     extent: () => (param('start') ? 'oldest first' : 'newest first'),
     above: ({ skipped }) =>
       skipped && notice('info', "The stream's limits have removed some of the requested messages"),
@@ -64,12 +76,14 @@ function messageBrowser(signal, path) {
 }
 
 function filters() {
+  /** @param {ControlEvent} event */
   const onchange = ({ target }) => showFieldsFor(target.value);
   const start = filterField('start', 'Start from', { options: STARTS, onchange });
   const offset = searchField('0', 'offset', 'Offset');
   const time = filterField('time', 'Local time', { type: 'datetime-local' });
   const follow = field('follow', 'Follow', { type: 'checkbox', checked: Boolean(param('follow')) });
 
+  /** @param {string} choice */
   function showFieldsFor(choice) {
     offset.hidden = choice !== 'offset';
     time.hidden = choice !== 'time';
@@ -80,6 +94,10 @@ function filters() {
   return [start, offset, time, searchField('plant/+/status', 'topic', 'Topic filter'), follow];
 }
 
+/**
+ * @param {MessagePage} page
+ * @returns {Empty}
+ */
 function explainEmpty({ next }) {
   if (next)
     return ['No matches in this part of the stream', 'Select Next to search further.', 'search'];

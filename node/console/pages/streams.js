@@ -1,5 +1,6 @@
 import { objectListPage } from '../lib/objects.js';
 
+/** @param {AbortSignal} signal */
 export function streamsPage(signal) {
   return objectListPage(signal, {
     kind: 'stream',

@@ -15,13 +15,18 @@ import { param, setParams } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import { column, table, tableFooter } from '../lib/table.js';
 
+/** @import { Choice } from '../lib/form.js' */
+/** @import { TableSpec } from '../lib/table.js' */
+
 const MAX_SUBSCRIBERS = 200;
 
+/** @type {Choice[]} */
 const MODES = [
   ['topic', 'Receivers of a topic'],
   ['filter', 'Subscribers of an exact filter'],
 ];
 
+/** @type {TableSpec<Api.SubscriberInfo>} */
 const SUBSCRIBERS = {
   label: 'Subscribers',
   key: ({ client, subscription }) => `${client} ${subscription.filter}`,
@@ -37,6 +42,7 @@ const SUBSCRIBERS = {
   ],
 };
 
+/** @param {AbortSignal} signal */
 export function subscribersPage(signal) {
   const resource = new Resource(signal, async (request) => {
     const query = { topic: param('topic'), filter: param('filter'), limit: MAX_SUBSCRIBERS };
@@ -65,6 +71,7 @@ export function subscribersPage(signal) {
   };
 }
 
+/** @param {?Api.SubscriberList} response */
 function results(response) {
   if (!response)
     return emptyState('Enter a topic', 'The search does not publish a message.', 'target');

@@ -2,13 +2,18 @@ import { mono, nodeLink, prose, relativeTime, status } from '../lib/components.j
 import { confirmDialog, formDialog, secretDialog } from '../lib/dialog.js';
 import { addButton, field, removeButton } from '../lib/form.js';
 import { capitalise } from '../lib/format.js';
+import { segment } from '../lib/http.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, list } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, unpaged } from '../lib/table.js';
 
+/** @import { Choice } from '../lib/form.js' */
+
+/** @type {Choice<Api.TokenRole>[]} */
 const ROLES = [
   ['replicant', 'Replicant: reusable until it expires'],
   ['core', 'Core: works once'],
 ];
+/** @type {Choice[]} */
 const LIFETIMES = [
   ['900', '15 minutes'],
   ['3600', '1 hour'],
@@ -16,13 +21,13 @@ const LIFETIMES = [
   ['604800', '7 days'],
 ];
 
+/** @param {AbortSignal} signal */
 export function tokensPage(signal) {
   return {
     description: 'A join token admits a new node to the cluster.',
     actions: addButton('Create token', createToken),
-    content: list(signal, {
+    content: list(signal, unpaged(endpoint('tokens')), {
       label: 'Join tokens',
-      path: 'tokens',
       key: (token) => token.id,
       empty: ['No join tokens', 'Create one to add a core or a replicant.', 'ticket'],
       columns: [
@@ -48,6 +53,7 @@ function createToken() {
       field('ttl', 'Valid for', { options: LIFETIMES, value: '3600' }),
     ],
     action: 'Create',
+    /** @param {{role: Api.TokenRole, ttl: string}} values */
     submit: ({ role, ttl }) => api.post('tokens', { role, ttl_s: Number(ttl) }),
     done({ token, role }) {
       const usage =
@@ -59,12 +65,13 @@ function createToken() {
   });
 }
 
+/** @param {Api.TokenInfo} token */
 function revokeToken({ id }) {
   confirmDialog({
     title: 'Revoke join token',
     text: ['Revoke the token ', mono(id), '? No further node can join with it.'],
     action: 'Revoke',
-    submit: () => api.delete(`tokens/${encodeURIComponent(id)}`),
+    submit: () => api.delete(`tokens/${segment(id)}`),
     done: 'Token revoked',
   });
 }

@@ -1,5 +1,6 @@
+import { present } from '../lib/assert.js';
 import { emptyState, notice, unreachableNotice } from '../lib/components.js';
-import { h, patch } from '../lib/dom.js';
+import { descendant, h, patch } from '../lib/dom.js';
 import { button, form, submitButton } from '../lib/form.js';
 import { byteRate, count, duration, messageRate } from '../lib/format.js';
 import { MAX_PAGE_SIZE } from '../lib/http.js';
@@ -13,19 +14,28 @@ import { topicPanel } from '../lib/topic-panel.js';
 import { Expansion, narrowFilter, parentOf, visibleRows } from '../lib/topic-tree.js';
 import { treeView } from '../lib/tree-view.js';
 
+/** @import { TreeRow } from '../lib/topic-tree.js' */
+
 const TREE_INTERVAL_MS = 1_000;
 const RETAINED_INTERVAL_MS = 15_000;
 
 const currentFilter = () => param('filter') || '#';
 const selectedTopic = () => (/^[^#+]+$/.test(param('topic')) ? param('topic') : null);
 
+/** @param {AbortSignal} signal */
 export function topicsPage(signal) {
   let expansion = initialExpansion();
   let focused = selectedTopic();
+  /** @type {AbortController | undefined} */
   let panelLifetime;
 
+  /** @param {AbortSignal} request */
   const loadTree = (request) =>
-    api.post('traffic/tree', { filter: currentFilter(), expanded: expansion.list() }, request);
+    api.post(
+      'traffic/tree',
+      { filter: currentFilter(), expanded: expansion.list() },
+      { signal: request },
+    );
   const tree = new Resource(signal, loadTree, TREE_INTERVAL_MS);
   const retained = new Resource(signal, loadRetained, RETAINED_INTERVAL_MS);
   const region = h('div.live');
@@ -38,18 +48,21 @@ export function topicsPage(signal) {
     submit: ({ filter }) => applyFilter(filter),
     inline: true,
   });
-  const input = question.querySelector('input');
+  const input = descendant(question, 'input');
 
+  /** @param {string} filter */
   function applyFilter(filter) {
     input.value = filter;
     setParams({ filter });
-    if (selectedTopic() && !matchesTopic(currentFilter(), selectedTopic())) select(null);
+    const selected = selectedTopic();
+    if (selected && !matchesTopic(currentFilter(), selected)) select(null);
     focused = selectedTopic();
     expansion = initialExpansion();
     tree.requery();
     retained.requery();
   }
 
+  /** @param {string} path */
   function narrow(path) {
     const filter = narrowFilter(currentFilter(), path);
     input.focus();
@@ -59,6 +72,7 @@ export function topicsPage(signal) {
     input.setSelectionRange(path.length + 1, input.value.lastIndexOf('/'));
   }
 
+  /** @param {TreeRow} row */
   function toggle({ path, isExpanded }) {
     if (isExpanded) expansion.collapse(path);
     else if (expansion.expand(path)) tree.refresh();
@@ -66,8 +80,9 @@ export function topicsPage(signal) {
     render();
   }
 
+  /** @param {TreeRow} row */
   function activate(row) {
-    if (row.isRemainder) return narrow(parentOf(row.path));
+    if (row.isRemainder) return narrow(present(parentOf(row.path)));
     const hasMessage = row.branch?.last || row.retained;
     if (row.hasChildren && !hasMessage) return toggle(row);
     if (row.path !== selectedTopic()) select(row.path);
@@ -76,11 +91,13 @@ export function topicsPage(signal) {
     if (isBelowTree) panel.scrollIntoView({ block: 'nearest' });
   }
 
+  /** @param {TreeRow} row */
   function focus({ path }) {
     focused = path;
     render();
   }
 
+  /** @param {?string} topic */
   function select(topic) {
     setParams({ topic });
     panelLifetime?.abort();
@@ -89,6 +106,7 @@ export function topicsPage(signal) {
     panel.replaceChildren(...(topic ? topicPanel(topic, tree, lifetime) : [placeholder()]));
   }
 
+  /** @param {Api.TopicTree} data */
   function treeContent(data) {
     const selected = selectedTopic();
     const messages = retained.data?.messages ?? [];
@@ -96,7 +114,9 @@ export function topicsPage(signal) {
     const sources = {
       branches: data.branches,
       retained: messages.filter(({ topic }) => matchesTopic(filter, topic)),
-      pinned: [selected, focused].filter((path) => path !== null && !path.endsWith('#')),
+      pinned: [selected, focused]
+        .filter((path) => path !== null)
+        .filter((path) => !path.endsWith('#')),
     };
     const rows = visibleRows(sources, expansion);
     return [
@@ -127,6 +147,7 @@ function initialExpansion() {
   return expansion;
 }
 
+/** @param {AbortSignal} request */
 function loadRetained(request) {
   // With a filter, even `#`, the node visits every match to count them.
   const filter = currentFilter() === '#' ? null : currentFilter();
@@ -138,7 +159,12 @@ function placeholder() {
   return h('div.card', emptyState('Select a topic', detail, 'tree'));
 }
 
-/** Goes below the tree, so that a notice does not move the rows. */
+/**
+ * Goes below the tree, so that a notice does not move the rows.
+ *
+ * @param {Api.TopicTree} tree
+ * @param {Resource<Api.RetainedPage>} retained
+ */
 function summary({ rate, watched_ms: watchedMs, truncated, unreachable }, retained) {
   const advice = 'Narrow the topic filter to see the others.';
   const { next, total } = retained.data ?? {};

@@ -7,6 +7,9 @@ import { param, setParams } from '../lib/router.js';
 import { isAdmin } from '../lib/session.js';
 import { column, filterField } from '../lib/table.js';
 
+/** @import { Tone } from '../lib/components.js' */
+
+/** @type {Record<string, Tone>} */
 const EVENT_TONES = {
   received: 'info',
   sent: 'info',
@@ -19,6 +22,7 @@ const EVENT_TONES = {
   refused: 'bad',
 };
 
+/** @param {AbortSignal} signal */
 export function tracePage(signal) {
   const log = new EventLog(signal, {
     title: 'Events',
@@ -49,8 +53,7 @@ export function tracePage(signal) {
   if (isAdmin() && (param('client') || param('topic')))
     queueMicrotask(() => question.requestSubmit());
   return {
-    description:
-      'Packets, ACL decisions and drops on all nodes, live until you leave this page.',
+    description: 'Packets, ACL decisions and drops on all nodes, live until you leave this page.',
     content: [h('div.card', question), log.element],
   };
 }

@@ -1,3 +1,4 @@
+import { present } from '../lib/assert.js';
 import { card, clientLink, link, mono, nodeLink, unreachableNotice } from '../lib/components.js';
 import { h } from '../lib/dom.js';
 import { byteRate, messageRate } from '../lib/format.js';
@@ -7,10 +8,21 @@ import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import { column, countColumn, filterBar, filterField, numberColumn, table } from '../lib/table.js';
 
+/** @import { Child } from '../lib/dom.js' */
+/** @import { Choice } from '../lib/form.js' */
+/** @import { Column, TableSpec } from '../lib/table.js' */
+/** @import { Query } from '../types.js' */
+
+/**
+ * @typedef {NonNullable<Query<'get', 'traffic/clients'>['by']>} Measure
+ * @typedef {{name: string, rate: Api.Rate}} Ranked
+ */
+
 /** Shorter than the 10 s after which the nodes stop measuring. */
 const TOPICS_INTERVAL_MS = 2_000;
 const MIN_WATCH_MS = 3_000;
 const LIMITS = ['10', '25', '100'];
+/** @type {Choice<Measure>[]} */
 const MEASURES = [
   ['published_messages', 'Messages published'],
   ['published_bytes', 'Bytes published'],
@@ -18,6 +30,7 @@ const MEASURES = [
   ['delivered_bytes', 'Bytes delivered'],
 ];
 
+/** @type {TableSpec<Api.ClientInfo>} */
 const SLOW_SUBSCRIBERS = {
   label: 'Slow subscribers',
   key: (client) => client.id,
@@ -33,10 +46,16 @@ const SLOW_SUBSCRIBERS = {
 };
 
 const limit = () => Number(param('limit') || LIMITS[0]);
-const measure = () => param('by') || MEASURES[0][0];
+const measure = () => (MEASURES.find(([by]) => by === param('by')) ?? MEASURES[0])[0];
 
+/** @param {AbortSignal} signal */
 export function trafficPage(signal) {
+  /**
+   * @param {Measure} by
+   * @param {AbortSignal} request
+   */
   const rankClients = (by, request) => api.get('traffic/clients', { by, limit: limit() }, request);
+  /** @param {AbortSignal} request */
   const rankTopics = (request) => api.get('traffic/topics', { limit: limit() }, request);
   // Ranking clients scans all sessions, so these two adapt their interval to its cost.
   const busiest = new Resource(signal, (request) => rankClients(measure(), request));
@@ -73,9 +92,15 @@ export function trafficPage(signal) {
   };
 }
 
+/** @param {Api.ClientRanking} ranking */
 function busiestClients({ clients, unreachable }) {
-  const [direction, unit] = measure().split('_');
-  const rows = clients.map(({ id, session }) => ({ name: id, rate: session[direction] }));
+  const direction = measure().startsWith('published') ? 'published' : 'delivered';
+  const unit = measure().endsWith('bytes') ? 'bytes' : 'messages';
+  const rows = clients.map(({ id, session }) => ({
+    name: id,
+    rate: present(session?.[direction]),
+  }));
+  /** @type {TableSpec<Ranked>} */
   const spec = {
     label: 'Busiest clients',
     key: (row) => row.name,
@@ -85,10 +110,13 @@ function busiestClients({ clients, unreachable }) {
   return ranking(spec, rows, unreachable);
 }
 
+/** @param {Api.TopicRanking} ranking */
 function busiestTopics({ topics, watched_ms: watchedMs, unreachable }) {
   const rows = topics.map(({ topic, rate }) => ({ name: topic, rate }));
+  /** @param {string} topic */
   const topicLink = (topic) => link('/topics', { topic }, mono(topic));
   const explanation = watchedMs < MIN_WATCH_MS ? 'Measuring…' : 'No topic stands out';
+  /** @type {TableSpec<Ranked>} */
   const spec = {
     label: 'Busiest topics',
     key: (row) => row.name,
@@ -98,8 +126,17 @@ function busiestTopics({ topics, watched_ms: watchedMs, unreachable }) {
   return ranking(spec, rows, unreachable);
 }
 
-/** The first column has a bar, which compares a row's rate in `unit` with that of `busiest`. */
+/**
+ * The first column has a bar, which compares a row's rate in `unit` with that of `busiest`.
+ *
+ * @param {string} title
+ * @param {(name: string) => Child} nameLink
+ * @param {Ranked} busiest
+ * @param {keyof Api.Rate} unit
+ * @returns {Column<Ranked>[]}
+ */
 function rateColumns(title, nameLink, busiest, unit) {
+  /** @param {Ranked} ranked */
   function nameWithBar({ name, rate }) {
     const style = { width: `${(100 * rate[unit]) / busiest.rate[unit]}%` };
     return h('span.usage', nameLink(name), h('span.usage-bar.info', h('i', { style })));
@@ -111,6 +148,12 @@ function rateColumns(title, nameLink, busiest, unit) {
   ];
 }
 
+/**
+ * @template R
+ * @param {TableSpec<R>} spec
+ * @param {R[]} rows
+ * @param {string[]} unreachable
+ */
 function ranking(spec, rows, unreachable) {
   const isPartial = rows.length >= limit();
   return [unreachableNotice(unreachable), table({ ...spec, isPartial }, rows)];

@@ -4,17 +4,16 @@ import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { addButton, button, field, newPasswordField, removeButton } from '../lib/form.js';
 import { api } from '../lib/session.js';
-import { actionsColumn, column, list, searchField } from '../lib/table.js';
+import { actionsColumn, column, endpoint, list, paged, searchField } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
 
+/** @param {AbortSignal} signal */
 export function usersPage(signal) {
   return {
     description: 'The names and passwords with which MQTT clients connect.',
     actions: addButton('Add user', addUser),
-    content: list(signal, {
+    content: list(signal, paged(endpoint('users'), 'users'), {
       label: 'Users',
-      path: 'users',
-      items: 'users',
       key: (user) => user.id,
       filters: [searchField('User name')],
       empty: ['No users', 'Adding the first user ends anonymous access.', 'user'],
@@ -31,6 +30,7 @@ export function usersPage(signal) {
   };
 }
 
+/** @param {Api.UserInfo} user */
 function userActions(user) {
   const options = { kind: 'quiet', admin: true, blocked: managedByFile(user) };
   return [
@@ -54,12 +54,14 @@ function addUser() {
       field('superuser', 'Superuser', { type: 'checkbox', hint: 'Rules do not apply to it.' }),
     ],
     action: 'Add',
+    /** @param {Pick<Api.NewUser, 'name' | 'password' | 'superuser'>} user */
     submit: (user) => api.post('users', user),
     done: (user) =>
       toast('User added', user.first_user && 'It is the first one, which ends anonymous access.'),
   });
 }
 
+/** @param {Api.UserInfo} user */
 function changePassword({ id }) {
   formDialog({
     title: 'Change password',
@@ -71,6 +73,7 @@ function changePassword({ id }) {
   });
 }
 
+/** @param {Api.UserInfo} user */
 function toggleSuperuser({ id, superuser }) {
   const action = superuser ? 'Revoke superuser' : 'Make superuser';
   const effect = superuser ? ' will be subject to the rules.' : ' will be exempt from all rules.';
@@ -83,6 +86,7 @@ function toggleSuperuser({ id, superuser }) {
   });
 }
 
+/** @param {Api.UserInfo} user */
 function removeUser({ id }) {
   confirmDialog({
     title: 'Remove user',
