@@ -3,10 +3,12 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, VarInt};
+use quinn_proto::HashedConnectionIdGenerator;
 use quorate_model::ids::{Incarnation, NodeId};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
@@ -337,11 +339,17 @@ fn server_config(
     Ok(server)
 }
 
-/// Derives the stateless reset key from the node's private key, so that it survives restarts. A
+/// Derives the endpoint's keys from the node's private key, so that they survive restarts. A
 /// restarted node can then reset its peers' stale connections immediately.
 fn endpoint_config(environment: &Environment, credentials: &Credentials) -> EndpointConfig {
     let key = credentials.derive_secret(b"quorate stateless reset v1");
     let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &key)));
+    // quinn resets only the connections whose ID it recognises as one of its own.
+    let secret = credentials.derive_secret(b"quorate connection ID v1");
+    let id_key = u64::from_le_bytes(std::array::from_fn(|index| secret[index]));
+    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
+    // After a restart, every peer needs a reset.
+    config.min_reset_interval(Duration::ZERO);
     config.rng_seed(environment.quic_seed);
     // This fails only for sizes below 1,200 bytes.
     let _ = config.max_udp_payload_size(MAX_DATAGRAM_BYTES);
