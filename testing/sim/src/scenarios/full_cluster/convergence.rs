@@ -53,6 +53,11 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
 
 /// Whether the machine's node would pass its readiness probe.
 pub(super) fn is_ready(machine: &Machine) -> bool {
+    let Some(runtime) = machine.runtime() else {
+        return false;
+    };
+    // Outside its runtime, the node would read the real clock.
+    let _entered = runtime.enter();
     let is_node_ready = match machine.node() {
         None => false,
         Some(ClusterHandle::Core(node)) => {

@@ -61,11 +61,14 @@ fn traffic_survives_a_core_crash() {
 }
 
 /// The replicants' connections all lead to processes that are gone, and must be replaced before the
-/// leases expire.
+/// leases expire. Only a fresh lease outlasts the election; nodes renew theirs at the same times.
 #[test]
 fn traffic_survives_a_restart_of_all_cores() {
     let traffic = run_with_traffic(plan(), |sim| {
         let snapshots = installed_snapshots(sim);
+        let deadline = || sim.node(REPLICANTS[0]).lease_deadline();
+        let previous = deadline();
+        sim.wait_until("the lease is renewed", || deadline() != previous);
         let crash = sim.kill(&CORES);
         sim.heal(crash);
         // Outlasts the old leases.
