@@ -159,9 +159,14 @@ impl BrokerMetricsHandle {
         self.problems_except(&[ServingState::Running])
     }
 
-    /// Like `problems`, but without a drain, which is deliberate.
+    /// Like `problems`, but without the steps of a planned restart.
     pub(crate) fn faults(&self) -> Vec<String> {
-        self.problems_except(&[ServingState::Running, ServingState::Draining])
+        self.problems_except(&[
+            ServingState::Starting,
+            ServingState::Running,
+            ServingState::Draining,
+            ServingState::ShuttingDown,
+        ])
     }
 
     fn problems_except(&self, expected: &[ServingState]) -> Vec<String> {
@@ -204,6 +209,7 @@ mod tests {
         let handle = handle(true);
         assert!(!handle.health_checks()[0].ok);
         assert_eq!(handle.problems(), ["the MQTT listeners are not open yet"]);
+        assert!(handle.faults().is_empty());
         handle.attach(&Arc::default());
         assert!(handle.health_checks()[0].ok && handle.problems().is_empty());
     }

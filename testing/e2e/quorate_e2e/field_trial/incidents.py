@@ -13,18 +13,12 @@ def incident(function):
     return function
 
 
-def restart_alarms(node):
-    """A broker counts as unhealthy while it stops or starts."""
-    return [Alarm("node_down", node.name), Alarm("broker_unhealthy", node.name)]
-
-
 @incident
 def node_kill(trial):
     """Each node in turn is killed, and stays away until the cluster has marked it down."""
-    election = [Alarm("no_leader"), Alarm("shard_without_leader"), Alarm("slow_responses")]
+    others = [Alarm("no_leader"), Alarm("shard_without_leader"), Alarm("slow_responses")]
     for node in trial.stoppable_nodes():
         alarm = Alarm("node_down", node.name)
-        others = [*election, *restart_alarms(node)]
         with trial.harm(node=node.name, fault=Fault.NODE_FAILURE, alarm=alarm, side_alarms=others):
             node.stop(signal.SIGKILL)
             time.sleep(12)
@@ -37,7 +31,7 @@ def rolling_restart(trial):
     """Each node in turn is drained and restarted, as the guide says."""
     for node in trial.stoppable_nodes():
         alarm = Alarm("node_draining", node.name)
-        others = restart_alarms(node)
+        others = [Alarm("node_down", node.name)]
         with trial.harm(node=node.name, fault=Fault.PLANNED_STOP, alarm=alarm, side_alarms=others):
             trial.drain(node)
             node.stop()
