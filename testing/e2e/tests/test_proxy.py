@@ -240,7 +240,8 @@ def test_https_with_a_private_ca(binary, serve, proxy, pki):
         deployment.assert_works(is_proxied=True)
 
 
-def test_plain_http(binary, serve, proxy):
+def test_plain_http_needs_no_tunnel(binary, serve, cleanup):
+    proxy = cleanup.enter_context(Tinyproxy({"ConnectPort": 443}))
     with deploy(binary, serve("http"), {"HTTP_PROXY": proxy.url}) as deployment:
         deployment.assert_works(is_proxied=True)
 
@@ -273,7 +274,7 @@ def test_refusal_by_the_proxy_is_an_outage_and_loses_nothing(binary, serve, guar
     origin = serve("http")
     url = guarded_proxy.url.replace("//", "//node:next-password@")
     with deploy(binary, origin, {"http_proxy": url}) as deployment:
-        deployment.assert_unreachable(guarded_proxy, "tunnel error")
+        deployment.assert_unreachable(guarded_proxy, "the proxy responded with 40")
         deployment.assert_hides("node:next-password")
 
         guarded_proxy.kill()

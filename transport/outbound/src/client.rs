@@ -129,6 +129,13 @@ impl HttpClient {
     ) -> Result<Response<Body>, HttpError> {
         let response = connection.sender.send_request(request.map(Full::new)).await;
         let response = response.map_err(|error| self.pool.exchange_error(&error))?;
+        let connector = &self.pool.connector;
+        if connector.is_proxy_error(response.status(), response.headers()) {
+            return Err(HttpError::Exchange {
+                server: connector.to_string(),
+                reason: format!("the proxy responded with {}", response.status()),
+            });
+        }
         Ok(response.map(|incoming| Body {
             incoming,
             connection: Some(connection),

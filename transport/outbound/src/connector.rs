@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue};
-use http::{Request, Uri};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION};
+use http::{HeaderMap, Request, StatusCode, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::Intercept;
@@ -43,9 +43,9 @@ pub(crate) struct Connector {
 enum Route {
     Unix(PathBuf),
     Direct,
-    /// A CONNECT tunnel, even for plain HTTP. If the proxy forwarded requests instead, its own
-    /// responses would look like the server's: a 403 would skip an authenticator, and a 200 with a
-    /// block page would count as a delivery.
+    /// For plain HTTP, which the proxy forwards. Most proxies open tunnels only to port 443.
+    Forwarded(Box<Intercept>),
+    /// A CONNECT tunnel, for TLS.
     Tunnel(Box<Intercept>),
     /// Every connection fails, but whatever does not need this server keeps working.
     Unusable(InvalidProxy),
@@ -72,6 +72,7 @@ impl Connector {
         };
         let route = match proxies.select(url) {
             Ok(None) => Route::Direct,
+            Ok(Some(proxy)) if tls.is_none() => Route::Forwarded(Box::new(proxy)),
             Ok(Some(proxy)) => Route::Tunnel(Box::new(proxy)),
             Err(error) => Route::Unusable(error),
         };
@@ -93,7 +94,7 @@ impl Connector {
     }
 
     pub(crate) fn is_proxied(&self) -> bool {
-        matches!(self.route, Route::Tunnel(_))
+        matches!(self.route, Route::Forwarded(_) | Route::Tunnel(_))
     }
 
     pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, HttpError> {
@@ -120,20 +121,44 @@ impl Connector {
         let stream = match &self.route {
             Route::Unix(socket) => return Ok(Box::new(UnixStream::connect(socket).await?)),
             Route::Direct => open_tcp(&self.url).await?,
+            Route::Forwarded(proxy) => timeout(PROXY_TIMEOUT, open_tcp(proxy.uri())).await??,
             Route::Tunnel(proxy) => timeout(PROXY_TIMEOUT, open_tunnel(proxy, &self.url)).await??,
             Route::Unusable(error) => return Err(io::Error::other(*error)),
         };
         Ok(Box::new(stream))
     }
 
-    /// Reduces the URI to its path and query, and adds a `Host` header unless there is one.
+    /// Gives the URI the form that the route needs, and adds a `Host` header unless there is one.
     pub(crate) fn address(&self, request: &mut Request<Bytes>) -> Result<(), HttpError> {
         let path = request.uri().path_and_query();
-        let target = path.ok_or(HttpError::InvalidUrl)?.to_string();
+        let mut target = path.ok_or(HttpError::InvalidUrl)?.to_string();
         let headers = request.headers_mut();
         headers.entry(HOST).or_insert_with(|| self.host.clone());
+        if let Route::Forwarded(proxy) = &self.route {
+            target.insert_str(0, &origin(&self.url));
+            // A cached key set or verdict would outlive its revocation.
+            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+            if let Some(credentials) = proxy.basic_auth() {
+                headers.insert(PROXY_AUTHORIZATION, credentials.clone());
+            }
+        }
         *request.uri_mut() = Uri::try_from(target).map_err(|_| HttpError::InvalidUrl)?;
         Ok(())
+    }
+
+    /// Whether a response may be a forwarding proxy's own. It must not pass for the server's verdict
+    /// on a message or a login. Proxies explain themselves in HTML, and APIs rarely do.
+    pub(crate) fn is_proxy_error(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        if !matches!(self.route, Route::Forwarded(_)) {
+            return false;
+        }
+        let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+        let is_page = content_type.is_some_and(|value| value.starts_with(b"text/html"));
+        match status.as_u16() {
+            407 => true,
+            401 | 403 | 502..=504 => is_page,
+            _ => false,
+        }
     }
 }
 
@@ -143,7 +168,7 @@ impl fmt::Display for Connector {
         match &self.route {
             Route::Unix(socket) => write!(formatter, "{}", socket.display()),
             Route::Direct | Route::Unusable(_) => formatter.write_str(&server),
-            Route::Tunnel(proxy) => {
+            Route::Forwarded(proxy) | Route::Tunnel(proxy) => {
                 let proxy = origin(proxy.uri());
                 write!(formatter, "{server} through the proxy {proxy}")
             }

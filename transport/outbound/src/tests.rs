@@ -155,14 +155,17 @@ async fn server_behind_a_tunnel_must_have_the_right_ca_and_name() {
 }
 
 #[tokio::test]
-async fn plain_http_is_tunnelled_so_that_a_refusal_is_not_a_response() {
+async fn plain_http_is_forwarded_and_an_error_page_is_not_a_response() {
     let peer = Peer::bind().await;
-    let client = peer.proxied_client("http://server.test", &TlsOptions::default());
-    let refusal = "HTTP/1.1 403 Forbidden\r\n\r\n";
-    let script = async { answer(&mut peer.accept().await, refusal).await };
-    let (result, head) = tokio::join!(get(&client, "/"), script);
-    assert!(head.starts_with("CONNECT server.test:80 "), "{head}");
-    assert!(matches!(result, Err(HttpError::Connect { .. })));
+    for (content_type, is_response) in [("text/html", false), ("application/json", true)] {
+        let client = peer.proxied_client("http://server.test", &TlsOptions::default());
+        let refusal = format!("HTTP/1.1 403 Forbidden\r\ncontent-type: {content_type}\r\n\r\n");
+        let script = async { answer(&mut peer.accept().await, &refusal).await };
+        let (result, head) = tokio::join!(get(&client, "/a?b"), script);
+        assert!(head.starts_with("GET http://server.test/a?b "), "{head}");
+        assert!(head.contains(CREDENTIALS), "{head}");
+        assert_eq!(result.is_ok(), is_response);
+    }
 }
 
 #[tokio::test]
@@ -185,9 +188,9 @@ async fn refusal_names_the_proxy_but_no_secret() {
         let script = async { answer(&mut peer.accept().await, refusal).await };
         let (result, _) = tokio::join!(get(&client, &url), script);
         let error = result.unwrap_err().to_string();
-        let route = format!("{server} through the proxy {}: ", peer.url());
+        let route = format!("{server} through the proxy {}", peer.url());
         assert!(error.contains(&route), "{error}");
-        assert!(error.ends_with("proxy authorization required"), "{error}");
+        assert!(error.to_lowercase().contains("proxy auth"), "{error}");
         assert!(!error.contains("hunter"), "{error}");
     }
 }
