@@ -58,13 +58,15 @@ async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<Bac
     });
     let read = read.await.map_err(|error| error.to_string())?;
     let (cluster, shards) = read.value.ok_or("the cluster is not formed yet")?;
+    // This notes the sources' positions, which must not be ahead of the shards.
+    source.start(core.node()).await?;
     for shard in 0..shards {
         let opened = open_shard(core, source, shard).await;
         opened.map_err(|error| format!("cannot copy shard {shard}: {error}"))?;
     }
     // Copy the metadata after the shards. Otherwise a shard could trim messages in between that the
     // older copy of a session still needs.
-    start_and_open(source, RaftGroup::Metadata, core.node()).await?;
+    source.open(RaftGroup::Metadata, core.node()).await?;
     Ok(BackupHeader {
         cluster: cluster.id,
         cluster_name: cluster.name,

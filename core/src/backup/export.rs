@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Revision, ShardIndex, Timestamp};
 use quorate_model::protocol::frame::{self, Format};
 use quorate_model::protocol::wire::{self, RaftCommand};
-use quorate_model::state::{ClusterState, StateSnapshot};
+use quorate_model::state::{ClusterState, SourcePositions, StateSnapshot};
 use quorate_raft_store::LogReader;
 use quorate_raft_store::types::EntryPayload;
 use quorate_transport::Service;
@@ -107,6 +107,8 @@ enum Export {
 struct Job {
     purpose: Purpose,
     expires: Instant,
+    /// As of the job's start on this core.
+    sources: SourcePositions,
     exports: BTreeMap<RaftGroup, Export>,
 }
 
@@ -180,8 +182,7 @@ impl ExportService {
                 self.with_job(job, |job| job.expires = Instant::now() + JOB_TIMEOUT)?;
             }
             Request::Open { job, group } => {
-                let purpose = self.with_job(job, |job| job.purpose)?;
-                let export = self.open(group, purpose).await?;
+                let export = self.open(job, group).await?;
                 self.with_job(job, |job| job.exports.insert(group, export))?;
             }
             Request::Next { job, group } => {
@@ -200,6 +201,7 @@ impl ExportService {
     }
 
     fn start(&self, id: u64, purpose: Purpose) -> Result<(), String> {
+        let sources = self.peers.core().read_local(ClusterState::source_positions);
         let mut jobs = self.jobs.lock();
         let expires = Instant::now() + JOB_TIMEOUT;
         if jobs.len() >= MAX_JOBS && !jobs.contains_key(&id) {
@@ -214,6 +216,7 @@ impl ExportService {
         let job = jobs.entry(id).or_insert_with(|| Job {
             purpose,
             expires,
+            sources,
             exports: BTreeMap::new(),
         });
         job.expires = expires;
@@ -243,9 +246,10 @@ impl ExportService {
         std::iter::once(metadata).chain(shards).collect()
     }
 
-    async fn open(&self, group: RaftGroup, purpose: Purpose) -> Result<Export, String> {
+    async fn open(&self, job: u64, group: RaftGroup) -> Result<Export, String> {
+        let purpose = self.with_job(job, |job| job.purpose)?;
         let RaftGroup::Shard(number) = group else {
-            return self.open_state(purpose).await.map(Export::State);
+            return self.open_state(job, purpose).await.map(Export::State);
         };
         let shard = self
             .shards
@@ -270,10 +274,11 @@ impl ExportService {
         ))
     }
 
-    async fn open_state(&self, purpose: Purpose) -> Result<StateSnapshot, String> {
+    async fn open_state(&self, job: u64, purpose: Purpose) -> Result<StateSnapshot, String> {
         let core = self.peers.core();
         if purpose == Purpose::Backup {
-            let read = core.read(ClusterState::backup_snapshot).await;
+            let sources = self.with_job(job, |job| job.sources.clone())?;
+            let read = core.read(|state| state.backup_snapshot(&sources)).await;
             return read
                 .map(|read| read.value)
                 .map_err(|error| error.to_string());

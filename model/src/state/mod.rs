@@ -75,7 +75,7 @@ use crate::topic::filter::TopicFilter;
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
 pub use ended_readers::EndedReader;
-pub use rebuild::{Rebuild, RebuildKind};
+pub use rebuild::{Rebuild, RebuildKind, SourcePositions};
 pub use session_scan::{ReadPosition, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};

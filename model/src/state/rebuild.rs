@@ -11,6 +11,7 @@ use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
+use crate::object::connector::ConnectorStates;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
 use crate::state::change::Change;
@@ -74,12 +75,31 @@ pub enum RebuildKind {
     Recover { survivors: BTreeSet<NodeId> },
 }
 
+/// How far each source had read at one revision.
+#[derive(Clone)]
+pub struct SourcePositions(Table<ConnectorStates>);
+
 impl ClusterState {
+    pub fn source_positions(&self) -> SourcePositions {
+        SourcePositions(self.core.rows.connectors.clone())
+    }
+
     /// Like [`Self::snapshot`], but without the CA keys and join tokens, which a restore replaces.
-    pub fn backup_snapshot(&self) -> StateSnapshot {
+    ///
+    /// `sources` must be older than the backup's copies of the shards. A later position could be
+    /// past records that those copies lack.
+    pub fn backup_snapshot(&self, sources: &SourcePositions) -> StateSnapshot {
         self.assert_complete();
         let clients = &self.core.clients.stored;
+        let mut connectors = Table::<ConnectorStates>::default();
+        for (id, state) in self.core.rows.connectors.iter() {
+            let earlier = sources.0.get(id).map(|state| state.position.clone());
+            let mut state = state.clone();
+            state.position = earlier.unwrap_or_default();
+            connectors.insert(*id, state);
+        }
         let core = CoreRows {
+            connectors,
             authorities: Table::default(),
             tokens: Table::default(),
             ..self.core.rows.clone()

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
+use crate::ids::ObjectId;
+use crate::object::ConnectorState;
 use crate::quota::Quotas;
 use crate::state::rebuild::{Rebuild, RebuildKind};
 
@@ -114,4 +116,23 @@ fn restore_skips_only_the_revisions_that_there_was_time_for() {
         restore_after(0) > 1_000_000_000,
         "a wrong clock proves nothing"
     );
+}
+
+#[test]
+fn backup_has_the_positions_that_the_sources_had_at_its_start() {
+    let mut cluster = TestCluster::formed();
+    let source = ObjectId::new(1);
+    let mut advance = |position: &str| {
+        let state = ConnectorState {
+            position: position.to_owned(),
+            ..ConnectorState::default()
+        };
+        cluster.state.core.rows.connectors.insert(source, state);
+        cluster.state.source_positions()
+    };
+    let at_start = advance("7");
+    advance("9");
+    let mut backup = cluster.state.backup_snapshot(&at_start);
+    let restored = ClusterState::restore(0, std::iter::from_fn(|| backup.next_chunk())).unwrap();
+    assert_eq!(restored.connector_state(source).unwrap().position, "7");
 }
