@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::driver::{ConnectOptions, ConnectionState, Request, StateReporter, to_qos};
 use super::raw::{self, SessionState};
-use super::tracker::{PendingRequest, RequestTracker, marker_of};
+use super::tracker::{PendingRequest, RequestTracker};
 use super::{payload, rumqttc_driver};
 use crate::recorder::Recorder;
 
@@ -168,20 +168,30 @@ impl Connection {
     /// Reads the retained message of `topic` by subscribing to it, unless a read of that topic is
     /// already in progress.
     pub(super) fn read_retained(&self, topic: &str) {
+        self.read_due_markers();
         let mut tracker = self.tracker.lock();
-        if !tracker.can_start_read(topic) {
-            return;
+        if tracker.can_start_read(topic) {
+            self.start_read(&mut tracker, topic.to_owned());
         }
-        for topic in [topic.to_owned(), marker_of(topic)] {
-            let operation = tracker.recorder.invoke(Action::ReadRetained {
-                connection: self.connection_id,
-                topic: topic.clone(),
-            });
-            tracker.start_read(&topic, operation);
-            let filter = topic.clone();
-            let pending = PendingRequest::ReadRetained { topic };
-            self.submit(&mut tracker, pending, Request::Subscribe { filter, qos: 1 });
+    }
+
+    /// Lets the reads of empty topics complete.
+    pub(super) fn read_due_markers(&self) {
+        let mut tracker = self.tracker.lock();
+        for marker in tracker.due_markers() {
+            self.start_read(&mut tracker, marker);
         }
+    }
+
+    fn start_read(&self, tracker: &mut RequestTracker, topic: String) {
+        let operation = tracker.recorder.invoke(Action::ReadRetained {
+            connection: self.connection_id,
+            topic: topic.clone(),
+        });
+        tracker.start_read(&topic, operation);
+        let filter = topic.clone();
+        let pending = PendingRequest::ReadRetained { topic };
+        self.submit(tracker, pending, Request::Subscribe { filter, qos: 1 });
     }
 
     /// Passes a request to the driver, or records it as failed if the driver's queue is full or

@@ -400,6 +400,7 @@ pub(crate) async fn read_retained(
     }
     let deadline = Instant::now() + RETAINED_READ_TIMEOUT;
     while !connection.reads_complete() && Instant::now() < deadline {
+        connection.read_due_markers();
         sleep(Duration::from_millis(20)).await;
     }
     connection.disconnect().await;

@@ -1,9 +1,9 @@
 //! Tracks the pending requests of one connection and records their outcomes in the history.
 //!
 //! A *read* fetches a topic's retained message by subscribing, waiting for the message and
-//! unsubscribing. MQTT does not signal that there is none, so the client then reads the topic's
-//! *marker*, which is always retained. A node replays a session's subscriptions one at a time: if
-//! the marker arrives first, the topic is empty.
+//! unsubscribing. MQTT does not signal that there is none, so after the SUBACK the client reads the
+//! topic's *marker*, which is always retained. A node replays a session's subscriptions one at a
+//! time: if the marker arrives first, the topic is empty.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -118,8 +118,11 @@ impl RequestTracker {
 
     /// Fails the most recently queued request, which the driver did not accept.
     pub(super) fn reject_last(&mut self) {
-        let request = self.queued.pop_back();
-        if let Some(operation) = request.and_then(|request| request.operation()) {
+        let operation = match self.queued.pop_back() {
+            Some(PendingRequest::ReadRetained { topic }) => self.reads.remove(&topic),
+            request => request.and_then(|request| request.operation()),
+        };
+        if let Some(operation) = operation {
             let reason = "the connection's request queue is full or closed";
             self.recorder.fail(operation, reason);
         }
@@ -127,6 +130,22 @@ impl RequestTracker {
 
     pub(super) fn can_start_read(&self, topic: &str) -> bool {
         !self.reads.contains_key(topic) && !self.reads.contains_key(&marker_of(topic))
+    }
+
+    /// The markers that are yet to be read, for the reads that have a SUBACK but no message.
+    pub(super) fn due_markers(&self) -> Vec<String> {
+        let has_suback = |topic: &String| {
+            let topic = topic.clone();
+            let subscribe = PendingRequest::ReadRetained { topic };
+            let mut pending = self.queued.iter().chain(self.in_flight.values());
+            pending.all(|request| *request != subscribe)
+        };
+        self.reads
+            .keys()
+            .filter(|topic| !topic.starts_with(MARKER_PREFIX) && has_suback(topic))
+            .map(|topic| marker_of(topic))
+            .filter(|marker| !self.reads.contains_key(marker))
+            .collect()
     }
 
     pub(super) fn reads_complete(&self) -> bool {
