@@ -1,6 +1,7 @@
 """A paho client on an asyncio loop, which reconnects and records all that happens to it."""
 
 import asyncio
+import itertools
 import json
 import os
 import socket
@@ -25,6 +26,8 @@ from quorate_e2e.field_trial.ledger import (
 )
 
 BACKOFF_SECONDS = (0.1, 0.5)
+# HAProxy's log identifies a connection by its address. The kernel would soon pick a port twice.
+SOURCE_PORTS = range(61_000, 65_536)
 HANDSHAKE_SECONDS = 30
 LINGER_SECONDS = 3
 WRITE_RETRY_SECONDS = 0.01
@@ -72,6 +75,7 @@ class Client:
         self.topic_filter = topic_filter
         self.is_persistent = session_expiry > 0
         self.source_address = next(workload.addresses)
+        self.source_ports = itertools.cycle(SOURCE_PORTS)
         self.connection = None
         self.has_session = False
         self.is_subscribed = False
@@ -128,7 +132,7 @@ class Client:
         try:
             stream.setblocking(False)
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            stream.bind((self.source_address, 0))
+            stream.bind((self.source_address, next(self.source_ports)))
             self.connection.address = f"{self.source_address}:{stream.getsockname()[1]}"
             async with asyncio.timeout(HANDSHAKE_SECONDS):
                 await self.loop.sock_connect(stream, (HOST, MQTT_PORT))

@@ -1,6 +1,6 @@
 """Plays one incident at a time, and offers the steps from which incidents are written."""
 
-import math
+import os
 import time
 from contextlib import contextmanager
 from time import monotonic
@@ -15,7 +15,7 @@ from quorate_e2e.servers import run
 # Undisturbed traffic before and after each incident.
 CALM_SECONDS = 3
 # For drains and rebalances. The guarantees assume spare CPU, and each move costs a login.
-MOVED_SHARE_PER_SECOND = 0.025
+MOVES_PER_CPU_SECOND = 15
 CUT_BATCH = 100
 POLL_SECONDS = 0.25
 # Some alarms cover the last minute.
@@ -149,7 +149,7 @@ class Trial:
         self.wait_until(f"HAProxy uses {node.name}", lambda: deployment.load_balancer.uses(node))
 
     def move_clients(self, node, *command):
-        rate = math.ceil(len(self.workload.devices) * MOVED_SHARE_PER_SECOND)
+        rate = MOVES_PER_CPU_SECOND * min(len(os.sched_getaffinity(0)), len(self.nodes))
         outcome = run(node.command(*command, f"--rate={rate}"))
         log(f"  {outcome.splitlines()[0]}")
 
