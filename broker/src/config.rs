@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_auth::{Authenticator, SetupError};
+use quorate_auth::Chain;
 use quorate_conf::{
-    AuthConfig, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
+    AuthConfig, AuthMethod, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
 };
 use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
@@ -52,8 +52,13 @@ impl BrokerConfig {
         }
     }
 
-    pub(crate) fn authenticator(&self) -> Result<Authenticator, SetupError> {
-        Authenticator::new(&self.listeners, &self.auth, &self.auth_jwt, &self.auth_http)
+    /// An authenticator counts even if it cannot be loaded, so that its failure opens no listener
+    /// to anonymous clients.
+    pub(crate) fn chain(&self, listener: &Listener) -> Chain {
+        let mut external = Vec::new();
+        external.extend(self.auth_jwt.is_enabled().then_some(AuthMethod::Jwt));
+        external.extend(self.auth_http.url.is_some().then_some(AuthMethod::Http));
+        Chain::new(listener, &self.auth, &external)
     }
 
     /// Resolves `mqtt.max_sessions = "auto"` in proportion to the memory.

@@ -47,8 +47,8 @@ pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{
-    Broker, BrokerAdmin, ClientLoad, ClientReport, GroupLoad, Monitor, StartError, SteppedBroker,
-    SteppedHandle, SteppedReactor, SubscriptionReport,
+    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, GroupLoad, ListenerReport,
+    Monitor, StartError, SteppedBroker, SteppedHandle, SteppedReactor, SubscriptionReport,
 };
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;

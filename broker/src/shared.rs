@@ -6,8 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
 use quorate_auth::Authenticator;
-use quorate_listener::Listener;
-use quorate_model::access::ClientIdPattern;
+use quorate_conf::AuthConfig;
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::quota::Quotas;
 use quorate_mqtt::time::MonotonicTime;
@@ -20,6 +19,7 @@ use crate::config::{BrokerConfig, LiveLimits};
 use crate::internode::control_plane::ControlPlane;
 use crate::internode::proposals::Proposals;
 use crate::state::connection::PartialPacketTotals;
+use crate::state::listeners::Listeners;
 use crate::state::mailbox::{Mailbox, Mailboxes};
 use crate::state::quotas::LocalQuotas;
 use crate::state::routing::Router;
@@ -32,11 +32,10 @@ use crate::telemetry::traffic::TopicWatches;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
-    /// As of startup. See `limits` for the keys that can change.
+    /// As of startup. See `limits`, `auth` and `listeners` for the keys that can change.
     pub(crate) config: BrokerConfig,
     pub(crate) limits: LiveLimits,
-    /// `auth.client_id_pattern`, which can change too.
-    pub(crate) client_id_pattern: RwLock<Option<ClientIdPattern>>,
+    pub(crate) auth: RwLock<AuthConfig>,
     pub(crate) quotas: LocalQuotas,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
@@ -45,8 +44,7 @@ pub(crate) struct Shared {
     pub(crate) disconnects: RecentDisconnects,
     pub(crate) statistics: Statistics,
     pub(crate) mailboxes: Arc<Mailboxes>,
-    /// In configuration order.
-    pub(crate) listeners: Arc<[Listener]>,
+    pub(crate) listeners: Arc<Listeners>,
     pub(crate) authenticator: Authenticator,
     pub(crate) partial_packets: PartialPacketTotals,
     pub(crate) session_numbers: SessionNumbers,
@@ -80,13 +78,12 @@ impl Shared {
 
     pub(crate) fn new(
         config: BrokerConfig,
-        listeners: Vec<Listener>,
         control: Arc<dyn ControlPlane>,
-        authenticator: Authenticator,
         mailboxes: Vec<Mailbox>,
         peers: Peers,
         clock: Clock,
     ) -> Self {
+        let authenticator = Authenticator::default();
         let metrics = Arc::new(Metrics {
             logins: Arc::clone(authenticator.stats()),
             ..Metrics::default()
@@ -113,7 +110,7 @@ impl Shared {
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
             limits: LiveLimits::new(&config.mqtt),
-            client_id_pattern: RwLock::new(config.auth.client_id_pattern.clone()),
+            auth: RwLock::new(config.auth.clone()),
             quotas: LocalQuotas::new(&metrics),
             config,
             clock,
@@ -123,7 +120,7 @@ impl Shared {
             disconnects: RecentDisconnects::default(),
             statistics: Statistics::default(),
             mailboxes,
-            listeners: listeners.into(),
+            listeners: Arc::default(),
             authenticator,
             partial_packets: PartialPacketTotals::default(),
             session_numbers: SessionNumbers::default(),

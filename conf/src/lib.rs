@@ -26,7 +26,7 @@ mod value;
 
 pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
-pub use load::{LoadedConfig, Sources, load};
+pub use load::{LoadedConfig, Sources, is_sealed, load, resolve_secret};
 pub use sections::Config;
 pub use sections::admin::AdminConfig;
 pub use sections::auth::{
@@ -54,5 +54,5 @@ pub use value::host_port::{HostPort, HostPortError};
 pub use value::human_duration::{HumanDuration, HumanDurationError};
 pub use value::listener_id::{ListenerId, ListenerKind, ListenerName, ListenerNameError};
 pub use value::log_filter::{LogFilter, LogFilterError};
-pub use value::secret::Secret;
+pub use value::secret::{REDACTED, Secret};
 pub use value::server_url::{ServerUrl, ServerUrlError};

@@ -1,28 +1,29 @@
 //! The configuration in force: the node's own sources, overlaid with the keys that are set for the
 //! whole cluster. Both can change while the node runs. See ADR 0067.
+//!
+//! The methods that check or make a change block: they read files and bind sockets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_admin::api::{ConfigEntry, ConfigReloaded};
-use quorate_conf::{ConfigError, LoadedConfig, Sources};
+use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
+use quorate_broker::{BrokerConfig, Configurator, ListenerError, StartError};
+use quorate_conf::{Config, ConfigError, LoadedConfig, REDACTED, Sources, is_sealed};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
-use quorate_transport::sleep_aligned;
 use quorate_wiring::ClusterHandle;
-use tokio::sync::watch;
+use serde::{Deserialize, Serialize};
 
 use crate::logging::SetLevel;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct LiveConfig {
     /// Locked during a reload, so that an older reading cannot replace a newer one.
     sources: Mutex<Sources>,
+    /// Locked throughout a check or a change.
     state: Mutex<State>,
-    effective: watch::Sender<Arc<LoadedConfig>>,
+    /// Separate from `state`, so that its readers never wait for a change.
+    status: Mutex<Status>,
     set_log_level: SetLevel,
     /// Shared with the core, if this node is one.
     storage: Arc<RwLock<StorageLimits>>,
@@ -31,10 +32,32 @@ pub(crate) struct LiveConfig {
 struct State {
     /// From `sources`. The keys that need a restart are as of startup.
     local: LoadedConfig,
+    /// Includes the secrets.
     overrides: ConfigOverrides,
-    /// Why some of `overrides` are not in force.
-    problems: Vec<String>,
+    /// Set once the node serves clients.
+    broker: Option<Arc<Configurator>>,
+}
+
+struct Status {
+    effective: Arc<LoadedConfig>,
+    /// `State::overrides` as the view has them, with masks for the secrets.
+    sealed: ConfigOverrides,
+    /// Why some cluster-wide values are not part of `effective`.
+    conflicts: Vec<String>,
+    /// Why some listeners or authenticators do not follow `effective`.
+    failures: Vec<String>,
     needs_restart: Vec<String>,
+}
+
+/// What valid cluster-wide values would mean for one node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfigCheck {
+    /// The keys that apply to it.
+    pub(crate) used: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    /// The problems that it has already. They must not block a change, which may be the cure.
+    #[serde(default)]
+    pub(crate) problems: Vec<String>,
 }
 
 impl LiveConfig {
@@ -42,107 +65,243 @@ impl LiveConfig {
         let state = State {
             local: loaded.clone(),
             overrides: ConfigOverrides::default(),
-            problems: Vec::new(),
-            needs_restart: Vec::new(),
+            broker: None,
         };
         Self {
             sources: Mutex::new(sources),
             storage: Arc::new(RwLock::new(storage_limits(&loaded, &state.overrides))),
             state: Mutex::new(state),
-            effective: watch::Sender::new(Arc::new(loaded)),
+            status: Mutex::new(Status {
+                effective: Arc::new(loaded),
+                sealed: ConfigOverrides::default(),
+                conflicts: Vec::new(),
+                failures: Vec::new(),
+                needs_restart: Vec::new(),
+            }),
             set_log_level,
         }
     }
 
     pub(crate) fn get(&self) -> Arc<LoadedConfig> {
-        Arc::clone(&self.effective.borrow())
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<LoadedConfig>> {
-        self.effective.subscribe()
+        Arc::clone(&self.status.lock().effective)
     }
 
     pub(crate) fn storage(&self) -> Arc<RwLock<StorageLimits>> {
         Arc::clone(&self.storage)
     }
 
+    /// Why some values are not in force.
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.state.lock().problems.clone()
+        let status = self.status.lock();
+        [status.conflicts.as_slice(), status.failures.as_slice()].concat()
+    }
+
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.status.lock().failures.is_empty()
     }
 
     pub(crate) fn needs_restart(&self) -> Vec<String> {
-        self.state.lock().needs_restart.clone()
+        self.status.lock().needs_restart.clone()
     }
 
-    /// Returns what the configuration would be with these cluster-wide values.
-    pub(crate) fn preview(
-        &self,
-        overrides: &[(String, String)],
-    ) -> Result<LoadedConfig, ConfigError> {
-        self.state.lock().local.with_overrides(overrides)
+    /// The cluster-wide values in this node's view, unless they have been applied.
+    pub(crate) fn pending(&self, cluster: &ClusterHandle) -> Option<ConfigOverrides> {
+        let mut latest = None;
+        cluster.view(|view| latest = Some(view.config().clone()));
+        latest.filter(|latest| *latest != self.status.lock().sealed)
     }
 
-    /// Follows the cluster-wide values until the task is aborted.
-    pub(crate) async fn follow(self: Arc<Self>, cluster: ClusterHandle) {
-        loop {
-            self.sync(&cluster);
-            sleep_aligned(cluster.clock().now(), POLL_INTERVAL).await;
-        }
-    }
-
-    /// Applies the cluster-wide values in this node's view, if they have changed.
-    pub(crate) fn sync(&self, cluster: &ClusterHandle) {
+    /// Applies the result of [`Self::pending`]. `values` has the secrets in place of its masks.
+    pub(crate) fn adopt(&self, sealed: ConfigOverrides, values: Vec<(String, String)>) {
         let mut state = self.state.lock();
-        let mut changed = None;
-        cluster.view(|view| {
-            changed = (*view.config() != state.overrides).then(|| view.config().clone());
-        });
-        if let Some(overrides) = changed {
-            state.overrides = overrides;
-            self.apply(&mut state);
-        }
+        let revision = sealed.revision;
+        state.overrides = ConfigOverrides { revision, values };
+        self.apply(&state);
+        self.status.lock().sealed = sealed;
     }
 
-    /// Reads the sources again, which blocks. Changes nothing if the result is invalid.
-    pub(crate) fn reload(&self) -> Result<ConfigReloaded, ConfigError> {
+    /// Opens the broker's listeners. Fails only if an address from the node's own sources is taken:
+    /// a cluster-wide value must not stop a node, which may be needed to correct it.
+    pub(crate) fn attach(&self, broker: &Arc<Configurator>) -> Result<(), StartError> {
+        let mut state = self.state.lock();
+        state.broker = Some(Arc::clone(broker));
+        let own = &state.local.config.listeners.enabled;
+        let is_own = |error: &StartError| match error {
+            StartError::Listener(ListenerError::Bind { address, .. }) => {
+                own.iter().any(|listener| listener.common.bind == *address)
+            }
+            _ => false,
+        };
+        let errors = self.configure_broker(&state);
+        errors.into_iter().find(is_own).map_or(Ok(()), Err)
+    }
+
+    /// Tries again to start the listeners and authenticators that have failed.
+    pub(crate) fn retry(&self) {
+        self.configure_broker(&self.state.lock());
+    }
+
+    /// Returns what the configuration would be with these cluster-wide values, without trying it.
+    pub(crate) fn preview(&self, values: &[(String, String)]) -> Result<LoadedConfig, Problem> {
+        self.overlay(&self.state.lock().local, values, Code::Usage)
+    }
+
+    /// Fails if these cluster-wide values would give this node a new problem.
+    pub(crate) fn check(&self, values: &[(String, String)]) -> Result<ConfigCheck, Problem> {
+        let state = self.state.lock();
+        let new = self.overlay(&state.local, values, Code::Usage)?;
+        let keys = values.iter().map(|(key, _)| key.clone());
+        Ok(ConfigCheck {
+            used: keys.filter(|key| new.has_key(key)).collect(),
+            warnings: self.try_out(&state, &new, Code::Usage)?,
+            problems: self.problems(),
+        })
+    }
+
+    /// Reads the sources again. Changes nothing if the result would have a new problem.
+    pub(crate) fn reload(&self) -> Result<ConfigReloaded, Problem> {
+        let code = Code::Configuration;
+        let invalid = |error: ConfigError| rejection(code, error.problems());
         let sources = self.sources.lock();
-        let new = quorate_conf::load(&sources)?;
+        let new = quorate_conf::load(&sources).map_err(invalid)?;
         let mut state = self.state.lock();
-        let (local, needs_restart) = state.local.reloaded(&new)?;
-        // Reject a file that newly conflicts with the cluster's values, but do not let an existing
-        // conflict block reloads.
-        if state.problems.is_empty() {
-            local.with_overrides(&state.overrides.values)?;
-        }
+        let (local, needs_restart) = state.local.reloaded(&new).map_err(invalid)?;
+        let effective = self.overlay(&local, &state.overrides.values, code)?;
+        let warnings = self.try_out(&state, &effective, code)?;
         let edited = changed_entries(&state.local, &local)
             .into_iter()
             .map(|entry| entry.key);
         let is_overridden = |key: &String| state.overrides.values.iter().any(|(set, _)| set == key);
         let overridden = edited.filter(is_overridden).collect();
-        state.local = local;
-        state.needs_restart = needs_restart.clone();
+
+        let known = self.problems();
+        let previous = std::mem::replace(&mut state.local, local);
+        let changed = self.apply(&state);
+        let mut problems = self.status.lock().failures.clone();
+        problems.retain(|problem| !known.contains(problem));
+        if !problems.is_empty() {
+            state.local = previous;
+            self.apply(&state);
+            let message = format!("{}; the reload was undone", problems.join("; "));
+            return Err(Problem::new(code, message));
+        }
+        self.status.lock().needs_restart.clone_from(&needs_restart);
         Ok(ConfigReloaded {
-            changed: self.apply(&mut state),
+            changed,
             needs_restart,
             overridden,
+            warnings,
         })
     }
 
-    /// Puts `state` into force, and returns the keys that have changed.
-    fn apply(&self, state: &mut State) -> Vec<ConfigEntry> {
-        let (effective, problems) = overlay(&state.local, &state.overrides.values);
-        for problem in &problems {
-            tracing::warn!(problem, "ignoring a cluster-wide configuration value");
+    /// Fails only for a conflict that the node does not have yet.
+    fn overlay(
+        &self,
+        local: &LoadedConfig,
+        values: &[(String, String)],
+        code: Code,
+    ) -> Result<LoadedConfig, Problem> {
+        let known = self.problems();
+        let (effective, mut conflicts) = local.with_valid_overrides(values);
+        let known = Vec::from_iter(known.iter().map(|problem| without_origin(problem)));
+        conflicts.retain(|conflict| !known.contains(&without_origin(conflict.message())));
+        if conflicts.is_empty() {
+            Ok(effective)
+        } else {
+            Err(rejection(code, &conflicts))
         }
-        state.problems = problems;
+    }
+
+    /// Loads the files and binds the sockets that `new` needs, and releases them. Returns warnings.
+    fn try_out(
+        &self,
+        state: &State,
+        new: &LoadedConfig,
+        code: Code,
+    ) -> Result<Vec<String>, Problem> {
+        let old = self.get();
+        let added = new
+            .warnings
+            .iter()
+            .filter(|warning| !old.warnings.contains(warning));
+        let mut warnings = Vec::from_iter(added.map(ToString::to_string));
+        let Some(broker) = &state.broker else {
+            return Ok(warnings);
+        };
+        // Reading a device or a pipe might never end.
+        for file in new.config.credential_files() {
+            if file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+                let message = format!("{} is not a regular file", file.display());
+                return Err(unchanged(code, &[message]));
+            }
+        }
+        let config = broker_config(&new.config);
+        let known = self.problems();
+        let mut failures = Vec::from_iter(broker.check(&config).iter().map(ToString::to_string));
+        failures.retain(|failure| !known.contains(failure));
+        if !failures.is_empty() {
+            return Err(unchanged(code, &failures));
+        }
+        warnings.extend(broker.consequences(&config));
+        Ok(warnings)
+    }
+
+    /// Puts `state` into force, and returns the keys that have changed.
+    fn apply(&self, state: &State) -> Vec<ConfigEntry> {
+        let (effective, conflicts) = state.local.with_valid_overrides(&state.overrides.values);
+        for problem in &conflicts {
+            tracing::warn!(%problem, "ignoring a cluster-wide configuration value");
+        }
         let changed = changed_entries(&self.get(), &effective);
         for ConfigEntry { key, value, origin } in &changed {
             tracing::info!(%key, %value, %origin, "configuration changed");
         }
         (self.set_log_level)(&effective.config.log.level);
         *self.storage.write() = storage_limits(&effective, &state.overrides);
-        self.effective.send_replace(Arc::new(effective));
+        let mut status = self.status.lock();
+        status.effective = Arc::new(effective);
+        status.conflicts = conflicts.iter().map(ToString::to_string).collect();
+        drop(status);
+        self.configure_broker(state);
         changed
+    }
+
+    fn configure_broker(&self, state: &State) -> Vec<StartError> {
+        let Some(broker) = &state.broker else {
+            return Vec::new();
+        };
+        let errors = broker.apply(&broker_config(&self.get().config));
+        let failures = Vec::from_iter(errors.iter().map(ToString::to_string));
+        let known = self.problems();
+        for error in failures.iter().filter(|failure| !known.contains(failure)) {
+            tracing::warn!(%error, "part of the configuration is not in force");
+        }
+        self.status.lock().failures = failures;
+        errors
+    }
+}
+
+fn broker_config(config: &Config) -> BrokerConfig {
+    // A running broker keeps its hash seed.
+    BrokerConfig::new(config, 0)
+}
+
+/// A conflict stays the same if an edit only moves its key to another line.
+fn without_origin(problem: &str) -> &str {
+    problem.rsplit_once(" (").map_or(problem, |(text, _)| text)
+}
+
+fn unchanged(code: Code, reasons: &[String]) -> Problem {
+    Problem::new(code, format!("{}; nothing was changed", reasons.join("; ")))
+}
+
+fn rejection(code: Code, problems: &[quorate_conf::Problem]) -> Problem {
+    let reasons = Vec::from_iter(problems.iter().map(ToString::to_string));
+    Problem {
+        hint: problems
+            .iter()
+            .find_map(|problem| problem.hint().map(str::to_owned)),
+        ..unchanged(code, &reasons)
     }
 }
 
@@ -152,31 +311,6 @@ fn storage_limits(effective: &LoadedConfig, overrides: &ConfigOverrides) -> Stor
         quotas: effective.config.quotas.clone(),
         config_revision: overrides.revision,
     }
-}
-
-/// Applies as many of `overrides` as possible, and says why it left out the others. A value can
-/// conflict with the file of a node that was down when the value was set.
-fn overlay(local: &LoadedConfig, overrides: &[(String, String)]) -> (LoadedConfig, Vec<String>) {
-    if let Ok(effective) = local.with_overrides(overrides) {
-        return (effective, Vec::new());
-    }
-    let mut effective = local.clone();
-    let mut problems = Vec::new();
-    // A value can depend on a later key in the list, so rejected values are tried a second time.
-    let mut rejected = Vec::new();
-    for one in overrides.chunks(1) {
-        match effective.with_overrides(one) {
-            Ok(next) => effective = next,
-            Err(_) => rejected.push(one),
-        }
-    }
-    for one in rejected {
-        match effective.with_overrides(one) {
-            Ok(next) => effective = next,
-            Err(error) => problems.extend(error.problems().iter().map(ToString::to_string)),
-        }
-    }
-    (effective, problems)
 }
 
 pub(crate) fn entries(config: &LoadedConfig) -> Vec<ConfigEntry> {
@@ -192,7 +326,11 @@ pub(crate) fn entries(config: &LoadedConfig) -> Vec<ConfigEntry> {
 fn changed_entries(old: &LoadedConfig, new: &LoadedConfig) -> Vec<ConfigEntry> {
     let mut removed = BTreeSet::from_iter(old.entries());
     let mut changed = entries(new);
-    changed.retain(|entry| !removed.remove(&(entry.key.clone(), entry.value.clone())));
+    let secrets = old.changed_secrets(new);
+    changed.retain(|entry| {
+        let looks_same = removed.remove(&(entry.key.clone(), entry.value.clone()));
+        !looks_same || secrets.iter().any(|secret| is_within(&entry.key, secret))
+    });
     removed.retain(|(key, _)| changed.iter().all(|entry| entry.key != *key));
     changed.extend(removed.into_iter().map(|(key, _)| ConfigEntry {
         origin: new.origins.get(&key).to_string(),
@@ -202,24 +340,13 @@ fn changed_entries(old: &LoadedConfig, new: &LoadedConfig) -> Vec<ConfigEntry> {
     changed
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Whether `key` is `path`, or lies in the section or table of that name.
+pub(crate) fn is_within(key: &str, path: &str) -> bool {
+    let rest = key.strip_prefix(path);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
 
-    #[test]
-    fn conflicting_cluster_value_does_not_hold_back_the_others() {
-        let local = quorate_conf::load(&Sources {
-            overrides: vec![String::from("mqtt.session_expiry_v3=2d")],
-            ..Sources::default()
-        });
-        let values = [
-            ("mqtt.session_expiry_max", "1d"),
-            ("sessions.max_log_bytes", "9GB"),
-        ];
-        let values = values.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let (effective, problems) = overlay(&local.unwrap(), &values);
-        assert_eq!(effective.config.sessions.max_log_bytes.to_string(), "9GB");
-        assert_eq!(effective.config.mqtt.session_expiry_max.to_string(), "7d");
-        assert_eq!(problems.len(), 1);
-    }
+/// A cluster-wide value as it may be shown, logged and stored in views.
+pub(crate) fn masked<'a>(key: &str, value: &'a str) -> &'a str {
+    if is_sealed(key) { REDACTED } else { value }
 }

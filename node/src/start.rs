@@ -163,7 +163,7 @@ async fn serve(
     }
     // Boxed tasks share one copy of tokio's task code.
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()).boxed());
+    tasks.spawn(admin::follow_config(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<AccessFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::collect_stats(Arc::clone(&local_node)).boxed());

@@ -88,6 +88,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
   for (const [title, labels] of Object.entries({
     Operations: ['Drain', 'Rebalance', 'Finalize'],
     Configuration: ['Set cluster-wide value', 'Unset'],
+    Listeners: ['Add listener', 'Edit'],
     'Join tokens': ['Create token', 'Revoke'],
     Sessions: ['Drop by user', 'Drop'],
     'Retained messages': ['Delete by filter', 'Delete'],

@@ -83,6 +83,20 @@ test('a cluster-wide value is refused with a hint, set and unset', async (tab) =
   await tab.seesRow('Configuration', 'mqtt.max_inflight', 'Default');
 });
 
+test('a listener is added, edited and removed', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Listeners');
+  await tab.button('Add listener').click();
+  await tab.submit(tab.dialog, { Name: 'extra', Address: '127.0.0.1:0' }, 'Add');
+  const card = tab.page.locator('.settings > *', { hasText: 'tcp.extra' });
+  await card.getByRole('button', { name: 'Edit' }).click();
+  await tab.checkAccessibility();
+  await tab.submit(tab.dialog, { max_messages_rate: '77' }, 'Save');
+  await tab.sees('Up to 77/s', card);
+  await tab.complete(card.getByRole('button', { name: 'Unset' }), 'Unset');
+  await card.waitFor({ state: 'detached' });
+});
+
 test("a node's page shows the configuration that is not in force", async (tab) => {
   await editResponses(tab, 'cluster/topology', ({ nodes }) => {
     nodes[0].details.config_problems = ['mqtt.session_expiry_max: too short'];

@@ -1,21 +1,26 @@
 //! Authenticates the clients of all listeners of a node.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_conf::{AuthConfig, AuthMethod, HttpAuthConfig, JwtConfig, Listener};
+use parking_lot::{Mutex, RwLock};
+use quorate_conf::{HttpAuthConfig, JwtConfig};
 use quorate_model::access::Policy;
 
 use crate::backend::Backend;
 use crate::chain::{Chain, Check, Plan};
-use crate::error::SetupError;
+use crate::error::{Refusal, SetupError};
 use crate::jwt::Jwt;
 use crate::login::{Login, Verdict};
 use crate::workers::{Stats, Ticket, Workers};
 
-/// Listeners are identified by their index in the slice that [`Authenticator::new`] was given.
+/// The default has no chains, and so refuses every client. All settings can change while logins are
+/// pending. Threads start when they are first needed.
 pub struct Authenticator {
-    chains: Vec<Chain>,
+    /// By the index of the listener.
+    chains: RwLock<BTreeMap<usize, Chain>>,
+    /// The sections in force. One that has failed to load is at its default, which is off.
+    loaded: Mutex<(JwtConfig, HttpAuthConfig)>,
     workers: Arc<Workers>,
 }
 
@@ -26,30 +31,86 @@ pub enum Progress {
     Pending(Ticket),
 }
 
+impl Default for Authenticator {
+    fn default() -> Self {
+        Self {
+            chains: RwLock::default(),
+            loaded: Mutex::default(),
+            workers: Arc::new(Workers::new()),
+        }
+    }
+}
+
 impl Authenticator {
-    /// Reads the configured keys and certificates. Starts no thread and opens no connection.
-    pub fn new(
-        listeners: &[Listener],
-        auth: &AuthConfig,
-        jwt: &JwtConfig,
-        http: &HttpAuthConfig,
-    ) -> Result<Self, SetupError> {
-        let jwt = Jwt::new(jwt)?;
-        let backend = Backend::new(http)?;
-        let mut external = Vec::new();
-        external.extend(jwt.is_some().then_some(AuthMethod::Jwt));
-        external.extend(backend.is_some().then_some(AuthMethod::Http));
-        let chain = |listener| Chain::new(listener, auth, &external);
-        Ok(Self {
-            chains: listeners.iter().map(chain).collect(),
-            workers: Arc::new(Workers::new(jwt, backend)),
-        })
+    /// Returns the errors that [`Self::configure`] would, and changes nothing.
+    pub fn check(&self, jwt: &JwtConfig, http: &HttpAuthConfig) -> Vec<SetupError> {
+        let (loaded_jwt, loaded_http) = &*self.loaded.lock();
+        let mut errors = Vec::new();
+        if jwt != loaded_jwt {
+            errors.extend(Jwt::new(jwt).err());
+        }
+        if http != loaded_http {
+            errors.extend(Backend::new(http).err());
+        }
+        errors
     }
 
-    /// Starts the thread that makes HTTP requests, if the HTTP backend or a JWKS URL is configured.
-    /// The thread pool for hashes and signatures starts with the first login that needs it.
-    pub fn start(&self) -> io::Result<()> {
-        self.workers.start_network()
+    /// Loads the sections that have changed, which blocks. One that fails admits no client: its
+    /// previous settings may have a key that is being retired.
+    pub fn configure(&self, jwt: &JwtConfig, http: &HttpAuthConfig) -> Vec<SetupError> {
+        let (loaded_jwt, loaded_http) = &mut *self.loaded.lock();
+        let mut errors = Vec::new();
+        if *jwt != *loaded_jwt {
+            match self.load_jwt(jwt) {
+                Ok(()) => loaded_jwt.clone_from(jwt),
+                Err(error) => {
+                    errors.push(error);
+                    *loaded_jwt = JwtConfig::default();
+                    errors.extend(self.load_jwt(loaded_jwt).err());
+                }
+            }
+        }
+        if *http != *loaded_http {
+            match self.load_backend(http) {
+                Ok(()) => loaded_http.clone_from(http),
+                Err(error) => {
+                    errors.push(error);
+                    *loaded_http = HttpAuthConfig::default();
+                    errors.extend(self.load_backend(loaded_http).err());
+                }
+            }
+        }
+        errors
+    }
+
+    /// Reads the keys and certificates again. A section with an invalid file keeps its old ones.
+    pub fn reload_files(&self) -> Result<(), SetupError> {
+        let (jwt, http) = &*self.loaded.lock();
+        let jwt_result = self.load_jwt(jwt);
+        let http_result = self.load_backend(http);
+        jwt_result.and(http_result)
+    }
+
+    fn load_jwt(&self, config: &JwtConfig) -> Result<(), SetupError> {
+        let result = self.workers.set_jwt(Jwt::new(config)?);
+        result.map_err(|error| SetupError::new("auth.jwt.jwks_url", error))
+    }
+
+    fn load_backend(&self, config: &HttpAuthConfig) -> Result<(), SetupError> {
+        let result = self.workers.set_backend(Backend::new(config)?);
+        result.map_err(|error| SetupError::new("auth.http.url", error))
+    }
+
+    /// Returns whether that has changed the listener's chain.
+    pub fn set_chain(&self, listener: usize, chain: Chain) -> bool {
+        let mut chains = self.chains.write();
+        let has_changed = chains.get(&listener) != Some(&chain);
+        chains.insert(listener, chain);
+        has_changed
+    }
+
+    pub fn remove_chain(&self, listener: usize) {
+        self.chains.write().remove(&listener);
     }
 
     /// Runs the listener's authenticators in order, without blocking. If the result is `Pending`,
@@ -62,10 +123,13 @@ impl Authenticator {
         policy: &Policy,
         reply: impl FnOnce(Verdict) + Send + 'static,
     ) -> Progress {
-        self.chains[listener].drop_untrusted_name(&mut login);
-        let jwt = self.workers.jwt.as_ref();
-        let has_token = jwt.is_some_and(|jwt| jwt.has_token(&login));
-        match self.chains[listener].plan(&login, has_token, policy) {
+        let chains = self.chains.read();
+        let Some(chain) = chains.get(&listener) else {
+            return Progress::Done(Err(Refusal::Busy));
+        };
+        chain.drop_untrusted_name(&mut login);
+        let has_token = self.workers.jwt().is_some_and(|jwt| jwt.has_token(&login));
+        match chain.plan(&login, has_token, policy) {
             Plan {
                 asks_backend: false,
                 check: Check::Done(verdict),
@@ -76,17 +140,21 @@ impl Authenticator {
 
     /// Whether the listener's clients may use [`scram`](crate::scram).
     pub fn offers_scram(&self, listener: usize, policy: &Policy) -> bool {
-        self.chains[listener].offers_scram(policy)
+        let chains = self.chains.read();
+        let chain = chains.get(&listener);
+        chain.is_some_and(|chain| chain.offers_scram(policy))
     }
 
     pub fn allows_anonymous(&self, listener: usize, policy: &Policy) -> bool {
-        self.chains[listener].allows_anonymous(policy)
+        let chains = self.chains.read();
+        let chain = chains.get(&listener);
+        chain.is_some_and(|chain| chain.allows_anonymous(policy))
     }
 
     /// Whether any listener accepts anonymous clients.
     pub fn allows_anonymous_anywhere(&self, policy: &Policy) -> bool {
-        let mut chains = self.chains.iter();
-        chains.any(|chain| chain.allows_anonymous(policy))
+        let chains = self.chains.read();
+        chains.values().any(|chain| chain.allows_anonymous(policy))
     }
 
     pub fn stats(&self) -> &Arc<Stats> {

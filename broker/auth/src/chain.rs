@@ -8,7 +8,8 @@ use crate::error::Refusal;
 use crate::login::{Login, Verdict};
 use crate::password;
 
-pub(crate) struct Chain {
+#[derive(PartialEq, Eq)]
+pub struct Chain {
     steps: Vec<AuthMethod>,
     /// `None` allows anonymous clients until the cluster's first user is added.
     allow_anonymous: Option<bool>,
@@ -35,7 +36,7 @@ pub(crate) enum Check {
 
 impl Chain {
     /// `external` lists which of JWT and HTTP are configured.
-    pub(crate) fn new(listener: &Listener, auth: &AuthConfig, external: &[AuthMethod]) -> Self {
+    pub fn new(listener: &Listener, auth: &AuthConfig, external: &[AuthMethod]) -> Self {
         let tls = listener.tls.as_ref();
         let verifies_clients = tls.is_some_and(|tls| tls.verify != Verify::None);
         let mut steps = listener.common.authenticators.clone();
@@ -53,7 +54,7 @@ impl Chain {
         }
     }
 
-    pub(crate) fn allows_anonymous(&self, policy: &Policy) -> bool {
+    pub fn allows_anonymous(&self, policy: &Policy) -> bool {
         let has_had_users = policy.settings().has_had_users;
         self.allow_anonymous.unwrap_or(!has_had_users)
     }

@@ -41,6 +41,7 @@ mod template;
 mod workers;
 
 pub use authenticator::{Authenticator, Progress};
+pub use chain::Chain;
 pub use error::{Refusal, SetupError};
 pub use login::{Certificate, Login, Verdict};
 pub use workers::{Stats, Ticket};

@@ -13,7 +13,7 @@ use quorate_model::access::{Method, Principal};
 use quorate_model::stable_hash::stable_hash;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::backend::{Answer, Backend};
 use crate::chain::{Check, Plan};
@@ -22,7 +22,7 @@ use crate::jwt::{Jwt, TokenError};
 use crate::login::{Login, Verdict, wall_clock};
 use crate::password;
 use crate::queue::Queue;
-use crate::scheduler::{Entry, Outcome};
+use crate::scheduler::{ActiveJob, Entry, Outcome};
 
 /// The pause after each fetch of the key set, however many tokens name unknown keys.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,14 +70,17 @@ struct Job {
 }
 
 pub(crate) struct Workers {
-    pub(crate) jwt: Option<Jwt>,
-    backend: Option<Backend>,
+    /// A job uses the verifier and the backend that are in force when its turn comes.
+    jwt: Mutex<Option<Arc<Jwt>>>,
+    backend: Mutex<Option<Arc<Backend>>>,
+    jwt_changed: Notify,
     pub(crate) stats: Arc<Stats>,
     for_pool: Queue<Box<Job>>,
     for_backend: Queue<Box<Job>>,
     for_keys: Queue<Box<Job>>,
     /// Set by the first job for the pool. False if no thread could be started.
     has_pool: OnceLock<bool>,
+    has_network_thread: Mutex<bool>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     stop: Notify,
     last_warning: Mutex<Option<Instant>>,
@@ -85,19 +88,51 @@ pub(crate) struct Workers {
 
 impl Workers {
     /// Starts no thread.
-    pub(crate) fn new(jwt: Option<Jwt>, backend: Option<Backend>) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            jwt,
-            backend,
+            jwt: Mutex::default(),
+            backend: Mutex::default(),
+            jwt_changed: Notify::new(),
             stats: Arc::default(),
             for_pool: Queue::new(),
             for_backend: Queue::new(),
             for_keys: Queue::new(),
             has_pool: OnceLock::new(),
+            has_network_thread: Mutex::new(false),
             threads: Mutex::default(),
             stop: Notify::new(),
             last_warning: Mutex::default(),
         }
+    }
+
+    pub(crate) fn jwt(&self) -> Option<Arc<Jwt>> {
+        self.jwt.lock().clone()
+    }
+
+    fn backend(&self) -> Option<Arc<Backend>> {
+        self.backend.lock().clone()
+    }
+
+    pub(crate) fn set_jwt(self: &Arc<Self>, mut jwt: Option<Jwt>) -> io::Result<()> {
+        if let Some(jwt) = &mut jwt
+            && jwt.refresh_interval().is_some()
+        {
+            self.start_network()?;
+            if let Some(previous) = self.jwt() {
+                jwt.inherit_key_set(&previous);
+            }
+        }
+        *self.jwt.lock() = jwt.map(Arc::new);
+        self.jwt_changed.notify_waiters();
+        Ok(())
+    }
+
+    pub(crate) fn set_backend(self: &Arc<Self>, backend: Option<Backend>) -> io::Result<()> {
+        if backend.is_some() {
+            self.start_network()?;
+        }
+        *self.backend.lock() = backend.map(Arc::new);
+        Ok(())
     }
 
     pub(crate) fn submit(self: &Arc<Self>, login: Login, plan: Plan, reply: Reply) -> Ticket {
@@ -110,10 +145,12 @@ impl Workers {
             reply,
         });
         self.stats.pending.fetch_add(1, Ordering::Relaxed);
-        if plan.asks_backend {
+        if !plan.asks_backend {
+            self.start_check(job);
+        } else if self.backend().is_some() {
             enqueue(&self.for_backend, job);
         } else {
-            self.start_check(job);
+            (job.reply)(Err(Refusal::Unavailable));
         }
         Ticket {
             stats: Arc::clone(&self.stats),
@@ -211,7 +248,7 @@ impl Workers {
     /// Returns `None` if the job must wait for a newer key set.
     fn check(&self, job: &Job) -> Option<Verdict> {
         let password = job.login.password.as_deref().unwrap_or_default();
-        let principal = match (&job.check, &self.jwt) {
+        let principal = match (&job.check, self.jwt()) {
             (Check::Password(name, hash), _) if password::verify(hash, password) => Ok(Principal {
                 name: name.clone(),
                 method: Method::Password(hash.clone()),
@@ -232,11 +269,10 @@ impl Workers {
 
     // Requests to the HTTP backend and for the key set, which run on the network thread.
 
-    /// Does nothing unless a backend or a key set is configured.
-    pub(crate) fn start_network(self: &Arc<Self>) -> io::Result<()> {
-        let requests = self.backend.as_ref().map(|backend| backend.max_requests);
-        let refresh = self.jwt.as_ref().and_then(Jwt::refresh_interval);
-        if requests.is_none() && refresh.is_none() {
+    /// Does nothing if the thread is running.
+    fn start_network(self: &Arc<Self>) -> io::Result<()> {
+        let mut has_thread = self.has_network_thread.lock();
+        if *has_thread {
             return Ok(());
         }
         let workers = Arc::clone(self);
@@ -249,52 +285,64 @@ impl Workers {
             };
             runtime.block_on(async {
                 let mut tasks = JoinSet::new();
-                for _ in 0..requests.unwrap_or(0) {
-                    tasks.spawn(Arc::clone(&workers).ask_backend());
-                }
-                if let Some(refresh) = refresh {
-                    tasks.spawn(Arc::clone(&workers).refresh_keys(refresh));
-                }
+                tasks.spawn(Arc::clone(&workers).serve_backend_queue());
+                tasks.spawn(Arc::clone(&workers).refresh_keys());
                 tokio::select! {
                     () = workers.stop.notified() => {}
-                    // A task ends only by panicking.
+                    // A task ends only after a panic.
                     _ = tasks.join_next() => {}
                 }
             });
             // Do not wait for a name lookup, which cannot be cancelled.
             runtime.shutdown_background();
-        })
+        })?;
+        *has_thread = true;
+        Ok(())
     }
 
-    async fn ask_backend(self: Arc<Self>) {
-        let Some(backend) = &self.backend else {
-            return;
-        };
+    /// Keeps up to `auth.http.max_requests` requests in progress.
+    async fn serve_backend_queue(self: Arc<Self>) {
+        let mut requests = JoinSet::<()>::new();
         loop {
-            let (active, job) = self.for_backend.pop().await;
-            // A job may finish without waiting for anything, and must not starve the other tasks.
-            tokio::task::coop::consume_budget().await;
-            if job.is_cancelled() {
-                continue;
-            }
-            let started = Instant::now();
-            let answer = backend.ask(&job.login).await;
-            let is_next_to_deny = matches!(job.check, Check::Done(Err(_)) | Check::Decoy(_));
-            let outcome = match &answer {
-                Ok(Answer::Allow(_)) => Outcome::Success,
-                Ok(Answer::Deny) => Outcome::Failure,
-                Ok(Answer::Pass) if is_next_to_deny => Outcome::Failure,
-                Ok(Answer::Pass) | Err(_) => Outcome::Undecided,
-            };
-            self.for_backend.finish(active, outcome, started);
-            match answer {
-                Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
-                Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
-                Ok(Answer::Pass) => self.start_check(job),
-                Err(error) => {
-                    self.report_backend_error(&error);
-                    (job.reply)(Err(Refusal::Unavailable));
+            let limit = self.backend().map_or(1, |backend| backend.max_requests);
+            let has_room = requests.len() < limit;
+            tokio::select! {
+                Some(result) = requests.join_next() => {
+                    if result.is_err() {
+                        return;
+                    }
                 }
+                (active, job) = self.for_backend.pop(), if has_room => {
+                    requests.spawn(Arc::clone(&self).ask_backend(active, job));
+                }
+            }
+        }
+    }
+
+    async fn ask_backend(self: Arc<Self>, active: ActiveJob, job: Box<Job>) {
+        if job.is_cancelled() {
+            return;
+        }
+        let Some(backend) = self.backend() else {
+            return (job.reply)(Err(Refusal::Unavailable));
+        };
+        let started = Instant::now();
+        let answer = backend.ask(&job.login).await;
+        let is_next_to_deny = matches!(job.check, Check::Done(Err(_)) | Check::Decoy(_));
+        let outcome = match &answer {
+            Ok(Answer::Allow(_)) => Outcome::Success,
+            Ok(Answer::Deny) => Outcome::Failure,
+            Ok(Answer::Pass) if is_next_to_deny => Outcome::Failure,
+            Ok(Answer::Pass) | Err(_) => Outcome::Undecided,
+        };
+        self.for_backend.finish(active, outcome, started);
+        match answer {
+            Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
+            Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
+            Ok(Answer::Pass) => self.start_check(job),
+            Err(error) => {
+                self.report_backend_error(&error);
+                (job.reply)(Err(Refusal::Unavailable));
             }
         }
     }
@@ -313,13 +361,25 @@ impl Workers {
     }
 
     /// The only task that fetches keys, so logins that need them share one request.
-    async fn refresh_keys(self: Arc<Self>, interval: Duration) {
-        let Some(jwt) = &self.jwt else {
-            return;
-        };
+    async fn refresh_keys(self: Arc<Self>) {
         let mut waiting = Vec::new();
         loop {
             waiting.extend(self.for_keys.take_all());
+            // Created first, so that it sees every change after the next line.
+            let changed = self.jwt_changed.notified();
+            let jwt = self.jwt();
+            let interval = jwt.as_deref().and_then(Jwt::refresh_interval);
+            let (Some(jwt), Some(interval)) = (jwt, interval) else {
+                // The key set was removed while these waited for it.
+                for job in waiting.drain(..) {
+                    self.start_check(job);
+                }
+                tokio::select! {
+                    () = changed => {}
+                    (_, job) = self.for_keys.pop() => waiting.push(job),
+                }
+                continue;
+            };
             let (refusal, pause) = match jwt.fetch_keys().await {
                 Ok(()) => (Refusal::InvalidToken("unknown key"), interval),
                 Err(error) => {
@@ -338,8 +398,10 @@ impl Workers {
             }
             sleep(MIN_FETCH_INTERVAL).await;
             let pause = pause.saturating_sub(MIN_FETCH_INTERVAL);
-            if let Ok((_, job)) = timeout(pause, self.for_keys.pop()).await {
-                waiting.push(job);
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = changed => {}
+                (_, job) = self.for_keys.pop() => waiting.push(job),
             }
         }
     }
@@ -380,7 +442,7 @@ mod tests {
     impl Pool {
         fn new() -> Self {
             Self {
-                workers: Arc::new(Workers::new(None, None)),
+                workers: Arc::new(Workers::new()),
                 hash: password::hash(b"pencil").unwrap(),
             }
         }

@@ -5,24 +5,22 @@ use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
-use quorate_conf::{ListenerKind, WebSocketConfig};
+use quorate_conf::ListenerKind;
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
 
 use crate::addresses::AddressCounts;
-use crate::layers::{LayersBuilder, RateLimiter};
+use crate::layers::{Layers, LayersBuilder, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
 #[derive(Debug)]
 pub struct Listener {
-    pub config: quorate_conf::Listener,
+    /// Replaced as a whole, so every key that is read from here can change. The ID cannot.
+    config: RwLock<Arc<quorate_conf::Listener>>,
     tls: Option<ReloadableTls>,
-    /// This and `max_connections` can change, unlike their copies in `config`.
-    websocket: Option<RwLock<Arc<WebSocketConfig>>>,
-    max_connections: AtomicU32,
     connections: AtomicUsize,
     addresses: AddressCounts,
 }
@@ -64,23 +62,23 @@ impl Listener {
         addresses.set_limit(config.common.max_connections_per_address);
         Ok(Self {
             addresses,
-            websocket: websocket.map(|websocket| RwLock::new(Arc::new(websocket.clone()))),
-            max_connections: AtomicU32::new(config.common.max_connections.get()),
             tls,
             connections: AtomicUsize::new(0),
-            config,
+            config: RwLock::new(Arc::new(config)),
         })
     }
 
-    /// Applies the limits of `config` to new connections.
-    pub fn set_limits(&self, config: &quorate_conf::Listener) {
-        self.max_connections
-            .store(config.common.max_connections.get(), Ordering::Relaxed);
+    /// The settings in force. This takes a lock, so it is not for code that runs for each message.
+    pub fn config(&self) -> Arc<quorate_conf::Listener> {
+        Arc::clone(&self.config.read())
+    }
+
+    /// Applies `config` to new connections, apart from what [`ReloadableTls::replace`] does.
+    pub fn set_config(&self, config: quorate_conf::Listener) {
+        assert_eq!(config.id, self.config().id, "a listener keeps its ID");
         self.addresses
             .set_limit(config.common.max_connections_per_address);
-        if let (Some(current), Some(new)) = (&self.websocket, &config.websocket) {
-            *current.write() = Arc::new(new.clone());
-        }
+        *self.config.write() = Arc::new(config);
     }
 
     pub const fn tls(&self) -> Option<&ReloadableTls> {
@@ -90,24 +88,26 @@ impl Listener {
     /// Returns whether the broker's event loop has to handle TLS itself. QUIC has TLS built in and
     /// passes on plaintext.
     pub fn needs_tls_handshake(&self) -> bool {
-        self.tls.is_some() && self.config.id.kind != ListenerKind::Quic
+        self.tls.is_some() && self.config().id.kind != ListenerKind::Quic
     }
 
     /// Returns the protocol layers and rate limits for a new connection.
     pub fn layers_builder(&self, now: MonotonicTime) -> LayersBuilder {
-        let config = &self.config.common;
-        let byte_rate = config
-            .max_bytes_rate
-            .and_then(|rate| NonZeroU64::new(rate.bytes()));
+        let config = self.config();
         let tls = self.tls.as_ref().filter(|_| self.needs_tls_handshake());
         LayersBuilder {
-            has_proxy_protocol: config.proxy_protocol,
+            has_proxy_protocol: config.common.proxy_protocol,
             tls: tls.map(ReloadableTls::current),
-            websocket: self
-                .websocket
-                .as_ref()
-                .map(|websocket| Arc::clone(&websocket.read())),
-            rate_limiter: RateLimiter::new(byte_rate, config.max_messages_rate, now),
+            websocket: config.websocket.clone().map(Arc::new),
+            rate_limiter: rate_limiter(&config, now),
+        }
+    }
+
+    /// Gives an open connection the present rate limits. Must not be called during a read.
+    pub fn update_rate_limits(&self, layers: &mut Option<Box<Layers>>, now: MonotonicTime) {
+        let rate_limiter = rate_limiter(&self.config(), now);
+        if layers.is_some() || rate_limiter.is_some() {
+            layers.get_or_insert_default().set_rate_limits(rate_limiter);
         }
     }
 
@@ -120,14 +120,14 @@ impl Listener {
     }
 
     pub fn is_full(&self) -> bool {
-        let max = self.max_connections.load(Ordering::Relaxed) as usize;
+        let max = self.config.read().common.max_connections.get() as usize;
         self.connections.load(Ordering::Relaxed) >= max
     }
 
     /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
     /// reached.
     pub fn try_add_connection(&self) -> bool {
-        let max = self.max_connections.load(Ordering::Relaxed) as usize;
+        let max = self.config.read().common.max_connections.get() as usize;
         let previous = self.connections.fetch_add(1, Ordering::Relaxed);
         if previous >= max {
             self.remove_connection();
@@ -138,4 +138,10 @@ impl Listener {
     pub fn remove_connection(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+fn rate_limiter(config: &quorate_conf::Listener, now: MonotonicTime) -> Option<RateLimiter> {
+    let byte_rate = config.common.max_bytes_rate;
+    let byte_rate = byte_rate.and_then(|rate| NonZeroU64::new(rate.bytes()));
+    RateLimiter::new(byte_rate, config.common.max_messages_rate, now)
 }

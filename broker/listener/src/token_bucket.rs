@@ -27,6 +27,14 @@ impl TokenBucket {
         }
     }
 
+    /// Replaces `current` with `wanted` if their rates differ. `None` stands for no limit.
+    pub fn follow(current: &mut Option<Self>, wanted: Option<Self>) {
+        let rate = |bucket: &Self| bucket.rate;
+        if current.as_ref().map(rate) != wanted.as_ref().map(rate) {
+            *current = wanted;
+        }
+    }
+
     /// Refills the bucket and returns the number of whole tokens in it.
     pub fn available(&mut self, now: MonotonicTime) -> u64 {
         let added = self

@@ -121,7 +121,7 @@ fn announce(
 ) {
     let identity = entry.access.identity();
     let version = entry.session.negotiated().version;
-    let listener = shared.listeners.get(usize::from(identity.listener));
+    let listener = shared.listeners[usize::from(identity.listener)].config();
     let event = ClientEvent {
         clientid: entry.session.client_id().as_str(),
         username: identity.user().map(|user| user.as_str()),
@@ -130,7 +130,7 @@ fn announce(
         ts: time.get(),
         connection: Some(ConnectionFields {
             ipaddress: identity.address,
-            sockport: listener.map_or(0, |listener| listener.config.common.bind.port()),
+            sockport: listener.common.bind.port(),
             proto_name: version.protocol_name(),
             proto_ver: version.level(),
             connected_at: entry.since.get(),

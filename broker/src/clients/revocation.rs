@@ -1,4 +1,4 @@
-//! Applies a change of users, rules, bans or certificate revocation lists to the existing sessions.
+//! Applies a change of users, rules, bans, revocation lists or listeners to the existing sessions.
 //!
 //! A *sweep* visits every session of the reactor, a bounded number per turn, and disconnects the
 //! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
@@ -47,7 +47,31 @@ impl RevocationHandler<'_> {
             .is_some()
     }
 
+    /// Applies the present settings of a connected client's listener.
+    fn follow_listener(&mut self, session: SessionKey) {
+        let Some(entry) = self.sessions.get(session) else {
+            return;
+        };
+        let Some(key) = entry.connection else {
+            return;
+        };
+        let shared = self.shared;
+        let identity = entry.access.identity();
+        let is_unwelcome = identity.principal.is_none()
+            && !authorization::is_authenticated(shared, &shared.policy.get(), identity);
+        let reason = if !shared.listeners.is_open(usize::from(identity.listener)) {
+            ReasonCode::UseAnotherServer
+        } else if is_unwelcome {
+            ReasonCode::NotAuthorized
+        } else {
+            return self.connections.update_rate_limits(key, self.turn.now());
+        };
+        self.sessions
+            .disconnect(session, reason, self.connections, self.turn);
+    }
+
     fn visit(&mut self, session: SessionKey) {
+        self.follow_listener(session);
         let Some(entry) = self.sessions.get(session) else {
             return;
         };

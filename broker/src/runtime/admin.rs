@@ -1,5 +1,5 @@
 //! What the admin API can ask of a running broker: reports on its sessions and traffic, traces,
-//! publishing, new limits, and moving clients to other nodes.
+//! publishing, and moving clients to other nodes.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
-use quorate_conf::Config;
-use quorate_listener::{Expiry, Listener, ReloadableTls};
+use quorate_conf::ListenerId;
+use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
 use quorate_model::ids::{Epoch, NodeId, Timestamp};
 use quorate_model::retained::QoS;
@@ -79,6 +79,14 @@ pub struct ClientReport {
     pub messages: Vec<PendingMessage>,
 }
 
+#[derive(Debug)]
+pub struct ListenerReport {
+    pub id: ListenerId,
+    /// The bound address, which has the port that the system chose for port 0.
+    pub address: SocketAddr,
+    pub connections: usize,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLoad {
     pub published: Rate,
@@ -127,10 +135,17 @@ impl BrokerAdmin {
         self.0.router.read().member_count(group)
     }
 
-    /// The number of open connections of each listener, in the order of the configuration.
-    pub fn connection_counts(&self) -> Vec<usize> {
-        let listeners = self.0.listeners.iter();
-        listeners.map(Listener::connection_count).collect()
+    /// The open listeners, in the order in which they were first opened.
+    pub fn listeners(&self) -> Vec<ListenerReport> {
+        let listeners = &self.0.listeners;
+        let reports = listeners.iter().filter_map(|(index, listener)| {
+            Some(ListenerReport {
+                id: listener.config().id.clone(),
+                address: listeners.address(index)?,
+                connections: listener.connection_count(),
+            })
+        });
+        reports.collect()
     }
 
     /// Starts or renews the measurement of the busiest topics.
@@ -155,26 +170,14 @@ impl BrokerAdmin {
     /// What expires first in each of the listeners' TLS files, by the key that names the file.
     pub fn certificate_expiries(&self) -> Vec<(String, Expiry)> {
         let mut all = Vec::new();
-        for listener in self.0.listeners.iter() {
-            let section = listener.config.id.section();
+        for (_, listener) in self.0.listeners.open() {
+            let section = listener.config().id.section();
             let expiries = listener.tls().map(ReloadableTls::expiries);
             for (key, expiry) in expiries.unwrap_or_default() {
                 all.push((format!("{section}.{key}"), expiry));
             }
         }
         all
-    }
-
-    /// Adopts the keys of `config` that can change without a restart. It must have the listeners
-    /// that the broker was started with.
-    pub fn set_limits(&self, config: &Config) {
-        self.0.limits.set(&config.mqtt);
-        let pattern = config.auth.client_id_pattern.clone();
-        *self.0.client_id_pattern.write() = pattern;
-        self.0.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
-        for (listener, config) in self.0.listeners.iter().zip(&config.listeners.enabled) {
-            listener.set_limits(config);
-        }
     }
 
     /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.
@@ -556,7 +559,7 @@ impl Tables<'_> {
             client: client.clone(),
             address: connection.map(|connection| connection.peer),
             user: entry.access.user().cloned(),
-            listener: listener.config.id.to_string(),
+            listener: listener.config().id.to_string(),
             negotiated: *entry.session.negotiated(),
             expiry_s: entry.session.session_expiry_s(),
             epoch: entry.epoch,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use mio::{Poll, Token, Waker};
 use quorate_conf::{ByteSize, HumanDuration, ListenerConfig, MqttConfig};
-use quorate_listener::Listener;
 use quorate_model::ids::{Epoch, Revision, SessionId, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::session::SessionCheckpoint;
@@ -18,6 +17,7 @@ use quorate_mqtt::session::{ConnectParams, Input, Session};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
+use super::stepped::open_without_sockets;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::internode::control_plane::{ControlPlane, ProposalCallback};
@@ -76,7 +76,7 @@ pub(crate) fn shared() -> Shared {
         ..quorate_conf::Listener::default()
     };
     let mut config = BrokerConfig {
-        listeners: vec![listener.clone()],
+        listeners: vec![listener],
         mqtt: MqttConfig {
             max_queue_messages: 1,
             max_subscriptions: 2,
@@ -89,17 +89,16 @@ pub(crate) fn shared() -> Shared {
         ..BrokerConfig::default()
     };
     config.broker.threads = NonZeroU16::new(1);
-    let authenticator = config.authenticator().unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
-    Shared::new(
+    let shared = Shared::new(
         config,
-        vec![Listener::new(listener).unwrap()],
         Arc::new(NoCluster),
-        authenticator,
         vec![Mailbox::new(waker)],
         Peers::default(),
         Clock::start(),
-    )
+    );
+    open_without_sockets(&shared).unwrap();
+    shared
 }
 
 pub(crate) struct Fixture {

@@ -1,27 +1,20 @@
-//! The handle to a running broker: binds the listeners, starts the reactor threads, reloads
-//! certificates, and shuts down gracefully.
+//! The handle to a running broker: starts the reactor threads, and shuts down gracefully.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use mio::net::TcpListener;
 use mio::{Poll, Waker};
-use quorate_auth::SetupError;
-use quorate_conf::{ListenerKind, Verify};
-use quorate_listener::{CertificateError, Listener, ListenerError, QuicListener};
-use socket2::{Domain, Socket, Type};
-use thiserror::Error;
+use quorate_auth::Authenticator;
+use quorate_listener::Listener;
 
 use super::admin::BrokerAdmin;
+use super::configurator::{Configurator, StartError, first_error, join, shut_down};
 use super::monitor::Monitor;
-use super::quic_host::BrokerQuicHost;
 use super::reactor::{POLL_INTERVAL, Reactor, WAKER};
-use crate::clients::ingress::LISTEN_BACKLOG;
-use crate::clients::ingress::ListenerSocket;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::internode::control_plane::ControlPlane;
@@ -41,32 +34,14 @@ const FENCED_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Broker {
     shared: Arc<Shared>,
     reactor_threads: Vec<JoinHandle<io::Result<()>>>,
-    /// Each QUIC listener, with its index in the configuration.
-    quic_listeners: Vec<(usize, QuicListener)>,
+    configurator: Arc<Configurator>,
     addresses: Vec<SocketAddr>,
-}
-
-/// A listener's socket, bound but not yet served.
-enum BoundSocket {
-    Tcp(TcpListener),
-    Udp(UdpSocket),
-}
-
-/// Why a broker failed to start.
-#[derive(Debug, Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Listener(#[from] ListenerError),
-    #[error(transparent)]
-    Authentication(#[from] SetupError),
-    #[error("failed to start the broker: {0}")]
-    System(#[from] io::Error),
 }
 
 impl Broker {
     /// Checks that the keys and certificates named in `config` can be loaded. Binds nothing.
     pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
-        config.authenticator()?;
+        first_error(Authenticator::default().check(&config.auth_jwt, &config.auth_http))?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
         }
@@ -84,111 +59,42 @@ impl Broker {
         control: Arc<dyn ControlPlane>,
         peers: Peers,
     ) -> Result<Self, StartError> {
-        let authenticator = config.authenticator()?;
-        let mut listeners = Vec::new();
-        let mut sockets = Vec::new();
-        for (listener_index, listener) in config.listeners.iter().enumerate() {
-            listeners.push(Listener::new(listener.clone())?);
-            sockets.push((listener_index, BoundSocket::bind(listener)?));
-        }
-        let addresses = sockets
-            .iter()
-            .map(|(_, socket)| socket.local_addr())
-            .collect::<io::Result<_>>()?;
         let (polls, mailboxes) = create_polls(config.threads())?;
         let clock = Clock::start();
-        let shared = Shared::new(
-            config,
-            listeners,
-            control,
-            authenticator,
-            mailboxes,
-            peers,
-            clock,
-        );
-        let shared = Arc::new(shared);
-        let now = shared.clock.now();
-        let mut tcp_listeners = Vec::new();
-        let mut udp_sockets = Vec::new();
-        for (listener_index, socket) in sockets {
-            let config = &shared.listeners[listener_index].config.common;
-            let rate = config.max_connect_rate;
-            match socket {
-                BoundSocket::Tcp(socket) => {
-                    tcp_listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
-                }
-                BoundSocket::Udp(socket) => udp_sockets.push((listener_index, socket)),
-            }
-        }
+        let shared = Arc::new(Shared::new(config, control, mailboxes, peers, clock));
+        // The first reactor polls all TCP listeners and accepts connections for every reactor.
+        let registry = polls[0].registry().try_clone()?;
+        let configurator = Arc::new(Configurator::new(&shared, registry));
         let mut reactors = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {
-            // The first reactor takes all TCP listeners and accepts connections for every reactor.
-            let listeners = std::mem::take(&mut tcp_listeners);
-            let reactor_number = ReactorNumber::new(index);
-            reactors.push(Reactor::new(
-                reactor_number,
-                poll,
-                Arc::clone(&shared),
-                listeners,
-            )?);
+            let number = ReactorNumber::new(index);
+            reactors.push(Reactor::new(number, poll, Arc::clone(&shared))?);
         }
         let metrics = &shared.metrics;
         metrics.reactors.store(reactors.len(), Ordering::Relaxed);
-        let mut quic_listeners = Vec::new();
-        for (listener_index, socket) in udp_sockets {
-            let host = Box::new(BrokerQuicHost::new(&shared, listener_index));
-            let quic = QuicListener::start(socket, host, listener_index, reactors.len())?;
-            quic_listeners.push((listener_index, quic));
-        }
         // `peers` was created before the broker; connect the two, so that messages from other nodes
         // reach the reactors.
         shared.peers.attach(&shared.peer_context, &*shared.control);
-        shared.authenticator.start()?;
-        warn_of_open_listeners(&shared);
+        first_error(configurator.apply(&shared.config))?;
+        let indexes = 0..shared.config.listeners.len();
+        let addresses = Vec::from_iter(indexes.filter_map(|index| shared.listeners.address(index)));
         let reactor_threads = reactors.into_iter().map(Reactor::spawn);
         let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
         Ok(Self {
             shared,
             reactor_threads,
-            quic_listeners,
+            configurator,
             addresses,
         })
     }
 
-    /// Returns the bound address of each listener, in configuration order.
+    /// Returns the address that each listener was bound to at the start, in configuration order.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Reloads the certificates and revocation lists of all listeners, which blocks. Connected
-    /// clients are affected only if their certificate is now revoked. A listener with a file that
-    /// fails to load keeps its current ones, and the first such error is returned.
-    pub fn reload_certificates(&self) -> Result<(), ListenerError> {
-        let mut first_error = None;
-        for (index, listener) in self.shared.listeners.iter().enumerate() {
-            if let Err(error) = self.reload_listener(index) {
-                first_error.get_or_insert(ListenerError::certificates(&listener.config, error));
-            }
-        }
-        first_error.map_or(Ok(()), Err)
-    }
-
-    fn reload_listener(&self, index: usize) -> Result<(), CertificateError> {
-        let Some(tls) = self.shared.listeners[index].tls() else {
-            return Ok(());
-        };
-        let has_new_revocations = tls.replace(tls.load_from_files()?);
-        if has_new_revocations {
-            let mailboxes = &self.shared.mailboxes;
-            mailboxes.broadcast(|| ReactorEvent::AccessChanged);
-        }
-        // A QUIC endpoint keeps its own copy of the TLS configuration, so it must be updated too.
-        for (listener_index, quic) in &self.quic_listeners {
-            if *listener_index == index {
-                quic.set_tls(&tls.current())?;
-            }
-        }
-        Ok(())
+    pub const fn configurator(&self) -> &Arc<Configurator> {
+        &self.configurator
     }
 
     pub fn metrics(&self) -> &Arc<Metrics> {
@@ -210,10 +116,7 @@ impl Broker {
         let is_running = |thread: &JoinHandle<_>| !thread.is_finished();
         self.reactor_threads.iter().all(is_running)
             && self.shared.authenticator.is_running()
-            && self
-                .quic_listeners
-                .iter()
-                .all(|(_, quic)| !quic.is_finished())
+            && !self.configurator.has_failed()
     }
 
     /// Disconnects all clients, flushes pending work and waits for all threads to exit.
@@ -221,44 +124,16 @@ impl Broker {
         self.metrics()
             .is_shutting_down
             .store(true, Ordering::Relaxed);
-        for (_, quic) in &self.quic_listeners {
-            quic.stop_accepting();
-        }
+        let quic_listeners = self.configurator.stop_accepting();
         self.shared.mailboxes.broadcast(|| ReactorEvent::Drain);
         let mut result = Ok(());
         for thread in self.reactor_threads {
             result = result.and(join(thread));
         }
         flush(&self.shared);
-        // Signal all QUIC listeners before joining any, so that they shut down in parallel.
-        let quic_threads: Vec<_> = self
-            .quic_listeners
-            .into_iter()
-            .map(|(_, quic)| quic.shutdown())
-            .collect();
-        for thread in quic_threads {
-            result = result.and(join(thread));
-        }
+        result = result.and(shut_down(quic_listeners));
         self.shared.authenticator.close();
         result
-    }
-}
-
-fn warn_of_open_listeners(shared: &Shared) {
-    let policy = shared.policy.get();
-    for (index, listener) in shared.config.listeners.iter().enumerate() {
-        let address = listener.common.bind;
-        let tls = listener.tls.as_ref();
-        let is_restricted = address.ip().to_canonical().is_loopback()
-            || tls.is_some_and(|tls| tls.verify == Verify::Required);
-        if !is_restricted && shared.authenticator.allows_anonymous(index, &policy) {
-            tracing::warn!(
-                listener = %listener.id,
-                %address,
-                "listener accepts anonymous clients from the network; to require authentication, \
-                 run `quorate user add` and do not set allow_anonymous to true"
-            );
-        }
     }
 }
 
@@ -328,60 +203,4 @@ pub(super) fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbo
         Ok((poll, mailbox))
     });
     polls.collect()
-}
-
-impl BoundSocket {
-    fn bind(listener: &quorate_conf::Listener) -> Result<Self, ListenerError> {
-        let address = listener.common.bind;
-        let bound = if listener.id.kind == ListenerKind::Quic {
-            UdpSocket::bind(address).map(Self::Udp)
-        } else {
-            bind_tcp(address).map(Self::Tcp)
-        };
-        bound.map_err(|source| ListenerError::Bind {
-            name: listener.id.to_string(),
-            address,
-            source,
-        })
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        match self {
-            Self::Tcp(socket) => socket.local_addr(),
-            Self::Udp(socket) => socket.local_addr(),
-        }
-    }
-}
-
-fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_nonblocking(true)?;
-    socket.set_reuse_address(true)?;
-    // Small packets such as acknowledgements must be sent at once. Accepted sockets inherit this.
-    socket.set_tcp_nodelay(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(LISTEN_BACKLOG)?;
-    Ok(TcpListener::from_std(socket.into()))
-}
-
-/// Waits for a thread to exit. If it panicked, the panic continues on the calling thread.
-fn join<T>(thread: JoinHandle<T>) -> T {
-    match thread.join() {
-        Ok(result) => result,
-        Err(panic) => std::panic::resume_unwind(panic),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepted_sockets_do_not_delay_small_packets() {
-        let listener = bind_tcp(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let listener = std::net::TcpListener::from(listener);
-        listener.set_nonblocking(false).unwrap();
-        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert!(listener.accept().unwrap().0.nodelay().unwrap());
-    }
 }

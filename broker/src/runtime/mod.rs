@@ -2,6 +2,7 @@
 //!
 //! - `stepped` runs a broker without threads, for the simulator and for benchmarks.
 //! - `handle` starts and stops a broker.
+//! - `configurator` opens and closes its listeners, and changes its settings.
 //! - `admin` serves the admin API's requests about this node's clients.
 //! - `monitor` watches the broker's health and memory.
 //! - `quic_host` passes QUIC connections to the reactors.
@@ -10,6 +11,7 @@
 //! - `fixture` is a reactor's state without a loop, for the unit tests of all subjects.
 
 mod admin;
+mod configurator;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod handle;
@@ -19,7 +21,10 @@ mod quic_host;
 mod reactor;
 mod stepped;
 
-pub use admin::{BrokerAdmin, ClientLoad, ClientReport, GroupLoad, SubscriptionReport};
-pub use handle::{Broker, StartError};
+pub use admin::{
+    BrokerAdmin, ClientLoad, ClientReport, GroupLoad, ListenerReport, SubscriptionReport,
+};
+pub use configurator::{Configurator, StartError};
+pub use handle::Broker;
 pub use monitor::Monitor;
 pub use stepped::{SteppedBroker, SteppedHandle, SteppedReactor};

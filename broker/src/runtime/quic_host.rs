@@ -14,7 +14,7 @@ use crate::telemetry::refusals::{Refusal, RefusalCause};
 
 pub(super) struct BrokerQuicHost {
     shared: Arc<Shared>,
-    /// The listener's index in the configuration.
+    /// The listener's index in `Listeners`.
     listener_index: usize,
     /// Connections handed to reactors so far, for round-robin assignment.
     dispatched: AtomicUsize,

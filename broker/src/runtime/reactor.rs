@@ -39,9 +39,7 @@ use super::inbox::{Inbox, InboxItem};
 use crate::clients::connect::{
     AdmissionHandler, ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims, WaitingConnections,
 };
-use crate::clients::ingress::{
-    AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
-};
+use crate::clients::ingress::{AcceptHandler, Acceptor, Next, PacketHandler, is_congested};
 use crate::clients::ownership::{
     self, Hangup, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
 };
@@ -151,12 +149,7 @@ impl Drop for DrainGuard {
 }
 
 impl Reactor {
-    pub(crate) fn new(
-        number: ReactorNumber,
-        poll: Poll,
-        shared: Arc<Shared>,
-        listeners: Vec<ListenerSocket>,
-    ) -> io::Result<Self> {
+    pub(crate) fn new(number: ReactorNumber, poll: Poll, shared: Arc<Shared>) -> io::Result<Self> {
         let config = &shared.config;
         Ok(Self {
             turn: Turn::new(number, shared.clock.now(), Arc::clone(&shared.proposals)),
@@ -192,7 +185,7 @@ impl Reactor {
             handshakes: Handshakes::default(),
             waiting: WaitingConnections::new(&config.timing),
             claims: WaitingClaims::default(),
-            acceptor: Acceptor::new(listeners, poll.registry())?,
+            acceptor: Acceptor::default(),
             sweep: Sweep::default(),
             wake_ups: Sweep::default(),
             shedder: Shedder::default(),
@@ -1738,7 +1731,7 @@ impl Reactor {
         self.turn.start_draining();
         self.queue_handler().review_delayed();
         self.publish_handler().confirm_delivered_wills();
-        self.acceptor.close(self.poll.registry());
+        self.acceptor.close();
         self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
         // Connected clients are now `Closing`; the others have not completed their CONNECT.
         for key in self
@@ -1899,7 +1892,7 @@ mod tests {
         let shared = Arc::new(fixture.shared);
         let poll = Poll::new().unwrap();
         let number = ReactorNumber::new(0);
-        let mut reactor = Reactor::new(number, poll, Arc::clone(&shared), Vec::new()).unwrap();
+        let mut reactor = Reactor::new(number, poll, Arc::clone(&shared)).unwrap();
         reactor.sessions = fixture.sessions;
         // These messages take 1.5 times one turn's work budget to deliver.
         let dispatches = (0..3 * 1024).map(|_| Dispatch {

@@ -13,7 +13,8 @@ use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 
 use super::admin::BrokerAdmin;
-use super::handle::{StartError, create_polls};
+use super::configurator::{StartError, first_error};
+use super::handle::create_polls;
 use super::reactor::Reactor;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
@@ -45,23 +46,13 @@ impl SteppedBroker {
         peers: Peers,
         wall_clock: fn() -> Timestamp,
     ) -> Result<Self, StartError> {
-        let authenticator = config.authenticator()?;
-        let listeners = config.listeners.iter().cloned().map(Listener::new);
-        let listeners = listeners.collect::<Result<_, _>>()?;
         let (polls, mailboxes) = create_polls(config.threads())?;
         let clock = Clock::with_wall_clock(wall_clock);
-        let shared = Arc::new(Shared::new(
-            config,
-            listeners,
-            control,
-            authenticator,
-            mailboxes,
-            peers,
-            clock,
-        ));
+        let shared = Arc::new(Shared::new(config, control, mailboxes, peers, clock));
+        open_without_sockets(&shared)?;
         let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
             let reactor = ReactorNumber::new(index);
-            Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
+            Reactor::new(reactor, poll, Arc::clone(&shared))
         });
         let reactors = reactors.collect::<io::Result<_>>()?;
         shared.peers.attach(&shared.peer_context, &*shared.control);
@@ -174,9 +165,24 @@ impl SteppedReactor {
     }
 }
 
+/// Sets up the listeners and authenticators of the initial configuration.
+pub(super) fn open_without_sockets(shared: &Shared) -> Result<(), StartError> {
+    let config = &shared.config;
+    let authenticator = &shared.authenticator;
+    first_error(authenticator.configure(&config.auth_jwt, &config.auth_http))?;
+    for listener in &config.listeners {
+        let index = shared.listeners.add(Listener::new(listener.clone())?);
+        authenticator.set_chain(index, config.chain(listener));
+        shared
+            .listeners
+            .set_address(index, Some(listener.common.bind));
+    }
+    Ok(())
+}
+
 fn post_socket(shared: &Shared, socket: Socket) {
-    let config = &shared.listeners[0].config.common;
-    let timeout = config.first_packet_timeout.get();
+    let config = shared.listeners[0].config();
+    let timeout = config.common.first_packet_timeout.get();
     let now = shared.clock.now();
     shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
         listener_index: 0,

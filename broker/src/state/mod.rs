@@ -9,10 +9,12 @@
 //!
 //! The reactors share:
 //!
+//! - `listeners`: the listeners, with their settings and TCP sockets.
 //! - `routing`: the subscriptions of this node, indexed for matching topics.
 //! - `quotas`: what each principal uses on this node.
 
 pub(crate) mod connection;
+pub(crate) mod listeners;
 pub(crate) mod mailbox;
 pub(crate) mod quotas;
 pub(crate) mod routing;

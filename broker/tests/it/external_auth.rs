@@ -198,6 +198,55 @@ fn token_names_the_client_and_carries_its_rules() {
 }
 
 #[test]
+fn keys_are_rotated_while_clients_stay_connected() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("secret");
+    let token = |secret: &str| hs256(secret, r#"{"sub":"carol","exp":4000000000}"#);
+    let refused = ReasonCode::BadUserNameOrPassword;
+    let broker = TestBroker::start();
+    let use_keys = |extra: &[&str]| {
+        broker.reconfigure(|config| {
+            config.auth_jwt.secret = Some(Secret::new(format!("file://{}", file.display())));
+            config.auth_jwt.extra_secrets = extra.iter().copied().map(Secret::new).collect();
+        });
+    };
+    let mut anonymous = broker.client(Version::V5, "anonymous");
+    std::fs::write(&file, "second").unwrap();
+    use_keys(&["first"]);
+    anonymous.expect_disconnect(ReasonCode::NotAuthorized);
+    broker.connect(&guest("a", &token("first")));
+    let mut connected = broker.connect(&guest("b", &token("second")));
+
+    use_keys(&[]);
+    broker.expect_refusal(&guest("c", &token("first")), refused);
+    connected.expect_nothing_pending();
+
+    std::fs::write(&file, "third").unwrap();
+    broker.broker().configurator().reload_files().unwrap();
+    broker.expect_refusal(&guest("d", &token("second")), refused);
+    std::fs::write(&file, "").unwrap();
+    broker.broker().configurator().reload_files().unwrap_err();
+    broker.connect(&guest("e", &token("third")));
+}
+
+#[test]
+fn backend_is_added_and_replaced_while_the_broker_runs() {
+    let broker = TestBroker::start();
+    for (result, reason) in [
+        ("allow", 0),
+        ("deny", ReasonCode::BadUserNameOrPassword.byte()),
+    ] {
+        let server = Server::start(move |_| Some((200, format!(r#"{{"result":"{result}"}}"#))));
+        broker.reconfigure(|config| {
+            config.auth_http.url = Some(server.url.clone());
+            config.auth_http.timeout = LONG_TIMEOUT;
+        });
+        let mut client = broker.open_socket(Version::V5);
+        assert_eq!(client.try_connect(&guest(result, "password")), reason);
+    }
+}
+
+#[test]
 fn expiry_of_the_token_disconnects_the_client() {
     let broker = broker_with_secret();
     wait_until(|| {

@@ -49,12 +49,14 @@ impl ValueOrigins {
         self.0.insert(key, origin);
     }
 
-    /// Gives `key` the origin that it has in `other`.
-    pub(crate) fn copy_from(&mut self, other: &Self, key: &str) {
-        match other.0.get(key) {
-            Some(origin) => self.0.insert(key.to_owned(), origin.clone()),
-            None => self.0.remove(key),
-        };
+    /// Gives `path`, and everything below it, the origins that they have in `other`.
+    pub(crate) fn copy_from(&mut self, other: &Self, path: &str) {
+        let prefix = format!("{path}.");
+        let is_covered = |key: &str| key == path || key.starts_with(&prefix);
+        self.0.retain(|key, _| !is_covered(key));
+        for (key, origin) in other.0.iter().filter(|(key, _)| is_covered(key)) {
+            self.0.insert(key.clone(), origin.clone());
+        }
     }
 
     pub(crate) fn contains(&self, key: &str) -> bool {

@@ -27,6 +27,8 @@ use std::path::PathBuf;
 
 use self::layers::Layers;
 use self::live::Values;
+pub use self::live::is_sealed;
+pub use self::secrets::resolve_secret;
 use self::show::Listing;
 use crate::diagnostics::{ConfigError, Problem, ValueOrigins};
 use crate::sections::Config;
@@ -58,13 +60,48 @@ impl LoadedConfig {
     /// sources. Fails if any is invalid or needs a restart.
     pub fn with_overrides(&self, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
         let mut values = self.values.clone();
-        for (key, text) in overrides {
-            values.set(key, text);
-        }
+        values.set_all(overrides);
         if !values.layers.problems.is_empty() {
             return Err(ConfigError::new(values.layers.problems));
         }
         finish(values, checks::run_live)
+    }
+
+    /// Applies as many of `overrides` as possible, and says why it left out the others. A value can
+    /// conflict with the file of a node that was down when the value was set.
+    ///
+    /// A listener with such a value is disabled, because the value may be what protects it.
+    pub fn with_valid_overrides(&self, overrides: &[(String, String)]) -> (Self, Vec<Problem>) {
+        if let Ok(effective) = self.with_overrides(overrides) {
+            return (effective, Vec::new());
+        }
+        let mut effective = self.clone();
+        let mut problems = Vec::new();
+        let mut groups = live::groups(overrides);
+        // A group can depend on a later one, so rejected groups are tried a second time.
+        for _ in 0..2 {
+            problems.clear();
+            groups.retain(|group| match effective.with_overrides(group) {
+                Ok(next) => {
+                    effective = next;
+                    false
+                }
+                Err(error) => {
+                    problems.extend_from_slice(error.problems());
+                    true
+                }
+            });
+        }
+        let rejected = groups.iter().flatten();
+        let disabling = Vec::from_iter(rejected.filter_map(|(path, _)| live::disabling(path)));
+        let effective = effective.with_overrides(&disabling).unwrap_or(effective);
+        (effective, problems)
+    }
+
+    /// The sealed keys that differ in `other`, which [`Self::entries`] does not reveal.
+    pub fn changed_secrets(&self, other: &Self) -> Vec<String> {
+        let changed = self.values.differences(&other.values).into_iter();
+        changed.filter(|key| is_sealed(key)).collect()
     }
 
     /// Adopts the keys of `new` that can change without a restart. Also returns the names of the

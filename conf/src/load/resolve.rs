@@ -37,13 +37,16 @@ impl SectionKey {
     }
 }
 
+pub(super) fn is_core_only(layers: &Layers) -> bool {
+    let node = layers.extract::<NodeConfig>("node");
+    node.is_ok_and(|node| node.roles == Roles::Core)
+}
+
 /// Adds the default listener and the default values. Returns the keys that apply to this
 /// configuration, in the order of their declaration.
 pub(super) fn add_defaults(layers: &mut Layers) -> Vec<SectionKey> {
     // A core-only node keeps the listeners that the user configured, so that a check rejects them.
-    let node = layers.extract::<NodeConfig>("node");
-    let is_core_only = node.is_ok_and(|node| node.roles == Roles::Core);
-    if !is_core_only {
+    if !is_core_only(layers) {
         layers.listeners.insert(ListenerId::default());
     }
     let mut keys = Vec::new();
@@ -76,8 +79,8 @@ pub(super) fn add_defaults(layers: &mut Layers) -> Vec<SectionKey> {
 }
 
 /// Records a problem for every invalid value, which extraction cannot do because serde stops at the
-/// first error. Also replaces references to secret files with their contents. Returns whether all
-/// values are valid.
+/// first error. Also replaces references to secret files with their contents, except in live keys.
+/// Returns whether all values are valid.
 pub(super) fn validate(layers: &mut Layers, keys: &[SectionKey]) -> bool {
     let problem_count = layers.problems.len();
     for used in keys {
@@ -93,20 +96,22 @@ pub(super) fn validate(layers: &mut Layers, keys: &[SectionKey]) -> bool {
                     validate_value(layers, &path, key, &table);
                 }
             }
-            Some(value) if key.is_secret() => match read_secret(key.name, &text_of(&value)) {
-                Ok((secret, warning)) => {
-                    layers.put(&path, Value::from(secret.reveal()));
-                    layers.warnings.extend(warning);
+            Some(value) if key.is_secret() && !key.is_live => {
+                match read_secret(key.name, &text_of(&value)) {
+                    Ok((secret, warning)) => {
+                        layers.put(&path, Value::from(secret.reveal()));
+                        layers.warnings.extend(warning);
+                    }
+                    Err(problem) => layers.problems.push(problem.at(&path, &layers.origins)),
                 }
-                Err(problem) => layers.problems.push(problem.at(&path, &layers.origins)),
-            },
+            }
             Some(value) => validate_value(layers, &path, key, &value),
         }
     }
     layers.problems.len() == problem_count
 }
 
-pub(super) fn validate_value(layers: &mut Layers, path: &str, key: &Key, value: &Value) {
+fn validate_value(layers: &mut Layers, path: &str, key: &Key, value: &Value) {
     if let Err(error) = key.syntax.parse(value) {
         for problem in error.problems() {
             layers

@@ -70,6 +70,12 @@ pub(super) fn read_secret(label: &str, text: &str) -> Result<(Secret, Option<Pro
     Ok((Secret::new(line), permission_warning(path)))
 }
 
+/// Returns the present value of a live key's secret. Such a key keeps its `file:///path` when it is
+/// loaded, because the file can be replaced.
+pub fn resolve_secret(secret: &Secret) -> Result<Secret, Problem> {
+    read_secret("secret", secret.reveal()).map(|(secret, _)| secret)
+}
+
 fn read_file(path: &Path) -> io::Result<String> {
     let mut content = String::new();
     let mut file = File::open(path)?.take(MAX_FILE_BYTES + 1);

@@ -1,7 +1,7 @@
 //! The `[auth]`, `[auth.jwt]` and `[auth.http]` sections.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_model::access::ClientIdPattern;
 use toml::{Table, Value};
@@ -12,19 +12,20 @@ use crate::value::human_duration::HumanDuration;
 use crate::value::secret::{REDACTED, Secret};
 use crate::value::server_url::ServerUrl;
 use crate::value::syntax::{
-    Syntax, ValueType, boolean, boolean_or_auto, duration, integer, keywords, one_of, parsed, path,
-    secret, string, text_of, to_problem,
+    Syntax, ValueType, boolean, boolean_or_auto, duration, integer, items_of, keywords, list,
+    one_of, parsed, path, secret, string, text_of, to_problem,
 };
 
 section! {
     /// Authentication and authorisation of MQTT clients. Users and ACL rules are stored in the
     /// cluster; manage them with `quorate user` and `quorate acl`.
+    #[derive(PartialEq, Eq)]
     pub struct AuthConfig {
         /// Whether clients may connect without credentials: true, false or "auto". With "auto",
         /// they may until the cluster's first user is added, and not at all if auth.file, auth.jwt
         /// or auth.http is configured, or on a listener that verifies client certificates or names
         /// its authenticators.
-        #[key(boolean_or_auto(), default = "auto")]
+        #[key(boolean_or_auto(), default = "auto", live = true)]
         pub allow_anonymous: Option<bool>,
 
         /// TOML file that declares users and ACL rules. The node opens its listeners only once the
@@ -34,14 +35,14 @@ section! {
 
         /// Time allowed from CONNECT to CONNACK for a client whose credentials must be checked,
         /// including its wait behind other logins.
-        #[key(duration(), default = "60s")]
+        #[key(duration(), default = "60s", live = true)]
         pub timeout: HumanDuration,
 
         /// What happens to a client whose PUBLISH is not authorised. With "ignore", the message is
         /// dropped and the client stays connected; an MQTT 5 client gets the reason code 0x87 at
         /// QoS 1 and 2, whereas MQTT 3 cannot report the error. With "disconnect", the client is
         /// disconnected without an acknowledgement.
-        #[key(one_of(DenyAction::ALL, DenyAction::as_str), default = "ignore")]
+        #[key(one_of(DenyAction::ALL, DenyAction::as_str), default = "ignore", live = true)]
         pub deny_action: DenyAction,
 
         /// Binds client IDs to names, so that no client can occupy another's ID, or "off". The
@@ -61,13 +62,23 @@ section! {
 section! {
     /// Authentication by JSON Web Token (JWT). Setting secret, public_key or jwks_url enables it.
     /// A client is disconnected when its token expires.
+    #[derive(PartialEq, Eq)]
     pub struct JwtConfig {
         /// Shared secret that verifies HS256, HS384 and HS512 tokens, or file:///path to read it
         /// from a file. Unset by default.
-        #[key(secret().optional(), example = "file:///etc/quorate/jwt.secret")]
+        #[key(secret().optional(), example = "file:///etc/quorate/jwt.secret", sealed = true)]
         pub secret: Option<Secret>,
 
-        /// Whether the secret is written in base64.
+        /// Further secrets that verify tokens, such as the previous one during a rotation. Each may
+        /// be file:///path. A string is one secret, even if it has commas. Empty by default.
+        #[key(
+            Syntax::new(ValueType::StringList, secret_list),
+            example = ["file:///etc/quorate/jwt-old.secret"],
+            sealed = true
+        )]
+        pub extra_secrets: Vec<Secret>,
+
+        /// Whether the secrets are written in base64.
         #[key(boolean(), default = false)]
         pub secret_base64: bool,
 
@@ -75,6 +86,11 @@ section! {
         /// Ed25519. Unset by default.
         #[key(path().optional(), example = "/etc/quorate/jwt.pem")]
         pub public_key: Option<PathBuf>,
+
+        /// Further files like public_key, such as the previous one during a rotation. Empty by
+        /// default.
+        #[key(list("file", path()), example = ["/etc/quorate/jwt-old.pem"])]
+        pub extra_public_keys: Vec<PathBuf>,
 
         /// URL of a JSON Web Key Set (JWKS) with the keys that verify tokens. Unset by default.
         #[key(string(http_url).optional(), example = "https://id.example.com/jwks")]
@@ -133,6 +149,7 @@ section! {
     /// Authentication by an HTTP backend, compatible with EMQX. Setting url enables it. The URL,
     /// headers and body may use the placeholders `${username}`, `${password}`, `${clientid}`,
     /// `${peerhost}`, `${peerport}`, `${peername}`, `${cert_common_name}` and `${cert_subject}`.
+    #[derive(PartialEq, Eq)]
     pub struct HttpAuthConfig {
         /// URL that is requested for each login. Unset by default.
         #[key(string(http_url).optional(), example = "https://auth.example.com/mqtt")]
@@ -144,7 +161,11 @@ section! {
         pub method: HttpMethod,
 
         /// Additional request headers. Their values are treated as secrets. Empty by default.
-        #[key(Syntax::new(ValueType::Table, secrets), example = { "x-api-key" = "KEY" })]
+        #[key(
+            Syntax::new(ValueType::Table, secrets),
+            example = { "x-api-key" = "KEY" },
+            sealed = true
+        )]
         pub headers: BTreeMap<String, Secret>,
 
         /// Fields of the request. By default, they are username, password and clientid.
@@ -211,7 +232,24 @@ keywords! {
 
 impl JwtConfig {
     pub const fn is_enabled(&self) -> bool {
-        self.secret.is_some() || self.public_key.is_some() || self.jwks_url.is_some()
+        let has_secret = self.secret.is_some() || !self.extra_secrets.is_empty();
+        let has_public_key = self.public_key.is_some() || !self.extra_public_keys.is_empty();
+        has_secret || has_public_key || self.jwks_url.is_some()
+    }
+
+    /// Each secret, with the key that sets it. It may still refer to a file.
+    pub fn secrets(&self) -> impl Iterator<Item = (&'static str, &Secret)> {
+        let first = self.secret.iter().map(|secret| ("auth.jwt.secret", secret));
+        let extra = self.extra_secrets.iter();
+        first.chain(extra.map(|secret| ("auth.jwt.extra_secrets", secret)))
+    }
+
+    /// Each file of public keys, with the key that names it.
+    pub fn public_keys(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let first = self.public_key.iter();
+        let first = first.map(|file| ("auth.jwt.public_key", file.as_path()));
+        let extra = self.extra_public_keys.iter();
+        first.chain(extra.map(|file| ("auth.jwt.extra_public_keys", file.as_path())))
     }
 }
 
@@ -242,6 +280,17 @@ fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigErr
     let entries = entries.iter();
     let entries = entries.map(|(name, value)| (name.clone(), text_of(value).into_owned()));
     Ok((entries.collect(), value.clone()))
+}
+
+fn secret_list(value: &Value) -> Result<(Vec<Secret>, Value), ConfigError> {
+    let texts = match value.as_str() {
+        Some("") => Vec::new(),
+        // Splitting at commas would turn one strong secret into several weak ones.
+        Some(text) => vec![text.to_owned()],
+        None => items_of(value),
+    };
+    let canonical = Value::Array(vec![Value::from(REDACTED); texts.len()]);
+    Ok((texts.into_iter().map(Secret::new).collect(), canonical))
 }
 
 fn secrets(value: &Value) -> Result<(BTreeMap<String, Secret>, Value), ConfigError> {

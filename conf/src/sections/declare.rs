@@ -24,6 +24,7 @@ use crate::value::syntax::{Syntax, ValueType};
 ///   default needs one.
 /// - `name`: the name of the key, if it differs from that of the field.
 /// - `live = true`: a running node follows changes to the key.
+/// - `sealed = true`: the key holds secrets, so only cores store its cluster-wide value.
 macro_rules! section {
     (
         $(#[doc = $section_doc:literal])+
@@ -36,6 +37,7 @@ macro_rules! section {
                 $(, example = $example:tt)?
                 $(, name = $name:literal)?
                 $(, live = $live:literal)?
+                $(, sealed = $sealed:literal)?
             )]
             pub $field:ident: $type:ty,
         )+}
@@ -82,15 +84,16 @@ macro_rules! section {
                     syntax: $crate::value::syntax::Syntax::<$type>::map($syntax, drop),
                     default: section!(@toml $($default)?),
                     example: section!(@toml $($example)?),
-                    is_live: section!(@live $($live)?),
+                    is_live: section!(@flag $($live)?),
+                    is_sealed: section!(@flag $($sealed)?),
                 }),+]
             }
         }
     };
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };
-    (@live) => { false };
-    (@live $live:literal) => { $live };
+    (@flag) => { false };
+    (@flag $flag:literal) => { $flag };
     (@toml) => { None };
     (@toml $value:tt) => { Some(stringify!($value)) };
     (@default $type:ty, $syntax:expr) => { <$type>::default() };
@@ -117,6 +120,7 @@ pub(crate) struct Key {
     pub(crate) default: Option<&'static str>,
     pub(crate) example: Option<&'static str>,
     pub(crate) is_live: bool,
+    pub(crate) is_sealed: bool,
 }
 
 impl Key {

@@ -51,13 +51,13 @@ section! {
 
         /// Maximum number of concurrent connections on the listener. Further connections are closed
         /// immediately.
-        #[key(integer(1..=u32::MAX), default = 10000000, live = true)]
+        #[key(integer(1..=u32::MAX), default = 10000000)]
         pub max_connections: NonZeroU32,
 
         /// Maximum number of concurrent connections from one IPv4 address or IPv6 /64 network, or
         /// "off" for no limit. With proxy_protocol, the address in the header counts. Connections
         /// that were opened while there was no limit do not count.
-        #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
+        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
         pub max_connections_per_address: Option<NonZeroU32>,
 
         /// Maximum number of new connections that the listener accepts per second, or "off" for no
@@ -161,7 +161,7 @@ section! {
 
         /// Maximum size of one WebSocket message, at most 1GB. The default is mqtt.max_packet_size
         /// plus 64KB.
-        #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB", live = true)]
+        #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB")]
         pub max_message_size: ByteSize,
 
         /// The web origins whose pages may connect. A request from another origin is refused with

@@ -16,6 +16,8 @@ pub(crate) mod schema;
 pub(crate) mod sessions;
 pub(crate) mod transport;
 
+use std::path::Path;
+
 /// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -35,4 +37,27 @@ pub struct Config {
     pub auth_http: auth::HttpAuthConfig,
     pub admin: admin::AdminConfig,
     pub log: log::LogConfig,
+}
+
+impl Config {
+    /// The files from which listeners and authenticators load their certificates and keys.
+    pub fn credential_files(&self) -> Vec<&Path> {
+        let mut files: Vec<&Path> = Vec::new();
+        let listeners = self.listeners.enabled.iter();
+        for tls in listeners.filter_map(|listener| listener.tls.as_ref()) {
+            files.extend([tls.cert.as_path(), tls.key.as_path()]);
+            files.extend(tls.verifying_ca());
+            files.extend(tls.crl.as_deref());
+        }
+        let jwt = &self.auth_jwt;
+        let http = &self.auth_http;
+        files.extend(jwt.secrets().filter_map(|(_, secret)| secret.file()));
+        files.extend(jwt.public_keys().map(|(_, file)| file));
+        for file in [
+            &jwt.ca, &jwt.cert, &jwt.key, &http.ca, &http.cert, &http.key,
+        ] {
+            files.extend(file.as_deref());
+        }
+        files
+    }
 }

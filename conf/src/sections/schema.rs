@@ -32,8 +32,8 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of::<sessions::SessionsConfig>("sessions", Roles::Core),
         Section::of::<quotas::QuotasConfig>("quotas", Roles::Core),
         Section::of::<auth::AuthConfig>("auth", Roles::Replicant),
-        Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant),
-        Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant),
+        Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant).live(),
+        Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant).live(),
         Section::of::<admin::AdminConfig>("admin", Roles::Both),
         Section::of::<log::LogConfig>("log", Roles::Both),
     ]
@@ -82,6 +82,15 @@ impl Section {
             listener: Some(kind),
             roles: Roles::Replicant,
         }
+        .live()
+    }
+
+    /// Makes all keys live, for a section that a running node replaces as a whole.
+    fn live(mut self) -> Self {
+        for key in &mut self.keys {
+            key.is_live = true;
+        }
+        self
     }
 
     pub(crate) fn applies_to(&self, roles: Roles) -> bool {
@@ -222,6 +231,15 @@ mod tests {
             let is_found =
                 matches!(lookup(&parts), PathKind::Key(found) if std::ptr::eq(found, key));
             assert!(is_found, "{path}");
+        }
+    }
+
+    #[test]
+    fn live_key_is_sealed_if_it_is_shown_redacted() {
+        for (path, key) in all_keys("a").into_iter().filter(|(_, key)| key.is_live) {
+            let sample: toml::Value = key.example.or(key.default).unwrap().parse().unwrap();
+            let shown = key.syntax.canonical(&sample).unwrap().to_string();
+            assert_eq!(key.is_sealed, shown.contains("<redacted>"), "{path}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Changes to the configuration of a running node.
 
-use crate::{LoadedConfig, Sources, load};
+use crate::{LoadedConfig, Sources, is_sealed, load};
 
 fn loaded(flags: &[&str]) -> LoadedConfig {
     let overrides = flags.iter().map(ToString::to_string).collect();
@@ -11,13 +11,19 @@ fn loaded(flags: &[&str]) -> LoadedConfig {
     .unwrap()
 }
 
+fn owned(values: &[(&str, &str)]) -> Vec<(String, String)> {
+    let values = values.iter();
+    Vec::from_iter(values.map(|(key, text)| (key.to_string(), text.to_string())))
+}
+
 fn with(base: &LoadedConfig, values: &[(&str, &str)]) -> Result<LoadedConfig, String> {
-    let values: Vec<_> = values
-        .iter()
-        .map(|(key, text)| (key.to_string(), text.to_string()))
-        .collect();
-    base.with_overrides(&values)
+    base.with_overrides(&owned(values))
         .map_err(|error| error.to_string())
+}
+
+fn listeners(loaded: &LoadedConfig) -> Vec<String> {
+    let enabled = loaded.config.listeners.enabled.iter();
+    enabled.map(|listener| listener.id.to_string()).collect()
 }
 
 #[test]
@@ -59,10 +65,69 @@ fn invalid_cluster_values_are_all_reported() {
 }
 
 #[test]
-fn cluster_value_creates_no_listener() {
-    let base = loaded(&[r#"node.roles=["core"]"#]);
-    let changed = with(&base, &[("listeners.tcp.default.max_connections", "5")]).unwrap();
-    assert!(changed.config.listeners.enabled.is_empty());
+fn only_bind_adds_a_listener_and_only_on_a_replicant() {
+    let values = [
+        ("listeners.ws.web.allow_anonymous", "false"),
+        ("listeners.ws.web.bind", "127.0.0.1:8083"),
+        ("listeners.tcp.other.max_connections", "5"),
+    ];
+    let changed = with(&loaded(&[]), &values).unwrap();
+    assert_eq!(listeners(&changed), ["tcp.default", "ws.web"]);
+    let web = &changed.config.listeners.enabled[1];
+    assert_eq!(web.common.allow_anonymous, Some(false));
+    let core = with(&loaded(&[r#"node.roles=["core"]"#]), &values).unwrap();
+    assert!(listeners(&core).is_empty());
+}
+
+#[test]
+fn added_or_enabled_listener_is_checked_as_at_startup() {
+    let base = loaded(&[
+        "listeners.ws.off.enabled=false",
+        "listeners.ws.off.path=relative",
+    ]);
+    for (key, text, expected) in [
+        ("listeners.ws.off.enabled", "true", "not a valid URL path"),
+        ("listeners.tls.a.bind", "0.0.0.0:8883", "`cert` is missing"),
+        ("listeners.tcp.a.bind", "0.0.0.0:1883", "both use TCP port"),
+    ] {
+        let error = with(&base, &[(key, text)]).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn conflicting_cluster_value_closes_only_its_own_listener() {
+    let values = owned(&[
+        ("listeners.tcp.tokens.authenticators", "jwt"),
+        ("listeners.tcp.tokens.bind", "127.0.0.1:1884"),
+        ("mqtt.session_expiry_max", "1d"),
+        ("sessions.max_log_bytes", "9GB"),
+    ]);
+    let base = loaded(&[
+        "mqtt.session_expiry_v3=2d",
+        "listeners.tcp.tokens.bind=127.0.0.1:1885",
+    ]);
+    let (effective, problems) = base.with_valid_overrides(&values);
+    assert_eq!(effective.config.sessions.max_log_bytes.to_string(), "9GB");
+    assert_eq!(effective.config.mqtt.session_expiry_max.to_string(), "7d");
+    assert_eq!(listeners(&effective), ["tcp.default"]);
+    assert_eq!(problems.len(), 2);
+}
+
+#[test]
+fn cluster_secrets_are_applied_but_not_shown() {
+    let base = loaded(&["auth.http.url=https://backend"]);
+    let values = [
+        ("auth.http.headers.x-api-key", "hunter2"),
+        ("auth.jwt.extra_secrets", "hunter2,x"),
+    ];
+    assert!(values.iter().all(|(key, _)| is_sealed(key)));
+    let changed = with(&base, &values).unwrap();
+    let config = &changed.config;
+    assert_eq!(config.auth_http.headers["x-api-key"].reveal(), "hunter2");
+    assert_eq!(config.auth_jwt.extra_secrets[0].reveal(), "hunter2,x");
+    assert!(!format!("{changed:?} {}", changed.show(true)).contains("hunter2"));
+    assert_eq!(base.changed_secrets(&changed).len(), 2);
 }
 
 #[test]
@@ -79,10 +144,8 @@ fn reload_adopts_live_keys_and_names_the_others() {
         "listeners.ws.web.bind=127.0.0.1:8083",
     ]);
     let (reloaded, needs_restart) = old.reloaded(&new).unwrap();
-    assert_eq!(
-        needs_restart,
-        ["broker.threads", "listeners.ws.web", "node.cookie"]
-    );
+    assert_eq!(needs_restart, ["broker.threads", "node.cookie"]);
+    assert_eq!(listeners(&reloaded), ["tcp.default", "ws.web"]);
     let config = &reloaded.config;
     assert_eq!(config.log.level.as_str(), "debug");
     assert_eq!(

@@ -1,12 +1,14 @@
 //! A string wrapper that keeps secrets out of logs, errors and `config show` output.
 
 use std::fmt;
+use std::path::Path;
 
 /// `Display` and `Debug` write `REDACTED`; only [`Secret::reveal`] returns the value.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-pub(crate) const REDACTED: &str = "<redacted>";
+/// What is shown in place of a secret.
+pub const REDACTED: &str = "<redacted>";
 
 impl Secret {
     pub fn new(text: impl Into<String>) -> Self {
@@ -15,6 +17,11 @@ impl Secret {
 
     pub fn reveal(&self) -> &str {
         &self.0
+    }
+
+    /// The file that holds the secret, if this is only a reference to it.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.0.strip_prefix("file://").map(Path::new)
     }
 }
 

@@ -73,12 +73,12 @@ impl Options {
             .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    pub(super) fn encoded_bytes(&self) -> usize {
+    pub(crate) fn encoded_bytes(&self) -> usize {
         let sizes = self.iter().map(|(name, value)| name.len() + value.len());
         sizes.sum::<usize>() + self.0.len() * OPTION_OVERHEAD_BYTES
     }
 
-    fn hash(&self, hasher: &mut RowHasher) {
+    pub(crate) fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.0.len() as u64);
         for (name, value) in self.iter() {
             hasher.write_str(name);

@@ -26,7 +26,7 @@ use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, Timestamp,
     TokenId,
 };
-use crate::object::CatalogCommand;
+use crate::object::{CatalogCommand, Options};
 use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
@@ -382,14 +382,27 @@ pub enum Command {
     RecordAlarms {
         periods: Vec<AlarmPeriod>,
     },
+    /// Like `Configure`, for a configuration that has secrets.
+    ConfigureSealed(Box<SealedConfig>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct SealedConfig {
+    pub expected: Revision,
+    /// Every view gets these, so they have a mask in place of each secret.
+    pub values: Vec<(String, String)>,
+    /// What the masks stand for, by key. Only cores keep them.
+    pub secrets: Options,
 }
 
 impl Command {
     /// The cluster version from which this command may be proposed. An older release could not even
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
-        // Version 4 has the same commands as version 3.
-        None
+        match self {
+            Self::ConfigureSealed(_) => Some(4),
+            _ => None,
+        }
     }
 
     /// Whether the command only records how far consumers or sources have read.

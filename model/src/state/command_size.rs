@@ -97,9 +97,9 @@ fn heap_bytes(command: &Command) -> usize {
         Command::SetQuotas(quotas) => size_of_val(quotas),
         Command::ReportRebalance { progress, .. } => size_of_val(progress),
         Command::SetSetting { key, value } => key.len() + value.len(),
-        Command::Configure { values, .. } => {
-            let lengths = values.iter().map(|(key, value)| key.len() + value.len());
-            size_of_val(values.as_slice()) + lengths.sum::<usize>()
+        Command::Configure { values, .. } => config_bytes(values),
+        Command::ConfigureSealed(config) => {
+            SLACK_BYTES * 8 + config_bytes(&config.values) + config.secrets.encoded_bytes()
         }
         Command::RemoveSetting { key } => key.len(),
         Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
@@ -168,6 +168,11 @@ fn client_bytes(client: Option<&ClientId>) -> usize {
 
 fn subject_bytes(subject: &BanSubject) -> usize {
     SLACK_BYTES + subject.text().len()
+}
+
+fn config_bytes(values: &[(String, String)]) -> usize {
+    let lengths = values.iter().map(|(key, value)| key.len() + value.len());
+    size_of_val(values) + lengths.sum::<usize>()
 }
 
 #[cfg(test)]

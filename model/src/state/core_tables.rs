@@ -1,6 +1,7 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
 //! applied requests, join tokens, certificate authorities, the event history, wills, persistent
-//! sessions, logged groups, the secrets of connectors, operator accounts and the audit log.
+//! sessions, logged groups, the secrets of connectors and of the configuration, operator accounts
+//! and the audit log.
 //!
 //! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
 //! incarnation, but lookups find no owner. Entries release a bounded number at a time.
@@ -29,8 +30,8 @@ use crate::state::clients::totals::OwnedCount;
 use crate::state::clients::{Client, Clients};
 use crate::state::ended_readers::EndedReaders;
 use crate::state::schema::{
-    Authorities, Events, Groups, RemovedUsers, Requests, SessionDrops, TakenWills, Tokens,
-    Tombstones,
+    Authorities, ConfigSecrets, Events, Groups, RemovedUsers, Requests, SessionDrops, TakenWills,
+    Tokens, Tombstones,
 };
 use crate::state::view::ViewTables;
 use crate::table::Table;
@@ -77,6 +78,7 @@ pub(super) struct CoreRows {
     pub(super) groups: Table<Groups>,
     pub(super) reactor_cursors: Table<ReactorCursors>,
     pub(super) operators: Table<Operators>,
+    pub(super) config_secrets: Table<ConfigSecrets>,
     pub(super) audit_log: Table<AuditLog>,
     pub(super) publish_audit_log: Table<PublishAuditLog>,
     pub(super) alarm_history: Table<AlarmHistory>,
@@ -110,6 +112,7 @@ impl CoreRows {
             self.groups.digest(),
             self.reactor_cursors.digest(),
             self.operators.digest(),
+            self.config_secrets.digest(),
             self.audit_log.digest(),
             self.publish_audit_log.digest(),
             self.connectors.digest(),
@@ -131,6 +134,7 @@ impl CoreRows {
         self.groups.validate();
         self.reactor_cursors.validate();
         self.operators.validate();
+        self.config_secrets.validate();
         self.audit_log.validate();
         self.publish_audit_log.validate();
         self.connectors.validate();

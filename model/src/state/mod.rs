@@ -49,6 +49,7 @@ use crate::access::UserName;
 use crate::admin::{AuditEntry, Operator};
 use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::authority::CertificateAuthority;
+use crate::cluster::config::ConfigOverrides;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
@@ -573,6 +574,18 @@ impl ClusterState {
     /// The operator accounts in name order.
     pub fn operators(&self) -> impl Iterator<Item = (&UserName, &Operator)> {
         self.core.rows.operators.iter()
+    }
+
+    /// The cluster-wide values, with the secrets that the view has only masks for.
+    pub fn unsealed_config(&self) -> ConfigOverrides {
+        let mut config = self.view.config().clone();
+        let secrets = self.core.rows.config_secrets.get(&());
+        for (key, value) in &mut config.values {
+            if let Some(secret) = secrets.and_then(|secrets| secrets.get(key)) {
+                secret.clone_into(value);
+            }
+        }
+        config
     }
 
     pub fn connector_state(&self, id: ObjectId) -> Option<&ConnectorState> {

@@ -72,6 +72,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::UpdatePlacement { .. }
         | Command::RecordAlarms { .. }
         | Command::FinalizeUpgrade { .. }
+        | Command::ConfigureSealed(_)
         | Command::Configure { .. } => false,
     }
 }

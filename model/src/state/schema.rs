@@ -17,6 +17,7 @@ use crate::cluster::member::{Liveness, Member};
 use crate::cluster::token::Token;
 use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
+use crate::object::Options;
 use crate::session::group::LoggedGroup;
 use crate::session::will::{TakenWill, Will, WillId};
 use crate::state::reply::{Rejection, Replies, Reply};
@@ -443,5 +444,22 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::ConfigChanged => 24,
         Rejection::Catalog(_) => 25,
         Rejection::NoRoomForEvent => 26,
+    }
+}
+
+/// The secrets among the cluster-wide values, by key. Has one row, or none if there are none.
+pub(super) struct ConfigSecrets;
+
+impl Schema for ConfigSecrets {
+    const TAG: u8 = 120;
+    type Key = ();
+    type Value = Options;
+
+    fn hash(_: &(), secrets: &Options, hasher: &mut RowHasher) {
+        secrets.hash(hasher);
+    }
+
+    fn row_bytes(_: &(), secrets: &Options) -> usize {
+        32 + secrets.encoded_bytes()
     }
 }

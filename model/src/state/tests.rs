@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod alarms;
+mod config;
 mod events;
 mod groups;
 mod handovers;

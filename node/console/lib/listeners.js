@@ -51,14 +51,14 @@ async function load(request) {
     const settings = section(entries, `listeners.${name}.`);
     return { name, settings, ...chain(settings, auth, users) };
   });
-  return { node, auth, users, listeners };
+  return { node, entries, auth, users, listeners };
 }
 
 /**
  * @param {Api.ConfigEntry[]} entries
  * @param {string} prefix
  */
-function section(entries, prefix) {
+export function section(entries, prefix) {
   const own = entries.filter(({ key }) => key.startsWith(prefix));
   return Object.fromEntries(own.map(({ key, value }) => [key.slice(prefix.length), parse(value)]));
 }
@@ -82,7 +82,8 @@ function parse(value) {
  * @param {Section} auth
  */
 export function externalAuthenticators(auth) {
-  const hasJwtKey = auth['jwt.secret'] || auth['jwt.public_key'] || auth['jwt.jwks_url'];
+  const sources = ['secret', 'extra_secrets', 'public_key', 'extra_public_keys', 'jwks_url'];
+  const hasJwtKey = sources.some((key) => auth[`jwt.${key}`]?.length > 0);
   return [hasJwtKey && 'jwt', auth['http.url'] && 'http'].filter(Boolean);
 }
 

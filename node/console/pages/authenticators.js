@@ -10,6 +10,7 @@ import {
   status,
   untrusted,
 } from '../lib/components.js';
+import { sectionButtons } from '../lib/config-dialogs.js';
 import { h } from '../lib/dom.js';
 import { plural } from '../lib/format.js';
 import {
@@ -36,7 +37,7 @@ const AUTHENTICATORS = {
   certificate: {
     purpose:
       'Names a client after its TLS certificate. A client that also sends a password or token is left to a later authenticator, if one can check that.',
-    setup: 'To enable it, set `client_ca` on a tls, wss or quic listener, and restart the node.',
+    setup: 'To enable it, set `client_ca` on a tls, wss or quic listener.',
     keys: {},
   },
   password: {
@@ -48,11 +49,12 @@ const AUTHENTICATORS = {
   jwt: {
     purpose:
       'Verifies a JSON Web Token, and disconnects the client when that expires. A client without a token is left to the next authenticator.',
-    setup:
-      'To enable it, set `secret`, `public_key` or `jwks_url` in `[auth.jwt]`, and restart the node.',
+    setup: 'To enable it, set `secret`, `public_key` or `jwks_url` in `[auth.jwt]`.',
     keys: {
       'jwt.secret': 'Secret',
+      'jwt.extra_secrets': 'Further secrets',
       'jwt.public_key': 'Public key',
+      'jwt.extra_public_keys': 'Further public keys',
       'jwt.jwks_url': 'Key set',
       'jwt.from': 'Token field',
       'jwt.issuer': 'Issuer',
@@ -64,7 +66,7 @@ const AUTHENTICATORS = {
   http: {
     purpose:
       'Asks your service, which allows the client, denies it or leaves it undecided. If the service fails, the client is refused.',
-    setup: 'To enable it, set `url` in `[auth.http]`, and restart the node.',
+    setup: 'To enable it, set `url` in `[auth.http]`.',
     keys: {
       'http.url': 'URL',
       'http.method': 'Method',
@@ -72,6 +74,25 @@ const AUTHENTICATORS = {
       'http.max_requests': 'Concurrent requests',
     },
   },
+};
+
+/**
+ * The authenticators that have a section, with its usual keys that are unset by default.
+ *
+ * @type {Partial<Record<Authenticator, string[]>>}
+ */
+const OPTIONAL_KEYS = {
+  jwt: [
+    'secret',
+    'extra_secrets',
+    'public_key',
+    'extra_public_keys',
+    'jwks_url',
+    'issuer',
+    'audience',
+    'claims',
+  ],
+  http: ['url', 'headers', 'body', 'ca', 'cert', 'key'],
 };
 
 /** @type {TableSpec<Listener & {node: string}>} */
@@ -165,13 +186,15 @@ function isConfigured(name, { auth, users, listeners }) {
  */
 function authenticatorCard(name, data) {
   const { purpose, setup, keys } = AUTHENTICATORS[name];
+  const optional = OPTIONAL_KEYS[name];
+  const buttons = optional && sectionButtons(`auth.${name}`, data.entries, optional);
   /**
    * @param {Child} state
    * @param {...Child} content
    */
   const show = (state, ...content) =>
     card(
-      { title: AUTHENTICATOR_LABELS[name], actions: state },
+      { title: AUTHENTICATOR_LABELS[name], actions: [state, buttons] },
       h('p.explanation.muted', purpose),
       content,
     );
@@ -180,7 +203,7 @@ function authenticatorCard(name, data) {
 
   const listeners = enabledListeners(data).filter(({ steps }) => steps.includes(name));
   if (listeners.length === 0) {
-    const advice = `To use it, add \`"${name}"\` to a listener's \`authenticators\`, and restart.`;
+    const advice = `To use it, add \`"${name}"\` to a listener's \`authenticators\`.`;
     return show(status('Unused', 'warn'), h('p.explanation', prose(advice)));
   }
   const present = Object.keys(keys).filter((key) => key in data.auth);

@@ -1,24 +1,15 @@
 import { nodeFilter } from '../lib/cluster.js';
-import {
-  badge,
-  card,
-  mono,
-  muted,
-  nodeLinks,
-  notice,
-  prose,
-  untrusted,
-} from '../lib/components.js';
-import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
+import { badge, card, mono, muted, prose, untrusted } from '../lib/components.js';
+import { showOutcome } from '../lib/config-dialogs.js';
+import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
-import { addButton, button, field, removeButton } from '../lib/form.js';
+import { addButton, field, removeButton } from '../lib/form.js';
 import { printable } from '../lib/format.js';
 import { segment } from '../lib/http.js';
 import { Resource, live } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
 import { actionsColumn, column, list, searchField, singlePage, table } from '../lib/table.js';
-import { toast } from '../lib/toast.js';
 
 /** @import { ListQuery, TableSpec } from '../lib/table.js' */
 
@@ -91,7 +82,7 @@ async function loadEntries({ node, search, changed }, request) {
 }
 
 function setKey() {
-  const hint = 'Limits, quotas and the log level can change without a restart.';
+  const hint = 'Listeners, authenticators, limits, quotas and the log level need no restart.';
   formDialog({
     title: 'Set cluster-wide value',
     text: ['A lower limit in ', mono('sessions.*'), ' drops the queued messages that exceed it.'],
@@ -114,25 +105,4 @@ function unsetKey(key) {
     submit: () => api.delete(`cluster/config/${segment(key)}`),
     done: (outcome) => showOutcome('Value unset', outcome),
   });
-}
-
-/**
- * @param {string} title
- * @param {Api.ConfigApplied} outcome
- */
-function showOutcome(title, { warnings, unconfirmed }) {
-  if (warnings.length + unconfirmed.length === 0) return toast(title);
-  openDialog(title, (close) =>
-    h(
-      'div.form',
-      warnings.map((warning) => notice('warn', prose(warning))),
-      unconfirmed.length > 0 &&
-        notice(
-          'warn',
-          ['Not confirmed by ', nodeLinks(unconfirmed)],
-          'A node applies the change when it is back in contact.',
-        ),
-      h('div.buttons', button('Done', close, { kind: 'primary' })),
-    ),
-  );
 }

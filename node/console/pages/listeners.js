@@ -11,7 +11,9 @@ import {
   unreachableNotice,
   untrusted,
 } from '../lib/components.js';
+import { addListener, sectionButtons } from '../lib/config-dialogs.js';
 import { h } from '../lib/dom.js';
+import { addButton } from '../lib/form.js';
 import { capitalise, count, printable, yesNo } from '../lib/format.js';
 import { anonymousAccess, chainSteps, watchListeners } from '../lib/listeners.js';
 import { live } from '../lib/resource.js';
@@ -48,11 +50,10 @@ const LISTENERS = {
 export function listenersPage(signal) {
   const { resource, picker } = watchListeners(signal);
   /** @param {NodeListeners} data */
-  const cards = ({ node, listeners }) => listeners.map((listener) => settingsCard(node, listener));
+  const cards = (data) => data.listeners.map((listener) => settingsCard(data, listener));
   return {
-    description: prose(
-      "Where clients connect. To add one, put `[listeners.KIND.NAME]` in a node's file and restart it.",
-    ),
+    description: 'Where clients connect. Listeners change without a restart.',
+    actions: addButton('Add listener', () => addListener(Object.entries(TRANSPORTS))),
     content: [
       card(
         { title: 'Open listeners', note: 'On all nodes' },
@@ -75,21 +76,25 @@ function openListeners({ nodes }) {
 }
 
 /**
- * @param {string} node
+ * @param {NodeListeners} data
  * @param {Listener} listener
  */
-function settingsCard(node, listener) {
+function settingsCard({ node, entries }, listener) {
   const { name, settings } = listener;
   const header = { title: name, note: `On ${printable(node)}` };
+  const optional = ['bind', 'authenticators'];
+  if (settings.cert) optional.push('client_ca', 'crl');
+  if (settings.path) optional.push('allowed_origins');
+  const buttons = sectionButtons(`listeners.${name}`, entries, optional);
   if (!settings.enabled) {
-    const advice = prose(`To open it, set \`listeners.${name}.enabled = true\` and restart.`);
-    return card({ ...header, actions: badge('Disabled') }, h('p.explanation', advice));
+    const advice = prose(`To open it, set \`listeners.${name}.enabled = true\`.`);
+    return card({ ...header, actions: [badge('Disabled'), buttons] }, h('p.explanation', advice));
   }
   const encryption = settings.cert
     ? badge(`TLS ${settings.min_tls_version ?? '1.3'} or later`, 'good')
     : badge('Not encrypted', 'warn');
   return card(
-    { ...header, actions: encryption },
+    { ...header, actions: [encryption, buttons] },
     facts([
       ['Address', mono(settings.bind)],
       ['Authenticators', chainSteps(listener)],

@@ -9,21 +9,27 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{ClusterConfig, Code, ConfigApplied, ConfigReloaded, NodeConfig, Problem};
 use quorate_admin::{JsonBody, PathParam, QueryParams};
-use quorate_conf::ConfigError;
-use quorate_model::state::command::Command;
-use serde::{Deserialize, Serialize};
+use quorate_conf::{REDACTED, is_sealed};
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::object::Options;
+use quorate_model::state::ClusterState;
+use quorate_model::state::command::{Command, SealedConfig};
+use quorate_transport::sleep_aligned;
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
 use super::access::blocking;
 use super::caller::Caller;
-use super::local_node::{HandlerState, LocalNode, Router};
-use super::members::{NodeAction, Query};
-use crate::live_config;
+use super::local_node::{Consistency, HandlerState, LocalNode, Router};
+use super::members::{NodeAction, Query, Responses};
+use crate::live_config::{self, ConfigCheck, LiveConfig, is_within, masked};
 
 /// How long a node waits for a change to reach its view. Shorter than the timeout of a query.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a node looks for a change that no core has told it about.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer description of a change is cut off in the audit log.
 const MAX_AUDITED_CHARS: usize = 512;
 
@@ -77,7 +83,7 @@ async fn cluster_config(State(node): HandlerState) -> Result<Json<ClusterConfig>
 }
 
 /// Set keys for the whole cluster, and leave the others as they are. Nothing changes if any value
-/// is invalid on any node.
+/// is invalid on any node, or cannot be put into force there.
 #[utoipa::path(
     post, path = "/api/v1/cluster/config", tag = "cluster",
     request_body = ClusterConfig,
@@ -91,23 +97,36 @@ async fn set_config(
     if request.values.is_empty() {
         return Err(Problem::usage("the request sets no key"));
     }
+    let version = node.read(|state| state.view().cluster_version()).await?;
+    for key in request.values.keys() {
+        v3::check_key(key, version)?;
+    }
     let pairs = request
         .values
         .iter()
-        .map(|(key, value)| format!("{key}={value}"));
+        .map(|(key, value)| format!("{key}={}", masked(key, value)));
     let target = Vec::from_iter(pairs)
         .join(" ")
         .chars()
         .take(MAX_AUDITED_CHARS)
         .collect();
     let edit = |values: &mut BTreeMap<String, String>| {
-        values.extend(request.values);
+        for (key, value) in request.values {
+            if !is_sealed(&key) || !value.contains(REDACTED) {
+                values.insert(key, value);
+            } else if value != REDACTED || !values.contains_key(&key) {
+                return Err(Problem::usage(format!(
+                    "{key}: `{REDACTED}` only stands for a secret; give its value"
+                )));
+            }
+        }
         Ok(())
     };
     change(&node, &caller, "config.set", target, edit).await
 }
 
-/// Remove a cluster-wide value, so that each node uses its own again.
+/// Remove a cluster-wide value, or all those of a section such as `listeners.tcp.NAME`, so that
+/// each node uses its own again.
 #[utoipa::path(
     delete, path = "/api/v1/cluster/config/{key}", tag = "cluster",
     params(("key" = String, Path, description = "Full name of the key")),
@@ -119,15 +138,20 @@ async fn unset_config(
     PathParam(key): PathParam<String>,
 ) -> Result<Json<ConfigApplied>, Problem> {
     let edit = |values: &mut BTreeMap<String, String>| {
-        values.remove(&key).map(drop).ok_or_else(|| {
-            Problem::new(Code::NotFound, format!("{key} is not set for the cluster"))
-                .with_hint("run `quorate config show --origin` to see where its value comes from")
-        })
+        let count = values.len();
+        values.retain(|set, _| !is_within(set, &key));
+        if values.len() < count {
+            return Ok(());
+        }
+        let problem = Problem::new(Code::NotFound, format!("{key} is not set for the cluster"));
+        Err(problem
+            .with_hint("run `quorate config show --origin` to see where its value comes from"))
     };
     change(&node, &caller, "config.unset", key.clone(), edit).await
 }
 
 /// Has all nodes check the edited values, commits them, and waits until they are in force.
+/// If a node fails in spite of its check, commits the previous values again.
 async fn change(
     node: &LocalNode,
     caller: &Caller,
@@ -137,77 +161,164 @@ async fn change(
 ) -> Result<Json<ConfigApplied>, Problem> {
     // Concurrent changes through this core take turns. Those through others fail the commit.
     let _turn = node.config_change.lock().await;
-    let current = node.read(|state| state.view().config().clone()).await?;
+    let current = node.read(ClusterState::unsealed_config).await?;
     let before = BTreeMap::from_iter(current.values);
     let mut values = before.clone();
     edit(&mut values)?;
     let values = Vec::from_iter(values);
-    check_locally(node, &values)?;
-
-    let members = node.members.select(|_| true);
-    let check = |_: &_| Query::CheckConfig(values.clone());
-    let checks = node
-        .members
-        .ask_all::<Result<ConfigCheck, Problem>>(members.clone(), check)
-        .await;
-    let new_keys = values
-        .iter()
-        .map(|(key, _)| key)
-        .filter(|key| !before.contains_key(*key));
-    let mut unused = BTreeSet::from_iter(new_keys);
-    let mut warnings = BTreeSet::new();
-    for (member, check) in checks.received {
-        let check = check.map_err(|problem| Problem {
-            error: format!("on {}: {}", member.name, problem.error),
-            ..problem
-        })?;
-        unused.retain(|key| !check.used.contains(key));
-        warnings.extend(check.warnings);
-    }
-    if let Some(key) = unused.first() {
-        return Err(Problem::usage(format!(
-            "{key}: no running node has this listener"
-        )));
+    // An error that all nodes would find is reported without a node's name.
+    let draft = values.clone();
+    in_background(node, move |config| config.preview(&draft).map(drop)).await?;
+    let checks = check_everywhere(node, &values).await?;
+    for (key, _) in &values {
+        if !before.contains_key(key) {
+            require_effect(key, &values, &checks)?;
+        }
     }
 
-    let command = Command::Configure {
-        expected: current.revision,
-        values,
-    };
-    let (revision, _) = node.commit(caller, action, target, command).await?;
-    let revision = revision.get();
-    let applied = node
-        .members
-        .ask_all::<()>(members, |_| Query::AwaitConfig { revision })
-        .await;
+    let command = seal(current.revision, values);
+    let (revision, _) = node.commit(caller, action, target.clone(), command).await?;
+    let applied = await_everywhere(node, revision).await;
+    let mut warnings =
+        BTreeSet::from_iter(checks.values().flat_map(|check| check.warnings.clone()));
+    for (member, problems) in applied.received {
+        for problem in problems.unwrap_or_default() {
+            let check = checks.get(&member.id);
+            if check.is_some_and(|check| !check.problems.contains(&problem)) {
+                let command = seal(revision, Vec::from_iter(before));
+                let cause = format!("on {}: {problem}", member.name);
+                return Err(revert(node, caller, target, command, &cause).await);
+            }
+            warnings.insert(format!("not in force on {}: {problem}", member.name));
+        }
+    }
     Ok(Json(ConfigApplied {
         unconfirmed: applied.unreachable,
         warnings: Vec::from_iter(warnings),
     }))
 }
 
-/// What valid cluster-wide values would mean for one node.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ConfigCheck {
-    /// The keys that apply to it.
-    used: Vec<String>,
-    warnings: Vec<String>,
-}
-
-pub(super) fn check_locally(
+/// Leaves out the nodes that do not respond.
+async fn check_everywhere(
     node: &LocalNode,
     values: &[(String, String)],
-) -> Result<ConfigCheck, Problem> {
-    let config = node.live_config.preview(values);
-    let config = config.map_err(|error| to_problem(Code::Usage, &error))?;
-    let keys = values.iter().map(|(key, _)| key.clone());
-    Ok(ConfigCheck {
-        used: keys.filter(|key| config.has_key(key)).collect(),
-        warnings: config.warnings.iter().map(ToString::to_string).collect(),
-    })
+) -> Result<BTreeMap<NodeId, ConfigCheck>, Problem> {
+    let members = node.members.select(|_| true);
+    let query = |_: &_| Query::CheckConfig(values.to_vec());
+    let responses = node
+        .members
+        .ask_all::<Result<ConfigCheck, Problem>>(members, query)
+        .await;
+    let mut checks = BTreeMap::new();
+    for (member, check) in responses.received {
+        let check = check.map_err(|problem| Problem {
+            error: format!("on {}: {}", member.name, problem.error),
+            ..problem
+        })?;
+        checks.insert(member.id, check);
+    }
+    Ok(checks)
 }
 
-pub(super) async fn await_locally(node: &LocalNode, revision: u64) -> Result<(), Problem> {
+/// Rejects the key of a listener that neither a node nor `values` defines, as after a misspelling.
+fn require_effect(
+    key: &str,
+    values: &[(String, String)],
+    checks: &BTreeMap<NodeId, ConfigCheck>,
+) -> Result<(), Problem> {
+    let mut used = checks.values().flat_map(|check| &check.used);
+    let mut added = values
+        .iter()
+        .filter_map(|(other, _)| other.strip_suffix(".bind"));
+    if used.any(|used| used == key) || added.any(|section| is_within(key, section)) {
+        return Ok(());
+    }
+    let problem = Problem::usage(format!("{key}: no running node has this listener"));
+    Err(problem.with_hint("to add it, set its `bind` in the same command"))
+}
+
+async fn await_everywhere(node: &LocalNode, revision: Revision) -> Responses<Option<Vec<String>>> {
+    let members = node.members.select(|_| true);
+    let revision = revision.get();
+    node.members
+        .ask_all(members, |_| Query::AwaitConfig { revision })
+        .await
+}
+
+/// Commits the previous values, and returns the error for the change that has failed.
+async fn revert(
+    node: &LocalNode,
+    caller: &Caller,
+    target: String,
+    command: Command,
+    cause: &str,
+) -> Problem {
+    match node.commit(caller, "config.revert", target, command).await {
+        Ok((revision, _)) => {
+            await_everywhere(node, revision).await;
+            Problem::usage(format!("{cause}; the change was undone"))
+        }
+        Err(problem) => {
+            let message = format!("{cause}; the change could not be undone: {}", problem.error);
+            Problem::new(problem.code, message).with_hint("set or unset the keys again")
+        }
+    }
+}
+
+/// Returns the command that stores `values` without putting their secrets into any view.
+fn seal(expected: Revision, mut values: Vec<(String, String)>) -> Command {
+    let mut secrets = Options::default();
+    for (key, value) in &mut values {
+        if is_sealed(key) {
+            secrets.set(key, value);
+            REDACTED.clone_into(value);
+        }
+    }
+    if secrets == Options::default() {
+        return Command::Configure { expected, values };
+    }
+    Command::ConfigureSealed(Box::new(SealedConfig {
+        expected,
+        values,
+        secrets,
+    }))
+}
+
+/// Serves `Query::CheckConfig`.
+pub(super) async fn check_locally(
+    node: &LocalNode,
+    values: Vec<(String, String)>,
+) -> Result<ConfigCheck, Problem> {
+    in_background(node, move |config| config.check(&values)).await
+}
+
+/// Serves `Query::AwaitConfig`.
+pub(super) async fn await_locally(
+    node: &LocalNode,
+    revision: u64,
+) -> Result<Option<Vec<String>>, Problem> {
+    catch_up(node, revision).await?;
+    sync(node).await?;
+    let problems = node.live_config.problems();
+    Ok((!problems.is_empty()).then_some(problems))
+}
+
+/// Serves `Query::UnsealConfig`.
+pub(super) async fn unseal(
+    node: &LocalNode,
+    revision: u64,
+) -> Result<Vec<(String, String)>, Problem> {
+    catch_up(node, revision).await?;
+    let config = node
+        .read_with(Consistency::Stale, ClusterState::unsealed_config)
+        .await?;
+    if config.revision.get() != revision {
+        return Err(Problem::new(Code::TryAgain, "the values have changed"));
+    }
+    Ok(config.values)
+}
+
+async fn catch_up(node: &LocalNode, revision: u64) -> Result<(), Problem> {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     while node.view(|view| view.revision().get())? < revision {
         if Instant::now() >= deadline {
@@ -215,12 +326,56 @@ pub(super) async fn await_locally(node: &LocalNode, revision: u64) -> Result<(),
         }
         sleep(POLL_INTERVAL).await;
     }
-    node.live_config.sync(&node.cluster);
     Ok(())
 }
 
-/// Make this node read its configuration file again, and then its listeners' certificates and
-/// revocation lists. An invalid file does not take effect.
+/// Follows the cluster-wide values until the task is aborted.
+pub(crate) async fn follow_config(node: Arc<LocalNode>) {
+    let mut was_failing = false;
+    loop {
+        let result = sync(&node).await;
+        if !was_failing && let Err(error) = &result {
+            tracing::warn!(%error, "cannot fetch the cluster-wide secrets; will retry");
+        }
+        was_failing = result.is_err();
+        sleep_aligned(node.cluster.clock().now(), FOLLOW_INTERVAL).await;
+    }
+}
+
+/// Applies the cluster-wide values in this node's view, if they have changed.
+async fn sync(node: &LocalNode) -> Result<(), Problem> {
+    let turn = Arc::clone(&node.config_sync).lock_owned().await;
+    let Some(sealed) = node.live_config.pending(&node.cluster) else {
+        return Ok(());
+    };
+    let has_secrets = sealed.values.iter().any(|(key, _)| is_sealed(key));
+    let values: Vec<(String, String)> = if has_secrets {
+        let revision = sealed.revision.get();
+        node.members
+            .ask_any_core(&Query::UnsealConfig { revision })
+            .await?
+    } else {
+        sealed.values.clone()
+    };
+    let adopt = move |config: &LiveConfig| {
+        config.adopt(sealed, values);
+        // The work goes on if its query times out, and so must its turn.
+        drop(turn);
+        Ok(())
+    };
+    in_background(node, adopt).await
+}
+
+async fn in_background<T: Send + 'static>(
+    node: &LocalNode,
+    work: impl FnOnce(&LiveConfig) -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    let config = Arc::clone(&node.live_config);
+    blocking(move || work(&config)).await
+}
+
+/// Make this node read its configuration file again, and then the certificates, revocation lists
+/// and keys of its listeners and authenticators. An invalid file does not take effect.
 #[utoipa::path(
     post, path = "/api/v1/node/reload", tag = "node",
     responses((status = OK, body = ConfigReloaded), Problem)
@@ -232,8 +387,8 @@ async fn reload_config(
     let reloaded = reload(&node, &caller).await?;
     if let Err(error) = node.broker.reloader.reload().await {
         let message = format!(
-            "{error}; the configuration was reloaded, but this listener keeps its previous \
-             certificates and revocation lists"
+            "{error}; the configuration was reloaded, but this listener or authenticator keeps \
+             its previous files"
         );
         return Err(Problem::new(Code::Configuration, message));
     }
@@ -249,13 +404,10 @@ pub(crate) async fn reload_on_signal(node: &LocalNode) {
 }
 
 async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Problem> {
-    let config = Arc::clone(&node.live_config);
-    let reload = move || {
-        config
-            .reload()
-            .map_err(|error| to_problem(Code::Configuration, &error))
-    };
-    let reloaded = blocking(reload).await?;
+    let reloaded = in_background(node, LiveConfig::reload).await?;
+    for warning in &reloaded.warnings {
+        tracing::warn!("{warning}");
+    }
     tracing::info!(changed = reloaded.changed.len(), "configuration reloaded");
     if !reloaded.needs_restart.is_empty() {
         tracing::warn!(
@@ -267,17 +419,26 @@ async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Pro
     Ok(reloaded)
 }
 
-fn to_problem(code: Code, error: &ConfigError) -> Problem {
-    let messages = error.problems().iter().map(|problem| problem.message());
-    Problem {
-        error: format!(
-            "{}; nothing was changed",
-            Vec::from_iter(messages).join("; ")
-        ),
-        hint: error
-            .problems()
-            .iter()
-            .find_map(|problem| problem.hint().map(str::to_owned)),
-        code,
+mod v3 {
+    use quorate_admin::api::{Code, Problem};
+
+    /// The keys in `auth` and `listeners` that a node of cluster version 3 follows.
+    const LIVE_NAMES: [&str; 4] = [
+        "client_id_pattern",
+        "max_connections",
+        "max_connections_per_address",
+        "max_message_size",
+    ];
+
+    /// A node that is rolled back would ignore the others, and admit the clients that they refuse.
+    pub(super) fn check_key(key: &str, cluster_version: u16) -> Result<(), Problem> {
+        let concerns_access = key.starts_with("auth.") || key.starts_with("listeners.");
+        let name = key.rsplit('.').next().unwrap_or_default();
+        if cluster_version > 3 || !concerns_access || LIVE_NAMES.contains(&name) {
+            return Ok(());
+        }
+        let message = format!("{key} can be set for the cluster once its upgrade is finalized");
+        let hint = "until then, set it in each node's file and run `quorate config reload`";
+        Err(Problem::new(Code::Conflict, message).with_hint(hint))
     }
 }

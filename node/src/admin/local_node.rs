@@ -62,6 +62,8 @@ pub(crate) struct LocalNode {
     pub(super) live_config: Arc<LiveConfig>,
     /// Held while the cluster-wide configuration is being changed.
     pub(super) config_change: Mutex<()>,
+    /// Held while this node applies it, so that older values cannot replace newer ones.
+    pub(super) config_sync: Arc<Mutex<()>>,
     pub(super) started_at: Instant,
     pub(super) members: Members,
     pub(super) publishes: PublishTally,
@@ -114,6 +116,7 @@ impl LocalNode {
             certificates,
             live_config,
             config_change: Mutex::default(),
+            config_sync: Arc::default(),
             started_at: Instant::now(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),

@@ -4,6 +4,7 @@
 //! send any query that is not *privileged*: none reveals a secret, or a message that the member
 //! could not subscribe to. Only cores may send the privileged ones, which change how a node
 //! behaves. `ConnectorState` does reveal secrets, and so checks its sender itself.
+//! `UnsealConfig` reveals those of the authenticators, which every member's configuration has.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ use super::problems::{no_core, not_in_cluster};
 use super::tunnel::{QueryHandler, encode_query};
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// For a query that loads certificates, or waits for a QUIC listener's clients to be disconnected.
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(6);
 /// A member that is marked down or *silent* rarely responds, and must not slow down every page.
 const DOWN_MEMBER_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a member counts as silent after a report has timed out. Members are not marked down
@@ -95,8 +98,10 @@ pub(super) enum Query {
     MoveClients { count: u64, rate: u32 },
     /// Privileged: `Result<ConfigCheck, Problem>`
     CheckConfig(Vec<(String, String)>),
-    /// `()`, once the cluster-wide configuration of this revision is in force
+    /// `Option<Vec<String>>`, any problems, once this revision's configuration is applied
     AwaitConfig { revision: u64 },
+    /// To a core: `Vec<(String, String)>`, the cluster-wide values of this revision with secrets
+    UnsealConfig { revision: u64 },
     /// To a core: `()`. Audits an operation on the sender.
     Audit {
         action: NodeAction,
@@ -122,6 +127,13 @@ pub(super) enum Query {
 }
 
 impl Query {
+    const fn timeout(&self) -> Duration {
+        match self {
+            Self::CheckConfig(_) | Self::AwaitConfig { .. } => CONFIG_TIMEOUT,
+            _ => QUERY_TIMEOUT,
+        }
+    }
+
     pub(super) const fn is_privileged(&self) -> bool {
         matches!(
             self,
@@ -247,10 +259,12 @@ impl Members {
             silent_since.retain(|_, since| since.elapsed() < SILENCE_MEMORY);
             silent_since.contains_key(&member.id)
         };
-        let limit = if member.is_up() && !is_silent {
-            QUERY_TIMEOUT
-        } else {
+        let limit = if !member.is_up() || is_silent {
             DOWN_MEMBER_TIMEOUT
+        } else if member.roles.is_replicant() {
+            query.timeout()
+        } else {
+            QUERY_TIMEOUT
         };
         let response = timeout(limit, self.call_or_relay(member.id, query)).await;
         let response = response.ok().and_then(Result::ok);
@@ -282,7 +296,7 @@ impl Members {
     }
 
     async fn call_or_relay(&self, node: NodeId, query: &Query) -> Result<Bytes, Problem> {
-        let direct = self.call(node, query, QUERY_TIMEOUT);
+        let direct = self.call(node, query, query.timeout());
         let relayed = async {
             sleep(RELAY_DELAY).await;
             let node = node.get();

@@ -59,7 +59,7 @@ use quorate_admin::AdminService;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use self::access::blocking;
-pub(crate) use self::config::reload_on_signal;
+pub(crate) use self::config::{follow_config, reload_on_signal};
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;

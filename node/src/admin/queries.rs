@@ -57,7 +57,8 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             node.broker.drainer.move_clients(count, rate);
             encode(&Ok(()))
         }
-        Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, &values))),
+        Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, values).await)),
+        Query::UnsealConfig { revision } => encode(&config::unseal(node, revision).await),
         Query::AwaitConfig { revision } => encode(&config::await_locally(node, revision).await),
         Query::Audit {
             action,

@@ -168,10 +168,10 @@ pub(super) enum ConfigCommand {
     },
     /// Remove a cluster-wide value, so that each node uses its own again
     Unset {
-        /// Key to remove
+        /// Key to remove, or a section such as listeners.tcp.NAME
         key: String,
     },
-    /// Make a node read its configuration file and listener certificates again, as SIGHUP does
+    /// Make a node read its configuration file, certificates and keys again, as SIGHUP does
     Reload {
         /// Print JSON
         #[arg(long)]

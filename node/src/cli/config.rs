@@ -5,7 +5,7 @@ use std::io::{BufRead, Read};
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterConfig, ConfigApplied, NodeConfig, Problem};
-use quorate_conf::{LoadedConfig, example};
+use quorate_conf::{LoadedConfig, example, is_sealed};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
@@ -14,6 +14,7 @@ use super::global::GlobalArgs;
 use crate::access_file::AccessFile;
 use crate::config::load;
 use crate::declarations_file::DeclarationsFile;
+use crate::live_config::masked;
 use crate::mqtt;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, escape_controls, one_line};
@@ -77,8 +78,12 @@ pub(super) fn run(
 
 /// Adds the cluster-wide values, if the node is running.
 async fn with_cluster_values(loaded: LoadedConfig, client: &AdminClient) -> LoadedConfig {
-    let values = Vec::from_iter(client.cluster_config().await.unwrap_or_default().values);
-    loaded.with_overrides(&values).unwrap_or(loaded)
+    let mut values = Vec::from_iter(client.cluster_config().await.unwrap_or_default().values);
+    for (_, mask) in values.iter_mut().filter(|(key, _)| is_sealed(key)) {
+        // Unlike the mask, this is valid as a secret and as a table of them. It is not shown.
+        *mask = String::from("{}");
+    }
+    loaded.with_valid_overrides(&values).0
 }
 
 async fn set(client: &AdminClient, arguments: &[String], output: &Output) -> Result<(), Failure> {
@@ -95,6 +100,7 @@ async fn set(client: &AdminClient, arguments: &[String], output: &Output) -> Res
     report(&client.set_config(&request).await?, output);
     let mut values = request.values.iter();
     values.try_for_each(|(key, value)| {
+        let value = masked(key, value);
         output.line(&one_line(&format!("{key} = {value} for the whole cluster")))
     })
 }
@@ -115,6 +121,9 @@ async fn reload(client: &AdminClient, json: bool, output: &Output) -> Result<(),
     let reloaded = client.reload_config().await?;
     if json {
         return output.json(&reloaded);
+    }
+    for warning in &reloaded.warnings {
+        output.warning(warning);
     }
     output.line("configuration reloaded")?;
     let changed = reloaded

@@ -20,6 +20,7 @@ const DEAD_AFTER_S: u64 = 60;
 enum ServingState {
     Starting,
     AwaitingAccessFile,
+    NoListener,
     Running,
     Draining,
     ShuttingDown,
@@ -30,6 +31,7 @@ impl ServingState {
         match self {
             Self::Starting => "the MQTT listeners are not open yet",
             Self::AwaitingAccessFile => "no core has applied auth.file yet",
+            Self::NoListener => "no MQTT listener is open",
             Self::Running => "the MQTT broker is running",
             Self::Draining => "this node is draining",
             Self::ShuttingDown => "this node is shutting down",
@@ -39,7 +41,8 @@ impl ServingState {
 
 #[derive(Clone)]
 pub(crate) struct BrokerMetricsHandle {
-    has_listeners: bool,
+    /// The node's own configuration had a listener at startup.
+    expects_listeners: bool,
     broker: Arc<OnceLock<Arc<Metrics>>>,
     admin: Arc<OnceLock<BrokerAdmin>>,
     /// The broker's start was delayed because no access file had been applied.
@@ -51,7 +54,7 @@ pub(crate) struct BrokerMetricsHandle {
 impl BrokerMetricsHandle {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            has_listeners: !config.listeners.enabled.is_empty(),
+            expects_listeners: !config.listeners.enabled.is_empty(),
             broker: Arc::default(),
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
@@ -74,8 +77,10 @@ impl BrokerMetricsHandle {
         self.admin.get()
     }
 
-    pub(crate) const fn has_listeners(&self) -> bool {
-        self.has_listeners
+    pub(crate) fn has_listeners(&self) -> bool {
+        self.admin().map_or(self.expects_listeners, |admin| {
+            !admin.listeners().is_empty()
+        })
     }
 
     /// `None` unless a drain has been started.
@@ -93,10 +98,12 @@ impl BrokerMetricsHandle {
         self.broker.get().map(|metrics| &**metrics)
     }
 
-    /// `None` if the node has no listeners.
+    /// `None` if the node has no listeners, and was started without any.
     fn serving_state(&self) -> Option<ServingState> {
         match self.get() {
-            _ if !self.has_listeners => None,
+            _ if !self.has_listeners() => {
+                self.expects_listeners.then_some(ServingState::NoListener)
+            }
             Some(broker) if broker.is_shutting_down.load(Ordering::Relaxed) => {
                 Some(ServingState::ShuttingDown)
             }
@@ -197,8 +204,8 @@ mod tests {
 
     #[test]
     fn node_with_listeners_is_not_ready_until_they_are_open() {
-        let handle = |has_listeners| BrokerMetricsHandle {
-            has_listeners,
+        let handle = |expects_listeners| BrokerMetricsHandle {
+            expects_listeners,
             broker: Arc::default(),
             admin: Arc::default(),
             has_awaited_file: Arc::default(),

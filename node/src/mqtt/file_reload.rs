@@ -1,18 +1,19 @@
-//! Reloads the MQTT listeners' certificates and revocation lists when they change on disk, or when
-//! an operator asks.
+//! Reloads the certificates, revocation lists and keys of listeners and authenticators when they
+//! change on disk, or when an operator asks. Also retries those that have failed to start.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use quorate_broker::{Broker, ListenerError};
-use quorate_conf::Config;
+use quorate_broker::{Configurator, StartError};
 use tokio::sync::{mpsc, oneshot};
 
-type ReloadRequest = oneshot::Sender<Result<(), ListenerError>>;
+use crate::live_config::LiveConfig;
+
+type ReloadRequest = oneshot::Sender<Result<(), StartError>>;
 
 #[derive(Default)]
 pub(crate) struct Reloader {
@@ -28,7 +29,7 @@ impl Reloader {
     }
 
     /// Reloads the files now. Does nothing if the broker is not running.
-    pub(crate) async fn reload(&self) -> Result<(), ListenerError> {
+    pub(crate) async fn reload(&self) -> Result<(), StartError> {
         let Some(requests) = self.requests.get() else {
             return Ok(());
         };
@@ -40,15 +41,16 @@ impl Reloader {
     }
 
     /// Must be called before the broker first reads the files, so that no change is missed.
-    pub(super) fn watch(self: &Arc<Self>, config: &Config) -> Watcher {
+    pub(super) fn watch(self: &Arc<Self>, live_config: &Arc<LiveConfig>) -> Watcher {
         let (sender, requests) = mpsc::channel(1);
         // A process starts at most one broker, so the cell is still empty.
         let _ = self.requests.set(sender);
-        let files: Vec<PathBuf> = certificate_files(config).map(Path::to_owned).collect();
+        let loaded = live_config.get();
+        let config = &loaded.config;
         Watcher {
             reloader: Arc::clone(self),
-            versions: versions(&files),
-            files,
+            versions: versions(&config.credential_files()),
+            live_config: Arc::clone(live_config),
             interval: config.cluster.timeouts().file_reload,
             requests,
         }
@@ -57,7 +59,7 @@ impl Reloader {
 
 pub(super) struct Watcher {
     reloader: Arc<Reloader>,
-    files: Vec<PathBuf>,
+    live_config: Arc<LiveConfig>,
     versions: Vec<Option<FileVersion>>,
     interval: Duration,
     requests: mpsc::Receiver<ReloadRequest>,
@@ -65,31 +67,29 @@ pub(super) struct Watcher {
 
 impl Watcher {
     /// Polls the files and reloads on any change. Never returns.
-    pub(super) async fn run(mut self, broker: &Broker) -> Infallible {
-        if self.files.is_empty() {
-            // Without a receiver, requests return at once.
-            drop(self);
-            return std::future::pending().await;
-        }
+    pub(super) async fn run(mut self, broker: &Configurator) -> Infallible {
         loop {
             let request = tokio::time::timeout(self.interval, self.requests.recv()).await;
             let request = request.ok().flatten();
-            let versions = versions(&self.files);
+            if self.live_config.has_failures() {
+                tokio::task::block_in_place(|| self.live_config.retry());
+            }
+            let versions = versions(&self.live_config.get().config.credential_files());
             let is_retry = request.is_none() && versions == self.versions;
             if is_retry && self.reloader.failure().is_none() {
                 continue;
             }
             self.versions = versions;
             // Parsing a long revocation list must not hold up the other tasks of this thread.
-            let result = tokio::task::block_in_place(|| broker.reload_certificates());
+            let result = tokio::task::block_in_place(|| broker.reload_files());
             // A reload can fail while the files are being replaced one by one, for example if the
             // key does not yet match the certificate.
             *self.reloader.failure.lock() = result.as_ref().err().map(ToString::to_string);
             match &result {
-                Ok(()) => tracing::info!("reloaded listener certificates"),
+                Ok(()) => tracing::info!("reloaded listener certificates and keys"),
                 Err(_) if is_retry => {}
                 Err(error) => {
-                    tracing::warn!(%error, "certificate reload failed; keeping the old ones");
+                    tracing::warn!(%error, "reload failed; keeping the old certificates or keys");
                 }
             }
             if let Some(request) = request {
@@ -98,17 +98,6 @@ impl Watcher {
             }
         }
     }
-}
-
-fn certificate_files(config: &Config) -> impl Iterator<Item = &Path> {
-    let listeners = config.listeners.enabled.iter();
-    listeners
-        .filter_map(|listener| listener.tls.as_ref())
-        .flat_map(|tls| {
-            let cert_and_key = [tls.cert.as_path(), tls.key.as_path()];
-            let for_clients = tls.verifying_ca().into_iter().chain(tls.crl.as_deref());
-            cert_and_key.into_iter().chain(for_clients)
-        })
 }
 
 /// The modification time alone would not do, because some deployment tools give it a fixed value.
@@ -122,8 +111,8 @@ struct FileVersion {
 }
 
 /// Returns each file's version, or `None` for a file that is currently missing.
-fn versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
-    let version = |file: &PathBuf| {
+fn versions(files: &[&Path]) -> Vec<Option<FileVersion>> {
+    let version = |file: &&Path| {
         let metadata = std::fs::metadata(file).ok()?;
         Some(FileVersion {
             inode: metadata.ino(),
@@ -144,12 +133,13 @@ mod tests {
     #[test]
     fn replacement_with_the_same_size_and_modification_time_is_a_new_version() {
         let dir = tempfile::tempdir().unwrap();
-        let files = [dir.path().join("clients.crl")];
+        let path = dir.path().join("clients.crl");
+        let files = [path.as_path()];
         let deploy = || {
             let staged = dir.path().join("staged");
             let file = File::create(&staged).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-            fs::rename(staged, &files[0]).unwrap();
+            fs::rename(staged, &path).unwrap();
             versions(&files)
         };
         let first = deploy();

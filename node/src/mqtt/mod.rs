@@ -1,7 +1,7 @@
 //! Runs the node's MQTT broker: starts it once the node holds a lease, and stops it on shutdown.
 //!
-//! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
-//! admin API. `monitor` watches the broker's health and memory.
+//! `file_reload` reloads certificates and keys, and `broker_metrics` exposes the broker's counters
+//! to the admin API. `monitor` watches the broker's health and memory.
 //! `statistics` publishes `$SYS/broker/`, and `drain` moves clients to other nodes.
 //! `descriptors` decides how many connections the limit on open files allows.
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
-use quorate_conf::Config;
+use quorate_conf::{Config, HttpAuthConfig, JwtConfig};
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
 
@@ -47,7 +47,9 @@ pub(crate) async fn serve(
     // Until the declared rules are in force, a client with a token or a certificate would be
     // unrestricted.
     let awaits_file = || config.auth.file.is_some() && !has_access_file(&cluster);
-    while peers.is_fenced() || cluster.awaited_cores() > 0 || awaits_file() {
+    // The first client is already subject to the cluster-wide limits and authenticators.
+    let awaits_values = || live_config.pending(&cluster).is_some();
+    while peers.is_fenced() || cluster.awaited_cores() > 0 || awaits_file() || awaits_values() {
         if !peers.is_fenced() && awaits_file() && metrics.start_awaiting_file() {
             tracing::info!("waiting for a core to apply auth.file before opening the listeners");
         }
@@ -56,44 +58,41 @@ pub(crate) async fn serve(
             () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
         }
     }
-    // The first client is already subject to the cluster-wide limits.
-    live_config.sync(&cluster);
-    let mut changes = live_config.subscribe();
     let max_descriptors = descriptors::for_clients(&live_config.get().config, &cluster);
     let broker_config = BrokerConfig {
         max_descriptors: Some(max_descriptors),
         memory_limit: memory::for_quotas(config.node.max_memory),
-        ..BrokerConfig::new(&changes.borrow_and_update().config, random_seed())
+        // `LiveConfig::attach` adds these, and decides which failures stop the node.
+        listeners: Vec::new(),
+        auth_jwt: JwtConfig::default(),
+        auth_http: HttpAuthConfig::default(),
+        ..BrokerConfig::new(&live_config.get().config, random_seed())
     };
     tracing::info!(max_descriptors, "file descriptors available to clients");
     descriptors::warn_if_limit_is_too_low(&config, &cluster);
     let (control_plane, proposer) = ClusterControlPlane::new(cluster.clone());
     let proposer = tokio::spawn(proposer);
-    let certificate_watcher = metrics.reloader.watch(&config);
+    let file_watcher = metrics.reloader.watch(&live_config);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;
+    if let Err(error) = tokio::task::block_in_place(|| live_config.attach(broker.configurator())) {
+        // The first error is the one to report.
+        let _ = tokio::task::spawn_blocking(move || broker.drain()).await;
+        return Err(start_problem(&error));
+    }
     let monitor = monitor::start(&broker, config.node.max_memory);
     let monitor = monitor.map_err(|error| start_problem(&StartError::System(error)))?;
     metrics.attach_admin(broker.admin());
     metrics.attach(broker.metrics());
-    for (listener, address) in config.listeners.enabled.iter().zip(broker.addresses()) {
-        tracing::info!(listener = %listener.id, %address, "MQTT listener started");
-    }
     let admin = broker.admin();
-    let follow_config = async {
-        while changes.changed().await.is_ok() {
-            admin.set_limits(&changes.borrow_and_update().config);
-        }
-    };
     let descriptors = &admin.metrics().descriptors;
     let follow_limit = descriptors::follow_limit(&live_config, &cluster, descriptors);
     let sys_interval = config.mqtt.sys_interval.map(Duration::from);
     let statistics = statistics::publish(broker.admin(), &cluster, sys_interval);
     tokio::select! {
         () = stop => {}
-            never = certificate_watcher.run(&broker) => match never {},
+        never = file_watcher.run(broker.configurator()) => match never {},
         never = metrics.drainer.run(&admin) => match never {},
-        () = follow_config => {}
         never = follow_limit => match never {},
         never = statistics => match never {},
         () = wait_for_broker_exit(&broker) => {}
@@ -137,6 +136,7 @@ fn start_problem(error: &StartError) -> Problem {
         StartError::Authentication(error) => {
             problem(Code::Configuration).with_hint(format!("correct {}", error.key))
         }
+        StartError::TooManyListeners(_) => problem(Code::Configuration),
         StartError::System(_) => problem(Code::Unavailable),
     }
 }

@@ -12,7 +12,7 @@ use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
 use http::{Request, StatusCode, Uri};
 use keys::Key;
 use parking_lot::Mutex;
-use quorate_conf::{JwtConfig, TokenField};
+use quorate_conf::{JwtConfig, TokenField, resolve_secret};
 use quorate_model::access::{Grant, Method, Principal, UserName};
 use quorate_model::ids::Timestamp;
 use quorate_outbound::TlsOptions;
@@ -41,7 +41,7 @@ pub(crate) struct Jwt {
     claims: Vec<(String, Template)>,
     configured_keys: Vec<Key>,
     /// The last key set that was fetched successfully.
-    fetched_keys: Mutex<Arc<Vec<Key>>>,
+    fetched_keys: Arc<Mutex<Arc<Vec<Key>>>>,
     key_server: Option<(Server, Uri)>,
 }
 
@@ -67,12 +67,13 @@ impl Jwt {
             return Ok(None);
         }
         let mut configured_keys = Vec::new();
-        if let Some(secret) = &config.secret {
+        for (name, secret) in config.secrets() {
+            let secret = resolve_secret(secret).map_err(|error| SetupError::new(name, error))?;
             let key = secret_key(secret.reveal(), config.secret_base64);
-            configured_keys.push(key.map_err(|reason| SetupError::new("auth.jwt.secret", reason))?);
+            configured_keys.push(key.map_err(|reason| SetupError::new(name, reason))?);
         }
-        if let Some(file) = &config.public_key {
-            let invalid = |reason: String| SetupError::new("auth.jwt.public_key", reason);
+        for (name, file) in config.public_keys() {
+            let invalid = |reason: String| SetupError::new(name, reason);
             configured_keys.extend(keys::read_pem(file).map_err(invalid)?);
         }
         let mut key_server = None;
@@ -91,9 +92,16 @@ impl Jwt {
             config: config.clone(),
             claims,
             configured_keys,
-            fetched_keys: Mutex::default(),
+            fetched_keys: Arc::default(),
             key_server,
         }))
+    }
+
+    /// Keeps the key set of the verifier that this one replaces, since its server may be down.
+    pub(crate) fn inherit_key_set(&mut self, previous: &Self) {
+        if self.config.jwks_url == previous.config.jwks_url {
+            self.fetched_keys = Arc::clone(&previous.fetched_keys);
+        }
     }
 
     /// `None` if there is no key set to fetch.

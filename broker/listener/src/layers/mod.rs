@@ -37,7 +37,7 @@ use crate::proxy_protocol;
 use crate::tls::ClientNames;
 
 /// The layers of one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Layers {
     /// `Some` until the PROXY header has been received.
     proxy: Option<PreambleBuffer>,
@@ -231,6 +231,13 @@ impl Layers {
             Ok(()) => Ok(WriteStatus::Complete),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(WriteStatus::Blocked),
             Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn set_rate_limits(&mut self, new: Option<RateLimiter>) {
+        match &mut self.rate_limiter {
+            Some(current) => current.adopt_rates(new.unwrap_or_default()),
+            None => self.rate_limiter = new,
         }
     }
 

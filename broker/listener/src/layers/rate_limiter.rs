@@ -17,7 +17,8 @@ const PUBLISH_TYPE: u8 = 3;
 /// is available again. That takes about one tick of the event loop's timers.
 const REFILLS_PER_SECOND: u64 = 16;
 
-#[derive(Debug)]
+/// The default limits nothing.
+#[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
     byte_bucket: Option<TokenBucket>,
     message_bucket: Option<TokenBucket>,
@@ -48,6 +49,13 @@ impl RateLimiter {
         })
     }
 
+    /// A pause in progress still ends with its timer, which also handles the delayed packets.
+    pub(super) fn adopt_rates(&mut self, new: Self) {
+        TokenBucket::follow(&mut self.byte_bucket, new.byte_bucket);
+        TokenBucket::follow(&mut self.message_bucket, new.message_bucket);
+        self.refill_bytes = new.refill_bytes;
+    }
+
     /// How many bytes may be read now.
     pub(super) fn read_budget(&mut self, now: MonotonicTime) -> usize {
         if self.is_throttled || self.has_delayed_packets {
@@ -71,12 +79,12 @@ impl RateLimiter {
     /// Returns how many leading bytes of `bytes` may be processed now: everything before the first
     /// PUBLISH that would exceed the message rate limit. Also updates `has_delayed_packets`.
     pub(super) fn allowed_prefix_len(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
+        self.has_delayed_packets = false;
         let Some(message_bucket) = &mut self.message_bucket else {
             return bytes.len();
         };
         let mut remaining = message_bucket.available(now);
         let mut offset = 0;
-        self.has_delayed_packets = false;
         while let Some((is_publish, length)) = next_packet(&bytes[offset..]) {
             if is_publish && remaining == 0 {
                 self.has_delayed_packets = true;
@@ -198,6 +206,18 @@ mod tests {
         assert_eq!(limiter.read_budget(at_ms(63)), 0);
         limiter.end_throttle();
         assert_eq!(limiter.read_budget(at_ms(63)), 100);
+    }
+
+    #[test]
+    fn same_rate_grants_no_tokens_and_lifted_limit_releases_delayed_packets() {
+        let limited = || RateLimiter::new(None, NonZeroU32::new(1), at_ms(0)).unwrap();
+        let mut limiter = limited();
+        limiter.charge_messages(&PUBLISH);
+        limiter.adopt_rates(limited());
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(0)), 0);
+        limiter.adopt_rates(RateLimiter::default());
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(0)), 5);
+        assert_eq!(limiter.read_budget(at_ms(0)), usize::MAX);
     }
 
     #[test]

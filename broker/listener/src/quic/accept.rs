@@ -125,8 +125,8 @@ pub(super) async fn serve(
 ) {
     let state = Arc::clone(&permit.0);
     let peer = incoming.remote_address();
-    let config = &state.host.listener().config;
-    let first_packet_timeout = config.common.first_packet_timeout.get();
+    let listener = state.host.listener();
+    let first_packet_timeout = listener.config().common.first_packet_timeout.get();
     let now = state.host.now();
     let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
     state.handshakes.fetch_add(1, Ordering::Relaxed);

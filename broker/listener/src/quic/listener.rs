@@ -137,12 +137,10 @@ impl Acceptor {
         commands: watch::Receiver<ListenerCommand>,
         runtimes: VecDeque<Handle>,
     ) -> Self {
-        let rate = state.host.listener().config.common.max_connect_rate;
-        let now = state.host.now();
         Self {
             endpoint,
             commands,
-            connect_limiter: rate.map(|rate| TokenBucket::full(rate, now)),
+            connect_limiter: None,
             connections: JoinSet::new(),
             runtimes,
             state,
@@ -233,6 +231,9 @@ async fn next_incoming(
     state: &AcceptState,
     connect_limiter: &mut Option<TokenBucket>,
 ) -> Option<Incoming> {
+    let rate = state.host.listener().config().common.max_connect_rate;
+    let wanted = rate.map(|rate| TokenBucket::full(rate, state.host.now()));
+    TokenBucket::follow(connect_limiter, wanted);
     if let Some(connect_limiter) = connect_limiter {
         while connect_limiter.available(state.host.now()) == 0 {
             let now = state.host.now();

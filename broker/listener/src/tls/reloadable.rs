@@ -14,11 +14,9 @@ use super::revocation::Revocations;
 
 #[derive(Debug)]
 pub struct ReloadableTls {
-    /// The listener's TLS settings, including the paths of the certificate and key files.
-    config: ListenerTls,
     /// Whether the listener speaks WebSocket, and so also offers HTTP/1.1 in ALPN.
     has_websocket: bool,
-    /// The rustls configuration built from `config` and the contents of those files.
+    /// The rustls configuration built from the listener's settings and the contents of its files.
     current: Mutex<Arc<ServerConfig>>,
     revocations: Arc<RwLock<Revocations>>,
     expiries: Mutex<Vec<(&'static str, Expiry)>>,
@@ -33,7 +31,6 @@ impl ReloadableTls {
         let loaded = load(config, has_websocket, &revocations)?;
         *revocations.write() = loaded.revocations;
         Ok(Self {
-            config: config.clone(),
             has_websocket,
             current: Mutex::new(loaded.server),
             revocations,
@@ -46,10 +43,10 @@ impl ReloadableTls {
         Arc::clone(&self.current.lock())
     }
 
-    /// Reads the files again. The result takes effect only when passed to [`Self::replace`], so the
-    /// caller can check the files of all listeners before it changes any listener.
-    pub fn load_from_files(&self) -> Result<LoadedTls, CertificateError> {
-        load(&self.config, self.has_websocket, &self.revocations)
+    /// Reads the files of `config`. The result takes effect only when passed to [`Self::replace`],
+    /// so the caller can check the files of all listeners before it changes any listener.
+    pub fn load_from_files(&self, config: &ListenerTls) -> Result<LoadedTls, CertificateError> {
+        load(config, self.has_websocket, &self.revocations)
     }
 
     /// Returns whether the revocations have changed, so that connected clients must be checked.

@@ -149,6 +149,12 @@ impl ClaimHandler<'_> {
         ) {
             return Err((ReasonCode::Banned, "the client is banned"));
         }
+        if !shared.listeners.is_open(usize::from(identity.listener)) {
+            return Err((
+                ReasonCode::ServerUnavailable,
+                "the listener has been closed",
+            ));
+        }
         if authorization::is_certificate_revoked(shared, self.connections, key) {
             return Err((
                 ReasonCode::NotAuthorized,

@@ -34,8 +34,8 @@ pub(super) fn check(
     verdict: Verdict,
 ) -> Verdict {
     let principal = verdict?;
-    let pattern = shared.client_id_pattern.read();
-    let Some(pattern) = pattern.as_ref() else {
+    let auth = shared.auth.read();
+    let Some(pattern) = &auth.client_id_pattern else {
         return Ok(principal);
     };
     let name = match pattern.source() {

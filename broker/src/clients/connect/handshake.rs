@@ -156,7 +156,7 @@ impl HandshakeHandler<'_> {
         };
         let address = identity.address;
         let listener = &shared.listeners[usize::from(identity.listener)];
-        if listener.config.common.proxy_protocol && !self.connections.count_address(key) {
+        if listener.config().common.proxy_protocol && !self.connections.count_address(key) {
             let refusal = refusals::Refusal {
                 client: applicant.client,
                 ..refusals::Refusal::at_limit(RefusalCause::AddressLimit)
@@ -221,7 +221,8 @@ impl HandshakeHandler<'_> {
             }
             return self.on_auth_step(key, pending, step);
         }
-        let tls = shared.listeners[listener].config.tls.as_ref();
+        let config = shared.listeners[listener].config();
+        let tls = config.tls.as_ref();
         let kind = tls.map_or(CertificateName::CommonName, |tls| tls.certificate_name);
         let names = connection.client_names();
         let login = Login {
@@ -265,7 +266,7 @@ impl HandshakeHandler<'_> {
         if pending.charge.is_none() {
             return false;
         }
-        let timeout_ms = self.shared.config.auth.timeout.get().as_millis() as u64;
+        let timeout_ms = self.shared.auth.read().timeout.get().as_millis() as u64;
         pending.deadline = self.turn.now().plus_millis(timeout_ms);
         self.turn.set_timer(pending.deadline, Timer::Connect(key));
         true

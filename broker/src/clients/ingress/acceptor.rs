@@ -4,13 +4,13 @@
 //! Once connections have used up their file descriptors, a new one replaces the oldest that has not
 //! authenticated or only lingers. If there is none, the new one is refused.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
-use mio::net::{TcpListener, TcpStream};
-use mio::{Interest, Registry, Token};
+use mio::net::TcpStream;
 use quorate_listener::{Socket, TokenBucket};
 use quorate_mqtt::time::MonotonicTime;
 use socket2::SockRef;
@@ -22,12 +22,9 @@ use crate::state::turn::{Timer, Turn};
 use crate::telemetry::refusals::{Refusal, RefusalCause};
 use crate::util::LogThrottle;
 
-/// A listening TCP socket polled by one reactor.
-#[derive(Debug)]
-pub(crate) struct ListenerSocket {
-    socket: TcpListener,
-    /// Index of the listener in the broker's configuration.
-    config_index: usize,
+/// What the reactor that polls a listener's TCP socket keeps for it.
+#[derive(Debug, Default)]
+struct AcceptState {
     /// `None` if the accept rate is unlimited.
     rate_limiter: Option<TokenBucket>,
     /// An accepted connection that waits for another to be shed.
@@ -59,54 +56,37 @@ pub(crate) fn request_shedding(shared: &Shared) -> bool {
     has_sheddable
 }
 
-impl ListenerSocket {
-    pub(crate) fn new(
-        socket: TcpListener,
-        config_index: usize,
+impl AcceptState {
+    /// Returns when the next connection may be accepted, or `None` if that is now.
+    fn throttled_until(
+        &mut self,
         rate: Option<NonZeroU32>,
         now: MonotonicTime,
-    ) -> Self {
-        let rate_limiter = rate.map(|rate| TokenBucket::full(rate, now));
-        Self {
-            socket,
-            config_index,
-            rate_limiter,
-            waiting: None,
-            is_retry_scheduled: false,
-        }
-    }
-
-    /// Returns when the next connection may be accepted, or `None` if that is now.
-    fn throttled_until(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+    ) -> Option<MonotonicTime> {
+        let wanted = rate.map(|rate| TokenBucket::full(rate, now));
+        TokenBucket::follow(&mut self.rate_limiter, wanted);
         let rate_limiter = self.rate_limiter.as_mut()?;
         (rate_limiter.available(now) == 0).then(|| rate_limiter.ready_at(1))
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Acceptor {
-    /// A listener's index here is its poll token, and differs from its index in the configuration.
-    listeners: Vec<ListenerSocket>,
+    /// The listeners that this reactor has accepted from. An index is also the socket's poll token.
+    listeners: BTreeMap<usize, AcceptState>,
     /// Round-robin position for spreading handshakes over the reactors.
     last_assigned_reactor: usize,
     error_warning: LogThrottle,
 }
 
 impl Acceptor {
-    pub(crate) fn new(mut listeners: Vec<ListenerSocket>, registry: &Registry) -> io::Result<Self> {
-        for (index, listener) in listeners.iter_mut().enumerate() {
-            registry.register(&mut listener.socket, Token(index), Interest::READABLE)?;
-        }
-        Ok(Self {
-            listeners,
-            last_assigned_reactor: 0,
-            error_warning: LogThrottle::default(),
-        })
+    fn state(&mut self, listener: usize) -> &mut AcceptState {
+        self.listeners.entry(listener).or_default()
     }
 
-    pub(crate) fn close(&mut self, registry: &Registry) {
-        for mut listener in self.listeners.drain(..) {
-            let _ = registry.deregister(&mut listener.socket);
-        }
+    /// Drops the connections that wait for a descriptor.
+    pub(crate) fn close(&mut self) {
+        self.listeners.clear();
     }
 }
 
@@ -120,27 +100,26 @@ pub(crate) struct AcceptHandler<'a> {
 impl AcceptHandler<'_> {
     /// Resumes accepting at `retry_at`. Until then, new connections wait in the kernel's queue.
     fn schedule_accept(&mut self, listener: usize, retry_at: MonotonicTime) {
-        if let Some(socket) = self.acceptor.listeners.get_mut(listener)
-            && !std::mem::replace(&mut socket.is_retry_scheduled, true)
-        {
+        let state = self.acceptor.state(listener);
+        if !std::mem::replace(&mut state.is_retry_scheduled, true) {
             self.turn
                 .set_timer(retry_at, Timer::Listener(listener as u16));
         }
     }
 
     pub(crate) fn on_timer(&mut self, listener: usize, limit: Option<usize>) {
-        if let Some(socket) = self.acceptor.listeners.get_mut(listener) {
-            socket.is_retry_scheduled = false;
-            self.accept(listener, limit);
-        }
+        self.acceptor.state(listener).is_retry_scheduled = false;
+        self.accept(listener, limit);
     }
 
     /// Sets the length of the kernel's queues to `limit` for each reactor, or else to the default.
     pub(crate) fn set_backlog(&self, limit: Option<usize>) {
         let backlog = self.for_all_reactors(limit, LISTEN_BACKLOG as usize);
-        for listener in &self.acceptor.listeners {
-            // After a failure, the queue merely keeps its length.
-            let _ = SockRef::from(&listener.socket).listen(backlog as i32);
+        for listener in self.acceptor.listeners.keys() {
+            if let Some(socket) = &*self.shared.listeners.tcp_socket(*listener) {
+                // After a failure, the queue merely keeps its length.
+                let _ = SockRef::from(socket).listen(backlog as i32);
+            }
         }
     }
 
@@ -164,7 +143,7 @@ impl AcceptHandler<'_> {
             } else if self.acquire_descriptor() {
                 self.on_tcp_accepted(listener, socket, peer);
             } else if request_shedding(self.shared) {
-                self.acceptor.listeners[listener].waiting = Some((socket, peer));
+                self.acceptor.state(listener).waiting = Some((socket, peer));
                 return self.schedule_accept(listener, now.plus_millis(SHED_RETRY_DELAY_MS));
             } else {
                 self.record_refusal(peer, RefusalCause::DescriptorLimit);
@@ -176,18 +155,21 @@ impl AcceptHandler<'_> {
     /// Returns `None` if the queue is empty, or a timer has been set to try again.
     fn next_connection(&mut self, listener: usize) -> Option<(TcpStream, SocketAddr)> {
         let now = self.turn.now();
-        let socket = self.acceptor.listeners.get_mut(listener)?;
-        if socket.waiting.is_some() {
+        let listeners = &self.shared.listeners;
+        let state = self.acceptor.state(listener);
+        if state.waiting.is_some() {
             // Until the timer fires, so that a flood cannot multiply the requests to shed.
-            return socket.waiting.take_if(|_| !socket.is_retry_scheduled);
+            return state.waiting.take_if(|_| !state.is_retry_scheduled);
         }
-        if let Some(ready_at) = socket.throttled_until(now) {
+        let rate = listeners[listener].config().common.max_connect_rate;
+        if let Some(ready_at) = state.throttled_until(rate, now) {
             self.schedule_accept(listener, ready_at);
             return None;
         }
-        match socket.socket.accept() {
+        let result = listeners.tcp_socket(listener).as_ref()?.accept();
+        match result {
             Ok(accepted) => {
-                if let Some(rate_limiter) = &mut socket.rate_limiter {
+                if let Some(rate_limiter) = &mut state.rate_limiter {
                     rate_limiter.take(1);
                 }
                 Some(accepted)
@@ -206,11 +188,11 @@ impl AcceptHandler<'_> {
     }
 
     fn exceeded_limit(&self, listener: usize, peer: SocketAddr) -> Option<RefusalCause> {
-        let listener = &self.shared.listeners[self.acceptor.listeners[listener].config_index];
+        let listener = &self.shared.listeners[listener];
         if listener.is_full() {
             return Some(RefusalCause::ConnectionLimit);
         }
-        let is_client_address = !listener.config.common.proxy_protocol;
+        let is_client_address = !listener.config().common.proxy_protocol;
         let is_address_full = is_client_address && listener.addresses().is_full(peer.ip());
         is_address_full.then_some(RefusalCause::AddressLimit)
     }
@@ -240,18 +222,17 @@ impl AcceptHandler<'_> {
     }
 
     /// The connection's descriptor has been acquired.
-    fn on_tcp_accepted(&mut self, listener: usize, socket: TcpStream, peer: SocketAddr) {
+    fn on_tcp_accepted(&mut self, index: usize, socket: TcpStream, peer: SocketAddr) {
         let shared = self.shared;
-        let config_index = self.acceptor.listeners[listener].config_index;
-        let listener = &shared.listeners[config_index];
+        let listener = &shared.listeners[index];
         if !listener.try_add_connection() {
             self.record_refusal(peer, RefusalCause::ConnectionLimit);
             return shared.metrics.descriptors.release(1);
         }
-        let timeout = listener.config.common.first_packet_timeout.get();
+        let timeout = listener.config().common.first_packet_timeout.get();
         let timeout_ms = timeout.as_millis() as u64;
         let connect_deadline = self.turn.now().plus_millis(timeout_ms);
-        if !self.add_connection(config_index, Socket::Tcp(socket), peer, connect_deadline) {
+        if !self.add_connection(index, Socket::Tcp(socket), peer, connect_deadline) {
             listener.remove_connection();
             shared.metrics.descriptors.release(1);
         }
@@ -275,13 +256,13 @@ impl AcceptHandler<'_> {
     /// `connect_deadline`. Returns false if its address has too many, or TLS setup fails.
     fn add_connection(
         &mut self,
-        config_index: usize,
+        index: usize,
         socket: Socket,
         peer: SocketAddr,
         connect_deadline: MonotonicTime,
     ) -> bool {
         let shared = self.shared;
-        let layers = match shared.listeners[config_index]
+        let layers = match shared.listeners[index]
             .layers_builder(self.turn.now())
             .build()
         {
@@ -291,10 +272,10 @@ impl AcceptHandler<'_> {
                 return false;
             }
         };
-        let listener = &shared.listeners[config_index];
-        let mut connection = Connection::new(config_index, socket, peer, layers, connect_deadline);
+        let listener = &shared.listeners[index];
+        let mut connection = Connection::new(index, socket, peer, layers, connect_deadline);
         // Behind a proxy, the client's address is counted when its CONNECT arrives.
-        if !listener.config.common.proxy_protocol && !connection.count_address(listener) {
+        if !listener.config().common.proxy_protocol && !connection.count_address(listener) {
             self.record_refusal(peer, RefusalCause::AddressLimit);
             return false;
         }

@@ -4,7 +4,5 @@
 mod acceptor;
 mod packets;
 
-pub(crate) use acceptor::{
-    AcceptHandler, Acceptor, LISTEN_BACKLOG, ListenerSocket, request_shedding,
-};
+pub(crate) use acceptor::{AcceptHandler, Acceptor, LISTEN_BACKLOG, request_shedding};
 pub(crate) use packets::{Next, PacketHandler, is_congested};

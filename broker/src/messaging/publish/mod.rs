@@ -247,7 +247,7 @@ impl PublishHandler<'_> {
     fn reject(&mut self, session: SessionKey, inbound: &InboundPublish<'_>, reason: ReasonCode) {
         let must_disconnect = match reason {
             ReasonCode::NotAuthorized => {
-                self.shared.config.auth.deny_action == DenyAction::Disconnect
+                self.shared.auth.read().deny_action == DenyAction::Disconnect
             }
             _ => inbound.ack_token.is_none(),
         };

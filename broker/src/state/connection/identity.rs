@@ -16,7 +16,7 @@ pub(crate) struct Identity {
     /// `None` for an anonymous client.
     pub(crate) principal: Option<Box<Principal>>,
     pub(crate) address: IpAddr,
-    /// The listener's index in the configuration.
+    /// The listener's index in `Listeners`.
     pub(crate) listener: u16,
 }
 

@@ -41,7 +41,7 @@ const PUBLISH_TYPE: u8 = 3;
 #[derive(Debug)]
 pub(crate) struct Connection {
     key: ConnectionKey,
-    /// Index of the accepting listener in the configuration.
+    /// Index of the accepting listener in `Listeners`.
     listener: u16,
     socket: Socket,
     /// The client's address, taken from the PROXY header if there is one.
@@ -199,7 +199,10 @@ impl Connection {
         let Some(limit) = addresses.limit() else {
             return true;
         };
-        assert!(!self.is_address_counted, "the address is counted twice");
+        // `proxy_protocol` may have been turned on since the connection was accepted and counted.
+        if self.is_address_counted {
+            return true;
+        }
         self.is_address_counted = addresses.try_add(self.peer.ip(), limit);
         self.is_address_counted
     }

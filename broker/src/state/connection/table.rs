@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
-use quorate_listener::{LayerCloseReason, Listener, WriteStatus};
+use quorate_listener::{LayerCloseReason, WriteStatus};
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::{ConnAck, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -36,6 +36,7 @@ use super::{
     PauseReason, PendingConnect, Phase, QueuedPacket, Resource,
 };
 use crate::config::BrokerConfig;
+use crate::state::listeners::Listeners;
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::refusals::{Refusal, RefusalCause};
@@ -71,7 +72,7 @@ pub(crate) struct Connections {
     slots: Slab<Connection>,
     next_generation: u32,
     registry: Registry,
-    listeners: Arc<[Listener]>,
+    listeners: Arc<Listeners>,
     metrics: Arc<Metrics>,
     /// Replaces `LINGER_MS` during shutdown.
     drain_timeout_ms: u64,
@@ -162,7 +163,7 @@ impl Connections {
     pub(crate) fn new(
         registry: Registry,
         config: &BrokerConfig,
-        listeners: Arc<[Listener]>,
+        listeners: Arc<Listeners>,
         totals: &PartialPacketTotals,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -554,9 +555,8 @@ impl Connections {
             // Schedule a read, and end the connection once the socket has no more input.
             connection.is_half_closed = true;
             self.readable.push(key);
-            let config = &self.listeners[usize::from(connection.listener)]
-                .config
-                .common;
+            let listener = self.listeners[usize::from(connection.listener)].config();
+            let config = &listener.common;
             let has_rate_limit =
                 config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
             let timeout_ms = if has_rate_limit {
@@ -866,6 +866,14 @@ impl Connections {
             turn.set_timer(resume_at, Timer::RateLimit(key));
         }
         false
+    }
+
+    /// Applies its listener's present rate limits to a connection that is not being read.
+    pub(crate) fn update_rate_limits(&mut self, key: ConnectionKey, now: MonotonicTime) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            let listener = &self.listeners[usize::from(connection.listener)];
+            listener.update_rate_limits(&mut connection.layers, now);
+        }
     }
 
     pub(crate) fn end_throttle(&mut self, key: ConnectionKey) {

@@ -232,7 +232,7 @@ pub(crate) enum Recipient {
 
 #[derive(Debug)]
 pub(crate) struct AcceptedSocket {
-    /// The listener's index in the configuration.
+    /// The listener's index in `Listeners`.
     pub(crate) listener_index: usize,
     pub(crate) socket: Socket,
     pub(crate) peer: SocketAddr,

@@ -30,8 +30,7 @@ pub(crate) enum Timer {
     QueuedChanges(ConnectionKey),
     /// Aborts a connection whose socket has failed, if its remaining input is still being read.
     FailedSocket(ConnectionKey),
-    /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's
-    /// index in this reactor.
+    /// Resumes accepting on a listener that exceeded its connection rate. Holds its index.
     Listener(u16),
     /// Retries registering this node's clients and subscribed filters, where the cluster has not
     /// confirmed them.

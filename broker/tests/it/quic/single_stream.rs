@@ -108,7 +108,12 @@ fn certificate_reload_affects_only_new_connections() {
     // reload.
     fixture.ca.issue_server_certificate();
     assert_eq!(server_certificate(&fixture.open()), old_certificate);
-    fixture.broker.broker().reload_certificates().unwrap();
+    fixture
+        .broker
+        .broker()
+        .configurator()
+        .reload_files()
+        .unwrap();
     let (new_connection, mut new_control) = fixture.client(Version::V5, "new");
     assert_ne!(server_certificate(&new_connection), old_certificate);
     new_control.expect_nothing_pending();

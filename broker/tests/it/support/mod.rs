@@ -141,6 +141,15 @@ impl TestBroker {
         config
     }
 
+    /// Changes to the default test configuration, as modified by `configure`.
+    #[track_caller]
+    pub(crate) fn reconfigure(&self, configure: impl FnOnce(&mut BrokerConfig)) {
+        let mut config = Self::default_config();
+        configure(&mut config);
+        let errors = self.broker().configurator().apply(&config);
+        assert!(errors.is_empty(), "{errors:?}");
+    }
+
     /// Shuts the broker down gracefully, disconnecting its clients.
     pub(crate) fn drain(&mut self) {
         self.broker.take().unwrap().drain().unwrap();

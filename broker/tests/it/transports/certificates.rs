@@ -235,7 +235,7 @@ fn certificate_reload_affects_only_new_connections() {
     // Overwriting the files has no effect until the reload.
     ca.issue_server_certificate();
     assert_eq!(server_certificate(&broker), first);
-    let reload = || broker.broker().reload_certificates();
+    let reload = || broker.broker().configurator().reload_files();
     reload().unwrap();
     let second = server_certificate(&broker);
     assert_ne!(second, first);
@@ -287,7 +287,7 @@ fn revoked_certificate_is_disconnected_and_refused_on_every_transport() {
     let mut before_connect = Client::from_stream(over_websocket.open(wss), Version::V5);
 
     ca.revoke(&["mallory"]);
-    broker.broker().reload_certificates().unwrap();
+    broker.broker().configurator().reload_files().unwrap();
     for mut client in revoked {
         client.expect_disconnect(ReasonCode::NotAuthorized);
     }
@@ -296,7 +296,7 @@ fn revoked_certificate_is_disconnected_and_refused_on_every_transport() {
     spared.expect_nothing_pending();
 
     fs::write(&crl, "").unwrap();
-    let error = broker.broker().reload_certificates().unwrap_err();
+    let error = broker.broker().configurator().reload_files().unwrap_err();
     assert!(error.to_string().contains("clients.crl"), "{error}");
     // The previous list holds. This connector would resume its TLS session if it could.
     let error = handshake_error(&broker, &mallory);
@@ -321,7 +321,7 @@ fn invalid_file_of_one_listener_does_not_delay_the_revocations_of_another() {
 
     fs::remove_file(other_ca.file_path("server.key")).unwrap();
     ca.revoke(&["mallory"]);
-    broker.broker().reload_certificates().unwrap_err();
+    broker.broker().configurator().reload_files().unwrap_err();
     mallory.expect_disconnect(ReasonCode::NotAuthorized);
 }
 

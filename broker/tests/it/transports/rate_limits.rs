@@ -82,6 +82,15 @@ fn message_rate_is_limited() {
 }
 
 #[test]
+fn new_rate_limit_reaches_a_connected_client() {
+    let broker = TestBroker::start();
+    let mut client = broker.watcher("flood");
+    broker.reconfigure(|config| config.listeners[0].common.max_messages_rate = NonZeroU32::new(20));
+    // Once the sweep has passed, the messages beyond the first 20 take half a second.
+    wait_until(|| time_burst(&mut client, "flood", 30, 10) >= Duration::from_millis(400));
+}
+
+#[test]
 fn byte_rate_is_limited() {
     let rate = Some(ByteSize::new(50_000));
     // Of the 150 kB, the first 50 kB pass as a burst and the rest take about two seconds. The

@@ -4,6 +4,7 @@ use quorate_model::cluster::member::Roles;
 
 use super::Findings;
 use crate::diagnostics::Problem;
+use crate::load::secrets::{read_secret, resolve_secret};
 use crate::sections::Config;
 use crate::sections::auth::AuthMethod;
 use crate::sections::listeners::{Listener, Verify};
@@ -22,6 +23,47 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     }
     check_authentication(config, findings);
     check_implicit_plaintext(&config.listeners.enabled, findings);
+}
+
+pub(super) fn check_files(config: &Config, findings: &mut Findings<'_>) {
+    for listener in &config.listeners.enabled {
+        let Some(tls) = &listener.tls else {
+            continue;
+        };
+        let section = listener.id.section();
+        findings.require_readable(&format!("{section}.cert"), &tls.cert);
+        findings.require_readable(&format!("{section}.key"), &tls.key);
+        if let Some(ca) = tls.verifying_ca() {
+            findings.require_readable(&format!("{section}.client_ca"), ca);
+        }
+        if let Some(crl) = tls.crl.as_ref().filter(|_| tls.verify != Verify::None) {
+            findings.require_readable(&format!("{section}.crl"), crl);
+        }
+    }
+    let jwt = &config.auth_jwt;
+    let http = &config.auth_http;
+    for (key, file) in [
+        ("auth.file", &config.auth.file),
+        ("auth.jwt.ca", &jwt.ca),
+        ("auth.jwt.cert", &jwt.cert),
+        ("auth.jwt.key", &jwt.key),
+        ("auth.http.ca", &http.ca),
+        ("auth.http.cert", &http.cert),
+        ("auth.http.key", &http.key),
+    ] {
+        if let Some(file) = file {
+            findings.require_readable(key, file);
+        }
+    }
+    for (key, file) in jwt.public_keys() {
+        findings.require_readable(key, file);
+    }
+    for (key, secret) in jwt.secrets() {
+        match read_secret("secret", secret.reveal()) {
+            Ok((_, warning)) => findings.warnings.extend(warning),
+            Err(problem) => findings.errors.push(problem.at(key, findings.origins)),
+        }
+    }
 }
 
 pub(super) fn check_mqtt(mqtt: &MqttConfig, findings: &mut Findings<'_>) {
@@ -65,21 +107,13 @@ fn check_listener(config: &Config, listener: &Listener, findings: &mut Findings<
             &format!("add replicant to node.roles, or set {section}.enabled to false"),
         );
     }
-    if let Some(tls) = &listener.tls {
-        findings.require_readable(&format!("{section}.cert"), &tls.cert);
-        findings.require_readable(&format!("{section}.key"), &tls.key);
-        if let Some(ca) = tls.verifying_ca() {
-            findings.require_readable(&format!("{section}.client_ca"), ca);
-        }
-        if let Some(crl) = &tls.crl {
-            let key = format!("{section}.crl");
-            if tls.verify == Verify::None {
-                let hint = format!("set {section}.client_ca, and do not set verify to none");
-                findings.reject(&key, "the listener verifies no client certificates", &hint);
-            } else {
-                findings.require_readable(&key, crl);
-            }
-        }
+    if let Some(tls) = &listener.tls
+        && tls.crl.is_some()
+        && tls.verify == Verify::None
+    {
+        let key = format!("{section}.crl");
+        let hint = format!("set {section}.client_ca, and do not set verify to none");
+        findings.reject(&key, "the listener verifies no client certificates", &hint);
     }
     let packet_size = config.mqtt.max_packet_size;
     if let Some(websocket) = &listener.websocket
@@ -115,20 +149,6 @@ fn check_authenticators(config: &Config, listener: &Listener, findings: &mut Fin
 fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
     let jwt = &config.auth_jwt;
     let http = &config.auth_http;
-    for (key, file) in [
-        ("auth.file", &config.auth.file),
-        ("auth.jwt.public_key", &jwt.public_key),
-        ("auth.jwt.ca", &jwt.ca),
-        ("auth.jwt.cert", &jwt.cert),
-        ("auth.jwt.key", &jwt.key),
-        ("auth.http.ca", &http.ca),
-        ("auth.http.cert", &http.cert),
-        ("auth.http.key", &http.key),
-    ] {
-        if let Some(file) = file {
-            findings.require_readable(key, file);
-        }
-    }
     findings.require_both_or_neither("auth.jwt.cert", "auth.jwt.key");
     findings.require_both_or_neither("auth.http.cert", "auth.http.key");
     // A partly configured section enables no authenticator, so clients might connect
@@ -148,12 +168,14 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
     } else {
         MIN_JWT_SECRET_BYTES
     };
-    if (jwt.secret.as_ref()).is_some_and(|secret| secret.reveal().len() < min_length) {
-        findings.warn(
-            "auth.jwt.secret",
-            "a short secret can be guessed offline from any token",
-            &format!("use at least {MIN_JWT_SECRET_BYTES} random bytes"),
-        );
+    for (key, secret) in jwt.secrets() {
+        if resolve_secret(secret).is_ok_and(|secret| secret.reveal().len() < min_length) {
+            findings.warn(
+                key,
+                "a short secret can be guessed offline from any token",
+                &format!("use at least {MIN_JWT_SECRET_BYTES} random bytes"),
+            );
+        }
     }
     for (key, url) in [
         ("auth.jwt.jwks_url", &jwt.jwks_url),

@@ -17,14 +17,22 @@ pub(super) fn run(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec
     let mut findings = Findings::new(origins);
     node::check(config, &mut findings);
     findings.errors.extend(sockets::collisions(config));
+    clients::check_files(config, &mut findings);
     clients::check(config, &mut findings);
     (findings.errors, findings.warnings)
 }
 
-/// Like [`run`], but only for the keys that can change while a node runs.
+/// Like [`run`], but only for the keys that can change while a node runs. A missing file is no
+/// error here: only the listener or authenticator that loads it fails.
 pub(super) fn run_live(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec<Problem>) {
     let mut findings = Findings::new(origins);
-    clients::check_mqtt(&config.mqtt, &mut findings);
+    if config.node.roles.is_replicant() {
+        findings.errors.extend(sockets::collisions(config));
+        clients::check(config, &mut findings);
+    } else {
+        // A cluster-wide value may rely on keys that only the replicants' own files set.
+        clients::check_mqtt(&config.mqtt, &mut findings);
+    }
     (findings.errors, findings.warnings)
 }
 

@@ -6,6 +6,7 @@ use crate::ids::Revision;
 use crate::limits::{
     MAX_BAN_TEXT_BYTES, MAX_BANS, MAX_SETTING_KEY_BYTES, MAX_SETTING_VALUE_BYTES, MAX_SETTINGS,
 };
+use crate::object::Options;
 use crate::state::apply::transaction::{CommandResult, Transaction, check_size, too_large};
 use crate::state::change::Change;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
@@ -58,19 +59,28 @@ pub(super) fn set_setting(tx: &mut Transaction<'_>, key: &str, value: &str) -> C
     Ok(Reply::Done)
 }
 
+/// The secrets stay out of the change, which every node receives.
 pub(super) fn configure(
     tx: &mut Transaction<'_>,
     expected: Revision,
     values: &[(String, String)],
+    secrets: Option<&Options>,
 ) -> CommandResult {
     if tx.view.config().revision != expected {
         return Err(Rejection::ConfigChanged);
     }
-    let size = values
+    let size: usize = values
         .iter()
         .map(|(key, value)| key.len() + value.len())
         .sum();
+    let size = size + secrets.map_or(0, Options::encoded_bytes);
     check_size(size, CommandLimit::SettingValue, MAX_SETTING_VALUE_BYTES)?;
+    let stored = &mut tx.core.rows.config_secrets;
+    if let Some(secrets) = secrets {
+        stored.insert((), secrets.clone());
+    } else {
+        stored.remove(&());
+    }
     let revision = tx.revision;
     let values = values.to_vec();
     tx.emit(Change::ConfigSet(ConfigOverrides { revision, values }));

@@ -124,7 +124,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::SetClockOffset { millis } => clock::set_offset(tx, *millis),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
         Command::Configure { expected, values } => {
-            bans_and_settings::configure(tx, *expected, values)
+            bans_and_settings::configure(tx, *expected, values, None)
+        }
+        Command::ConfigureSealed(config) => {
+            bans_and_settings::configure(tx, config.expected, &config.values, Some(&config.secrets))
         }
         Command::RemoveSetting { key } => bans_and_settings::remove_setting(tx, key),
         Command::TakeWill { id } => clients::take_will(tx, id),

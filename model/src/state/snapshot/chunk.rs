@@ -27,7 +27,7 @@ use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
-use crate::object::{ConnectorState, Object, ObjectStatus};
+use crate::object::{ConnectorState, Object, ObjectStatus, Options};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
@@ -98,6 +98,7 @@ pub(in crate::state) enum Chunk {
     LastObjectId(ObjectId),
     Connectors(Vec<(ObjectId, ConnectorState)>),
     AlarmHistory(Vec<AlarmPeriod>),
+    ConfigSecrets(Vec<((), Options)>),
 }
 
 /// The parts of the state that are not tables.

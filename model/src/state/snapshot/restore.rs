@@ -173,6 +173,7 @@ impl Restorer {
             Chunk::ReactorCursors(rows) => self.core.reactor_cursors.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
+            Chunk::ConfigSecrets(rows) => self.core.config_secrets.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),
             Chunk::AlarmHistory(periods) => {

@@ -142,6 +142,7 @@ fn chunks(
         boxed(row_batches(&core.operators).map(Chunk::Operators)),
         boxed(row_batches(&core.audit_log).map(Chunk::AuditLog)),
         boxed(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog)),
+        boxed(row_batches(&core.config_secrets).map(Chunk::ConfigSecrets)),
         boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
         boxed(alarm_history),
     ];

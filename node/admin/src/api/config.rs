@@ -30,7 +30,8 @@ pub struct ConfigEntry {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// The value of each key, written as for `--set`.
+    /// The value of each key, written as for `--set`. A secret reads as `<redacted>`, and setting
+    /// it to that keeps it.
     pub values: BTreeMap<String, String>,
 }
 
@@ -39,7 +40,7 @@ pub struct ClusterConfig {
 pub struct ConfigApplied {
     /// Names of the nodes that have not confirmed it. They apply it when they are back in contact.
     pub unconfirmed: Vec<String>,
-    /// Doubtful combinations of values.
+    /// Doubtful combinations of values, effects on clients, and values that a node cannot apply.
     pub warnings: Vec<String>,
 }
 
@@ -52,4 +53,7 @@ pub struct ConfigReloaded {
     pub needs_restart: Vec<String>,
     /// The keys that have changed in the file, but are overridden by a cluster-wide value.
     pub overridden: Vec<String>,
+    /// Doubtful combinations of values, and effects on connected or anonymous clients.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }

@@ -230,7 +230,8 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
             "config_conflict",
             Warning,
             format!("A cluster-wide value is not in force: {problem}"),
-            "Correct the node's file and reload it, or change the cluster-wide value.",
+            "Provide the port or file, correct and reload the node's configuration, or change \
+             the cluster-wide value.",
         ));
     }
     if !details.needs_restart.is_empty() {

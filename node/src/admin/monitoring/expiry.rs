@@ -58,9 +58,9 @@ fn reload_alarm(error: String) -> Alarm {
         severity: Severity::Warning,
         node: None,
         subject: None,
-        summary: format!("Certificates could not be reloaded: {error}"),
-        action: "Correct the file. Until then, the listener keeps its previous certificates and \
-                 revocation lists."
+        summary: format!("Certificates or keys could not be reloaded: {error}"),
+        action: "Correct the file. Until then, the listener or authenticator keeps what it has \
+                 loaded."
             .to_owned(),
     }
 }

@@ -144,7 +144,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
             drain: node.broker.drain_status(),
             config_problems: node.live_config.problems(),
             needs_restart: node.live_config.needs_restart(),
-            broker: broker.map(|broker| broker_details(node, broker)),
+            broker: broker.map(broker_details),
         },
         activity: broker.map(broker_activity).unwrap_or_default(),
         memory_percent: memory.map(|memory| memory.percent()),
@@ -166,20 +166,14 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     Ok(report)
 }
 
-fn broker_details(node: &LocalNode, broker: &BrokerAdmin) -> BrokerDetails {
+fn broker_details(broker: &BrokerAdmin) -> BrokerDetails {
     let metrics = broker.metrics();
     let named = |(reason, count): (&str, u64)| (reason.to_owned(), count);
-    let listeners = node
-        .config
-        .listeners
-        .enabled
-        .iter()
-        .zip(broker.connection_counts())
-        .map(|(listener, connections)| ListenerInfo {
-            name: listener.id.to_string(),
-            address: listener.common.bind.to_string(),
-            connections: connections as u64,
-        });
+    let listeners = broker.listeners().into_iter().map(|listener| ListenerInfo {
+        name: listener.id.to_string(),
+        address: listener.address.to_string(),
+        connections: listener.connections as u64,
+    });
     BrokerDetails {
         listeners: listeners.collect(),
         clients: metrics.clients.load(Relaxed) as u64,

@@ -1,6 +1,7 @@
 //! `quorate config set`, `unset` and `reload`, and SIGHUP.
 
 use std::fs;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
@@ -9,7 +10,18 @@ use super::wait_serving;
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
+use crate::support::ports::free_port;
 use crate::support::wait::{wait_for_text, wait_for_value};
+
+/// Signed with the secret `hunter2`.
+const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjYXJvbCIsImV4cCI6NDAwMDAwMDAwMH0.\
+                     O7nS7uLHm-YH5j_MgrVqP6OSqKVmxy8uCjdD4nm4jEQ";
+
+fn accepts_token(address: SocketAddr) -> bool {
+    let mut connect = Connect::new(Version::V5, "device");
+    connect.password = Some(TOKEN.as_bytes());
+    Client::open(address, Version::V5).try_connect(&connect) == 0
+}
 
 /// The Receive Maximum that the node announces to a new client.
 fn receive_maximum(node: &Node) -> Option<u16> {
@@ -110,6 +122,51 @@ fn invalid_change_is_rejected_whole() {
 }
 
 #[test]
+fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(directory.path(), 1, 2);
+    cluster.replicants.iter().for_each(wait_serving);
+    let core = &cluster.cores[0];
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let add = format!("config set listeners.tcp.extra.bind {address} mqtt.receive_maximum 5");
+
+    // The replicants share a host, so at most one of them gets the port.
+    assert!(core.cli(&add).expect_failure(64).contains("failed to bind"));
+    assert!(TcpStream::connect(address).is_err());
+    for node in &cluster.replicants {
+        assert_eq!(receive_maximum(node), Some(1024));
+    }
+
+    cluster.replicants[1].terminate();
+    core.cli(&add).expect_success();
+    let set = core.cli("config set auth.jwt.secret hunter2");
+    set.expect_success();
+    assert!(accepts_token(address));
+    for output in [set, core.cli("audit list"), core.cli("config show")] {
+        assert!(
+            output.stdout.contains("auth.jwt.secret"),
+            "{}",
+            output.stdout
+        );
+        assert!(!output.stdout.contains("hunter2"), "{}", output.stdout);
+    }
+
+    let late = &mut cluster.replicants[1];
+    late.start();
+    wait_serving(late);
+    assert!(accepts_token(late.mqtt_address()));
+    wait_for_text(&["listener tcp.extra: failed to bind"], || {
+        Ok(core.cli("cluster alarms").stdout)
+    });
+    core.cli("config set auth.jwt.secret another")
+        .expect_success();
+    assert!(!accepts_token(late.mqtt_address()));
+    core.cli("config unset listeners.tcp.extra")
+        .expect_success();
+    assert!(TcpStream::connect(address).is_err());
+}
+
+#[test]
 fn sighup_reloads_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("quorate.toml");
@@ -138,6 +195,21 @@ fn sighup_reloads_the_file() {
     );
     assert_eq!(receive_maximum(&node), Some(9));
     assert!(node.cli("audit list").stdout.contains("SIGHUP"));
+
+    let taken = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
+    let address = taken.local_addr().unwrap();
+    let text = format!("mqtt.receive_maximum = 7\nlisteners.tcp.extra.bind = '{address}'\n");
+    fs::write(&file, text).unwrap();
+    assert!(
+        node.cli("config reload")
+            .expect_failure(78)
+            .contains("failed to bind")
+    );
+    assert_eq!(receive_maximum(&node), Some(9));
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    fs::write(&file, format!("listeners.tcp.extra.bind = '{address}'\n")).unwrap();
+    node.cli("config reload").expect_success();
+    Client::open(address, Version::V5).connect(&Connect::new(Version::V5, "new"));
 }
 
 #[test]

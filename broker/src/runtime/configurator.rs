@@ -1,0 +1,537 @@
+//! Brings a running broker's listeners, authenticators and limits into line with a configuration.
+//! Starting is the same as changing from no listeners.
+//!
+//! Each listener and authenticator succeeds or fails by itself, and is touched only if its settings
+//! differ. A change is first *planned*: files are loaded and sockets bound, without any effect on
+//! clients. A listener that fails then stays as it was. A check is a plan that is dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use mio::net::TcpListener;
+use mio::{Interest, Registry, Token};
+use parking_lot::Mutex;
+use quorate_auth::SetupError;
+use quorate_conf::{Listener as Settings, ListenerKind, Verify};
+use quorate_listener::{Listener, ListenerError, LoadedTls, QuicListener};
+use socket2::{Domain, Socket, Type};
+use thiserror::Error;
+
+use super::quic_host::BrokerQuicHost;
+use crate::clients::ingress::LISTEN_BACKLOG;
+use crate::config::BrokerConfig;
+use crate::shared::Shared;
+use crate::state::listeners::MAX_LISTENERS;
+use crate::state::mailbox::ReactorEvent;
+
+/// Why a broker, or one of its listeners or authenticators, failed to start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Listener(#[from] ListenerError),
+    #[error(transparent)]
+    Authentication(#[from] SetupError),
+    #[error("listener {0}: the node has used up its names for listeners; reuse one, or restart it")]
+    TooManyListeners(String),
+    #[error("failed to start the broker: {0}")]
+    System(#[from] io::Error),
+}
+
+/// Changes the settings of a running broker. Its methods block.
+pub struct Configurator {
+    shared: Arc<Shared>,
+    /// That of the reactor that accepts TCP connections.
+    registry: Registry,
+    /// Locked during a change. `None` once the broker is stopping.
+    quic_listeners: Mutex<Option<QuicListeners>>,
+}
+
+/// By their index in `Listeners`.
+type QuicListeners = BTreeMap<usize, QuicListener>;
+
+#[derive(Default)]
+struct Plan<'a> {
+    /// The indexes of the open listeners that are no longer wanted.
+    closed: Vec<usize>,
+    changes: Vec<Change<'a>>,
+    errors: Vec<StartError>,
+}
+
+/// A listener that is opened, or whose settings differ.
+struct Change<'a> {
+    settings: &'a Settings,
+    subject: Subject,
+    socket: NextSocket,
+}
+
+enum Subject {
+    New(Box<Listener>),
+    /// `tls` is `None` if it stays as it is.
+    Known {
+        index: usize,
+        tls: Option<Box<LoadedTls>>,
+    },
+}
+
+enum NextSocket {
+    Same,
+    Bound(BoundSocket),
+    /// Can be bound only once the same plan has freed its port.
+    Deferred,
+}
+
+/// A listener's socket, bound but not yet served.
+enum BoundSocket {
+    Tcp(TcpListener),
+    Udp(UdpSocket),
+}
+
+impl Configurator {
+    pub(super) fn new(shared: &Arc<Shared>, registry: Registry) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            registry,
+            quic_listeners: Mutex::new(Some(QuicListeners::new())),
+        }
+    }
+
+    /// Returns the errors that [`Self::apply`] would return now, and changes nothing.
+    pub fn check(&self, config: &BrokerConfig) -> Vec<StartError> {
+        let _turn = self.quic_listeners.lock();
+        let mut errors = self.plan(config).errors;
+        let authenticator = &self.shared.authenticator;
+        let unusable = authenticator.check(&config.auth_jwt, &config.auth_http);
+        errors.extend(unusable.into_iter().map(StartError::from));
+        errors
+    }
+
+    /// Describes which clients `config` would disconnect, or newly admit without credentials.
+    pub fn consequences(&self, config: &BrokerConfig) -> Vec<String> {
+        let policy = self.shared.policy.get();
+        let mut consequences = Vec::new();
+        for (index, listener) in self.shared.listeners.open() {
+            let old = listener.config();
+            let new = config.listeners.iter().find(|new| new.id == old.id);
+            let was_public = self.shared.authenticator.allows_anonymous(index, &policy);
+            let is_public = new.is_some_and(|new| config.chain(new).allows_anonymous(&policy));
+            let consequence = match new {
+                _ if is_public && !was_public => "now accepts anonymous clients",
+                _ if listener.connection_count() == 0 => continue,
+                None => "is closed, which disconnects its clients",
+                Some(new) if is_quic(new) && new.common.bind != old.common.bind => {
+                    "has moved, which disconnects its clients"
+                }
+                Some(_) if was_public && !is_public => "disconnects and refuses anonymous clients",
+                Some(_) => continue,
+            };
+            consequences.push(format!("listener {} {consequence}", old.id));
+        }
+        consequences
+    }
+
+    /// Puts the live keys of `config` into force, and returns an error for each listener or
+    /// authenticator that could not follow. Connected clients follow with the next sweep.
+    pub fn apply(&self, config: &BrokerConfig) -> Vec<StartError> {
+        let mut turn = self.quic_listeners.lock();
+        let Some(quic) = turn.as_mut() else {
+            return Vec::new();
+        };
+        let shared = &self.shared;
+        let Plan {
+            closed,
+            changes,
+            mut errors,
+        } = self.plan(config);
+        shared.limits.set(&config.mqtt);
+        *shared.auth.write() = config.auth.clone();
+        shared.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
+        let authenticator = &shared.authenticator;
+        let unusable = authenticator.configure(&config.auth_jwt, &config.auth_http);
+        errors.extend(unusable.into_iter().map(StartError::from));
+
+        self.free_ports(&closed, &changes, quic);
+        let mut concerns_clients = !changes.is_empty();
+        for change in changes {
+            errors.extend(self.carry_out(change, config, quic).err());
+        }
+        // `[auth]` also decides the chains of the listeners that have not changed.
+        for (index, _) in shared.listeners.open() {
+            concerns_clients |= self.set_chain(index, config);
+        }
+        if concerns_clients {
+            self.sweep();
+        }
+        errors
+    }
+
+    /// Reads all certificates, revocation lists and keys again. Connected clients are affected only
+    /// if their certificate is now revoked. A listener or authenticator with a file that fails to
+    /// load keeps its current ones, and the first such error is returned.
+    pub fn reload_files(&self) -> Result<(), StartError> {
+        let turn = self.quic_listeners.lock();
+        let Some(quic) = turn.as_ref() else {
+            return Ok(());
+        };
+        let mut errors = Vec::new();
+        for (index, listener) in self.shared.listeners.open() {
+            let loaded = load_tls(listener, &listener.config());
+            errors.extend(loaded.and_then(|tls| self.set_tls(index, tls, quic)).err());
+        }
+        self.shared.authenticator.reload_files()?;
+        first_error::<ListenerError>(errors)
+    }
+
+    /// Whether a QUIC listener's thread has exited. Does not wait for a change in progress.
+    pub(super) fn has_failed(&self) -> bool {
+        let Some(turn) = self.quic_listeners.try_lock() else {
+            return false;
+        };
+        let quic = turn.as_ref();
+        quic.is_some_and(|quic| quic.values().any(QuicListener::is_finished))
+    }
+
+    /// Ends all changes too. Returns the QUIC listeners, which still serve their connections.
+    pub(super) fn stop_accepting(&self) -> Vec<QuicListener> {
+        let quic = self.quic_listeners.lock().take().unwrap_or_default();
+        quic.values().for_each(QuicListener::stop_accepting);
+        for (index, _) in self.shared.listeners.iter() {
+            self.close_tcp_socket(index);
+        }
+        quic.into_values().collect()
+    }
+
+    // Planning.
+
+    fn plan<'a>(&self, config: &'a BrokerConfig) -> Plan<'a> {
+        let listeners = &self.shared.listeners;
+        let mut plan = Plan::default();
+        let mut freed_ports = BTreeSet::new();
+        for (index, listener) in listeners.open() {
+            let old = listener.config();
+            let new = config.listeners.iter().find(|new| new.id == old.id);
+            if new.is_none() {
+                plan.closed.push(index);
+            }
+            if new.is_none_or(|new| new.common.bind != old.common.bind) {
+                let address = listeners.address(index);
+                freed_ports.extend(address.map(|address| (is_quic(&old), address.port())));
+            }
+        }
+        let mut names = listeners.iter().count();
+        for settings in &config.listeners {
+            let known = listeners
+                .iter()
+                .find(|(_, known)| known.config().id == settings.id);
+            let index = known.map(|(index, _)| index);
+            names += usize::from(index.is_none());
+            if index.is_none() && names > MAX_LISTENERS {
+                plan.errors
+                    .push(StartError::TooManyListeners(settings.id.to_string()));
+                continue;
+            }
+            let is_freed = freed_ports.contains(&(is_quic(settings), settings.common.bind.port()));
+            match self.plan_change(settings, index, is_freed) {
+                Ok(change) => plan.changes.extend(change),
+                Err(error) => plan.errors.push(error.into()),
+            }
+        }
+        plan
+    }
+
+    /// Returns `None` if the listener is open with these settings.
+    fn plan_change<'a>(
+        &self,
+        settings: &'a Settings,
+        index: Option<usize>,
+        is_port_freed: bool,
+    ) -> Result<Option<Change<'a>>, ListenerError> {
+        let listeners = &self.shared.listeners;
+        let open = index.filter(|index| listeners.is_open(*index));
+        let old = open.map(|index| listeners[index].config());
+        let old = old.as_deref();
+        if old == Some(settings) {
+            return Ok(None);
+        }
+        let subject = match index {
+            None => Subject::New(Box::new(Listener::new(settings.clone())?)),
+            Some(index) if old.is_some_and(|old| old.tls == settings.tls) => {
+                Subject::Known { index, tls: None }
+            }
+            Some(index) => {
+                let tls = load_tls(&listeners[index], settings)?;
+                Subject::Known { index, tls }
+            }
+        };
+        let socket = if old.is_some_and(|old| old.common.bind == settings.common.bind) {
+            NextSocket::Same
+        } else {
+            match BoundSocket::bind(settings) {
+                Ok(socket) => NextSocket::Bound(socket),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_port_freed => {
+                    NextSocket::Deferred
+                }
+                Err(error) => return Err(bind_error(settings, error)),
+            }
+        };
+        Ok(Some(Change {
+            settings,
+            subject,
+            socket,
+        }))
+    }
+
+    // Carrying out a plan.
+
+    /// Closes the sockets of the listeners that are closed or move. TCP connections survive a move,
+    /// but QUIC connections end with their listener's socket.
+    fn free_ports(&self, closed: &[usize], changes: &[Change<'_>], quic: &mut QuicListeners) {
+        let moved = changes
+            .iter()
+            .filter_map(|change| match (&change.subject, &change.socket) {
+                (Subject::New(_), _) | (_, NextSocket::Same) => None,
+                (Subject::Known { index, .. }, _) => Some(*index),
+            });
+        let mut stopped = Vec::new();
+        for index in closed.iter().copied().chain(moved) {
+            self.close_tcp_socket(index);
+            if closed.contains(&index) || quic.contains_key(&index) {
+                self.close(index);
+            }
+            stopped.extend(quic.remove(&index));
+        }
+        if let Err(error) = shut_down(stopped) {
+            tracing::warn!(%error, "a QUIC listener had failed before it was closed");
+        }
+    }
+
+    fn close_tcp_socket(&self, index: usize) {
+        // Closing also deregisters the socket.
+        *self.shared.listeners.tcp_socket(index) = None;
+    }
+
+    /// Disconnects and refuses the listener's clients.
+    fn close(&self, index: usize) {
+        self.shared.listeners.set_address(index, None);
+        self.shared.authenticator.remove_chain(index);
+        self.sweep();
+        let settings = self.shared.listeners[index].config();
+        tracing::info!(listener = %settings.id, "MQTT listener closed");
+    }
+
+    fn sweep(&self) {
+        self.shared
+            .mailboxes
+            .broadcast(|| ReactorEvent::AccessChanged);
+    }
+
+    fn carry_out(
+        &self,
+        change: Change<'_>,
+        config: &BrokerConfig,
+        quic: &mut QuicListeners,
+    ) -> Result<(), StartError> {
+        let listeners = &self.shared.listeners;
+        let settings = change.settings;
+        let socket = match change.socket {
+            NextSocket::Same => None,
+            NextSocket::Bound(socket) => Some(Ok(socket)),
+            NextSocket::Deferred => Some(BoundSocket::bind(settings)),
+        };
+        let (index, tls) = match change.subject {
+            Subject::New(listener) => (listeners.add(*listener), None),
+            Subject::Known { index, tls } => (index, tls),
+        };
+        if let Some(Err(error)) = socket {
+            self.return_to_old_address(index, quic);
+            return Err(bind_error(settings, error).into());
+        }
+        self.set_tls(index, tls, quic)?;
+        listeners[index].set_config(settings.clone());
+        self.set_chain(index, config);
+        if let Some(Ok(socket)) = socket
+            && let Err(error) = self.serve(index, socket, quic)
+        {
+            self.close(index);
+            return Err(bind_error(settings, error).into());
+        }
+        Ok(())
+    }
+
+    /// For a listener that has given up its socket in vain: another process uses the port too.
+    fn return_to_old_address(&self, index: usize, quic: &mut QuicListeners) {
+        if !self.shared.listeners.is_open(index) {
+            return;
+        }
+        let socket = BoundSocket::bind(&self.shared.listeners[index].config());
+        if socket
+            .and_then(|socket| self.serve(index, socket, quic))
+            .is_err()
+        {
+            self.close(index);
+        }
+    }
+
+    fn serve(&self, index: usize, socket: BoundSocket, quic: &mut QuicListeners) -> io::Result<()> {
+        let listeners = &self.shared.listeners;
+        let address = socket.local_addr()?;
+        listeners.set_address(index, Some(address));
+        match socket {
+            BoundSocket::Tcp(mut socket) => {
+                // Locked first: an event is reported once, so the reactor must find the socket.
+                let mut slot = listeners.tcp_socket(index);
+                self.registry
+                    .register(&mut socket, Token(index), Interest::READABLE)?;
+                *slot = Some(socket);
+            }
+            BoundSocket::Udp(socket) => {
+                let host = Box::new(BrokerQuicHost::new(&self.shared, index));
+                let threads = self.shared.mailboxes.len();
+                quic.insert(index, QuicListener::start(socket, host, index, threads)?);
+            }
+        }
+        let settings = listeners[index].config();
+        tracing::info!(listener = %settings.id, %address, "MQTT listener started");
+        Ok(())
+    }
+
+    fn set_tls(
+        &self,
+        index: usize,
+        loaded: Option<Box<LoadedTls>>,
+        quic: &QuicListeners,
+    ) -> Result<(), ListenerError> {
+        let listener = &self.shared.listeners[index];
+        let (Some(tls), Some(loaded)) = (listener.tls(), loaded) else {
+            return Ok(());
+        };
+        let has_new_revocations = tls.replace(*loaded);
+        if has_new_revocations {
+            self.sweep();
+        }
+        // A QUIC endpoint keeps its own copy of the TLS configuration.
+        if let Some(quic) = quic.get(&index)
+            && let Err(error) = quic.set_tls(&tls.current())
+        {
+            return Err(ListenerError::certificates(
+                &listener.config(),
+                error.into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the chain has changed.
+    fn set_chain(&self, index: usize, config: &BrokerConfig) -> bool {
+        let settings = self.shared.listeners[index].config();
+        let chain = config.chain(&settings);
+        let address = settings.common.bind;
+        let tls = settings.tls.as_ref();
+        let is_restricted = address.ip().to_canonical().is_loopback()
+            || tls.is_some_and(|tls| tls.verify == Verify::Required);
+        let is_public = !is_restricted && chain.allows_anonymous(&self.shared.policy.get());
+        let has_changed = self.shared.authenticator.set_chain(index, chain);
+        if has_changed && is_public {
+            tracing::warn!(
+                listener = %settings.id,
+                %address,
+                "listener accepts anonymous clients from the network; to require authentication, \
+                 run `quorate user add` and do not set allow_anonymous to true"
+            );
+        }
+        has_changed
+    }
+}
+
+/// Returns `None` for a listener without TLS.
+fn load_tls(
+    listener: &Listener,
+    settings: &Settings,
+) -> Result<Option<Box<LoadedTls>>, ListenerError> {
+    let (Some(tls), Some(files)) = (listener.tls(), &settings.tls) else {
+        return Ok(None);
+    };
+    match tls.load_from_files(files) {
+        Ok(loaded) => Ok(Some(Box::new(loaded))),
+        Err(error) => Err(ListenerError::certificates(settings, error)),
+    }
+}
+
+fn is_quic(settings: &Settings) -> bool {
+    settings.id.kind == ListenerKind::Quic
+}
+
+fn bind_error(settings: &Settings, source: io::Error) -> ListenerError {
+    ListenerError::Bind {
+        name: settings.id.to_string(),
+        address: settings.common.bind,
+        source,
+    }
+}
+
+pub(super) fn first_error<E: Into<StartError>>(errors: Vec<E>) -> Result<(), StartError> {
+    let first = errors.into_iter().next();
+    first.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Signals all listeners before joining any, so that they shut down in parallel.
+pub(super) fn shut_down(listeners: Vec<QuicListener>) -> io::Result<()> {
+    let threads = Vec::from_iter(listeners.into_iter().map(QuicListener::shutdown));
+    let mut result = Ok(());
+    for thread in threads {
+        result = result.and(join(thread));
+    }
+    result
+}
+
+impl BoundSocket {
+    fn bind(settings: &Settings) -> io::Result<Self> {
+        if is_quic(settings) {
+            UdpSocket::bind(settings.common.bind).map(Self::Udp)
+        } else {
+            bind_tcp(settings.common.bind).map(Self::Tcp)
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(socket) => socket.local_addr(),
+            Self::Udp(socket) => socket.local_addr(),
+        }
+    }
+}
+
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.set_reuse_address(true)?;
+    // Small packets such as acknowledgements must be sent at once. Accepted sockets inherit this.
+    socket.set_tcp_nodelay(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(LISTEN_BACKLOG)?;
+    Ok(TcpListener::from_std(socket.into()))
+}
+
+/// Waits for a thread to exit. If it panicked, the panic continues on the calling thread.
+pub(super) fn join<T>(thread: JoinHandle<T>) -> T {
+    match thread.join() {
+        Ok(result) => result,
+        Err(panic) => std::panic::resume_unwind(panic),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepted_sockets_do_not_delay_small_packets() {
+        let listener = bind_tcp(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = std::net::TcpListener::from(listener);
+        listener.set_nonblocking(false).unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!(listener.accept().unwrap().0.nodelay().unwrap());
+    }
+}
