@@ -210,7 +210,8 @@ async fn request(
             return Ok((None, client.remove_rule(rule).await?.unconfirmed));
         }
         (RightChange::Remove, None) => {
-            return Ok((None, client.remove_user(&right.user).await?.unconfirmed));
+            let removed = client.forced().remove_user(&right.user).await?;
+            return Ok((None, removed.unconfirmed));
         }
     };
     let action = match right.access {

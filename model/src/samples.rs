@@ -223,9 +223,9 @@ pub(crate) fn claim_session(name: &str, request: SessionRequest) -> Command {
     Command::ClaimSession { client, request }
 }
 
-pub(crate) fn kick(name: &str) -> Command {
+pub(crate) fn drop_session(name: &str) -> Command {
     let client = client(name);
-    Command::Kick { client }
+    Command::DropSession { client }
 }
 
 pub(crate) fn subscribe(name: &str, epoch: Epoch, text: &str, qos: QoS) -> Command {

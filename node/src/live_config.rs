@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
 use quorate_broker::{BrokerConfig, Configurator, ListenerError, StartError};
-use quorate_conf::{Config, ConfigError, LoadedConfig, REDACTED, Sources, is_sealed};
+use quorate_conf::{Config, ConfigError, LoadedConfig, REDACTED, SessionsConfig, Sources, is_sealed};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
 use quorate_wiring::ClusterHandle;
@@ -156,6 +156,16 @@ impl LiveConfig {
             warnings: self.try_out(&state, &new, Code::Usage)?,
             problems: self.problems(),
         })
+    }
+
+    /// Returns the limits of the message log that a reload would put into force.
+    pub(crate) fn limits_after_reload(&self) -> Result<SessionsConfig, Problem> {
+        let invalid = |error: ConfigError| rejection(Code::Configuration, error.problems());
+        let new = quorate_conf::load(&self.sources.lock()).map_err(invalid)?;
+        let state = self.state.lock();
+        let (local, _) = state.local.reloaded(&new).map_err(invalid)?;
+        let (effective, _) = local.with_valid_overrides(&state.overrides.values);
+        Ok(effective.config.sessions)
     }
 
     /// Reads the sources again. Changes nothing if the result would have a new problem.

@@ -111,7 +111,11 @@ test('an offline session shows its backlog, and can be dropped', async (tab) => 
   await tab.fill(tab.main, { 'Sort by': 'Largest backlog' });
   await tab.follow('parked-2');
   await tab.sees('1 message waiting');
-  await tab.complete(tab.button('Drop session'), 'Drop session');
+  await tab.button('Drop session').click();
+  await tab.button('Drop session', tab.dialog).click();
+  await tab.sees('discards 1 message', tab.dialog);
+  await tab.dialog.getByLabel('Accept the loss').check();
+  await tab.button('Drop session', tab.dialog).click();
   await tab.region('Session').waitFor({ state: 'detached' });
   assert.equal((await cluster.get('sessions', { search: 'parked' })).total, 0);
 });

@@ -111,6 +111,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
   const key = await tab.key();
   for (const [method, route, body] of [
     ['DELETE', 'client?id=sensor'],
+    ['DELETE', 'session?client=sensor'],
     ['DELETE', 'retained?filter=kept'],
     ['POST', 'bans', { subject: 'client:sensor' }],
     ['DELETE', 'bans/client:banned'],

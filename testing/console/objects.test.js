@@ -84,7 +84,7 @@ test('confirming the deletion of an empty queue does not delete later messages',
   await tab.sees('It holds no messages', tab.dialog);
   await publish('late/1');
   await tab.button('Delete', tab.dialog).click();
-  await tab.sees('no longer empty', tab.dialog);
+  await tab.sees('holds 1 message', tab.dialog);
 });
 
 test('a stream is paged from each start, filtered and followed', async (tab) => {

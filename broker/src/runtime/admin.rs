@@ -180,6 +180,14 @@ impl BrokerAdmin {
         all
     }
 
+    /// Disconnects the client, and keeps its session. Returns whether it was connected here.
+    pub async fn kick(&self, client: ClientId) -> bool {
+        let (reply, result) = oneshot::channel();
+        let mailbox = self.0.mailboxes.for_client(&client);
+        mailbox.push(ReactorEvent::Kick { client, reply });
+        result.await.unwrap_or(false)
+    }
+
     /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.
     pub async fn redirect(&self, count: usize) -> usize {
         let mailboxes = &self.0.mailboxes;

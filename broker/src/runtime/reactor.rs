@@ -1162,6 +1162,9 @@ impl Reactor {
                 let _ = reply.send(sessions.len());
                 self.send_away(sessions, ReasonCode::UseAnotherServer);
             }
+            ReactorEvent::Kick { client, reply } => {
+                let _ = reply.send(self.kick(&client));
+            }
             ReactorEvent::ShedConnections => self.accept_handler().on_shed_request(),
             ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
@@ -1724,6 +1727,20 @@ impl Reactor {
             }
         }
         self.disconnect_each(sessions, disconnect);
+    }
+
+    /// Closes the client's connection, and leaves its session. Returns whether it had one to close.
+    fn kick(&mut self, client: &ClientId) -> bool {
+        let session = self.sessions.find(client);
+        let Some(session) = session.filter(|key| self.sessions[*key].connection.is_some()) else {
+            return false;
+        };
+        let session = self.sessions.handle(session);
+        // The jobs that the client holds must not lose an attempt.
+        self.object_handler().excuse(session);
+        let reason = DisconnectReason::new(ReasonCode::AdministrativeAction);
+        self.disconnect_each(vec![session], reason);
+        true
     }
 
     /// Starts shutdown: stops accepting connections and disconnects all clients.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use quorate_conf::SessionsConfig;
 use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
@@ -48,6 +49,7 @@ use crate::membership::operation::{
     LeaveError, MembershipOperation, OperationStatus, OperationStep,
 };
 use crate::message_log::Shard;
+use crate::message_log::retention::accountant;
 use crate::message_log::retention::drops::DropCause;
 use crate::message_log::retention::total_backlog::{self, ShardBacklog};
 use crate::metrics::{RaftLatencies, ShardMetrics};
@@ -545,6 +547,15 @@ impl CoreNode {
             return Vec::new();
         };
         measure_backlogs(&active.log_server, Revision::default(), readers).await
+    }
+
+    /// Estimates how many waiting messages `limits` would drop at once, if they replaced this
+    /// core's. `None` if the message log cannot be measured.
+    pub async fn messages_beyond(&self, limits: &SessionsConfig) -> Option<u64> {
+        let Some(active) = self.active() else {
+            return Some(0);
+        };
+        Box::pin(accountant::preview(&active.log_server, limits)).await
     }
 
     /// Measures the shards that this core leads, unless they are unchanged since `previous`. The

@@ -264,7 +264,7 @@ pub enum Command {
         to: NodeId,
     },
     /// Tells the client's owner to close its connection and end its session.
-    Kick {
+    DropSession {
         client: ClientId,
     },
     /// Marks a suspended node down, unless it has acquired another lease since `lease`.
@@ -382,6 +382,11 @@ pub enum Command {
     RecordAlarms {
         periods: Vec<AlarmPeriod>,
     },
+    /// Gives a persistent session to another principal, and has its client disconnected.
+    TransferSession {
+        client: ClientId,
+        user: UserName,
+    },
     /// Like `Configure`, for a configuration that has secrets.
     ConfigureSealed(Box<SealedConfig>),
 }
@@ -400,7 +405,7 @@ impl Command {
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
         match self {
-            Self::ConfigureSealed(_) => Some(4),
+            Self::ConfigureSealed(_) | Self::TransferSession { .. } => Some(4),
             _ => None,
         }
     }

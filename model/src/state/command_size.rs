@@ -71,7 +71,7 @@ fn heap_bytes(command: &Command) -> usize {
         }
         Command::Claim { client, .. }
         | Command::Release { client, .. }
-        | Command::Kick { client }
+        | Command::DropSession { client }
         | Command::LeaveSession { client, .. } => client.as_str().len(),
         Command::TakeWill { id } | Command::RemoveWill { id } => id.client.as_str().len(),
         Command::Retain {
@@ -84,6 +84,7 @@ fn heap_bytes(command: &Command) -> usize {
             topic.as_str().len() + message.bytes() + owner_bytes + client_bytes(publisher.as_ref())
         }
         Command::DropSessions { user } => user.as_str().len(),
+        Command::TransferSession { client, user } => client.as_str().len() + user.as_str().len(),
         Command::ClearRetained { topic, publisher } => {
             topic.as_str().len() + client_bytes(publisher.as_ref())
         }
@@ -304,7 +305,7 @@ mod tests {
             remove(1),
             add_route(text),
             retain(text, message, RetainedOwner::new(Some(text), 1)),
-            kick(text),
+            drop_session(text),
             claim(text, Some(epoch)),
             claim_with_will(text, Some(epoch), will),
             claim_session(text, session),

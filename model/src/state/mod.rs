@@ -523,6 +523,16 @@ impl ClusterState {
         }
     }
 
+    /// The number of persistent sessions that keep a logged group and its backlog in existence.
+    pub fn persistent_members(&self, group: &TopicFilter) -> u64 {
+        self.assert_complete();
+        self.core
+            .clients
+            .stored
+            .route_refs
+            .extra(NodeId::LOG, group)
+    }
+
     /// Changes whenever a subscription or a position in the message log does.
     pub fn sessions_digest(&self) -> Digest {
         let rows = &self.core.rows;

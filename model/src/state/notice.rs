@@ -10,8 +10,9 @@ use crate::session::will::{Will, WillId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
-    /// Another node now owns the client under `epoch`. The recipient must drop its copy of the
-    /// session. The client can be connected there only if the recipient was suspended.
+    /// Another node now owns the client under `epoch`, or its session has been transferred. The
+    /// recipient must drop its copy of the session. The client can be connected there only if the
+    /// recipient was suspended.
     TakenOver { client: ClientId, epoch: Epoch },
     /// A will is due. The recipient should try to take it, and publish it only if that succeeds.
     WillDue {
@@ -19,7 +20,7 @@ pub enum Notice {
         will: Will,
         id: WillId,
     },
-    /// The client was kicked or its session has expired. The recipient, which owns the client under
+    /// The client's session was dropped or has expired. The recipient, which owns the client under
     /// `epoch`, must disconnect it.
     Kicked { client: ClientId, epoch: Epoch },
     /// The client has connected to another node, which waits for the recipient to close the old

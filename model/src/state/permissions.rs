@@ -34,7 +34,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::CommitCursors { .. }
         | Command::CommitReactorCursor { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, users, rules, kicks, bans, settings and maintenance.
+        // Membership, credentials, users, rules, sessions, bans, settings and maintenance.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::ReplaceMember { .. }
@@ -48,7 +48,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Admin(_)
         | Command::Catalog(_)
         | Command::Audit { .. }
-        | Command::Kick { .. }
+        | Command::DropSession { .. }
+        | Command::TransferSession { .. }
         | Command::Ban { .. }
         | Command::Unban { .. }
         | Command::OfferWills { .. }

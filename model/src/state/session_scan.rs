@@ -15,7 +15,7 @@ use crate::session::client_id::ClientId;
 use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
-use crate::session::{Cursor, PersistentSession, Subscription, is_logged};
+use crate::session::{Cursor, PersistentSession, Subscription, is_logged, is_logged_for_group};
 use crate::state::client_scan::{self, OwnersSnapshot};
 use crate::state::clients::rows::{self, ClientSummary};
 use crate::state::clients::table::ClientTable;
@@ -67,7 +67,19 @@ impl SessionsSnapshot {
 
     /// The number of the principal's sessions. The work is proportional to it.
     pub fn count_of(&self, user: &UserName) -> usize {
-        self.clients.count_sessions_of(user)
+        self.clients_of(user).count()
+    }
+
+    /// The client IDs of the principal's sessions.
+    pub fn clients_of(&self, user: &UserName) -> impl Iterator<Item = ClientId> + use<'_> {
+        self.clients.sessions_of(user)
+    }
+
+    /// The logged groups of which the session is a persistent member.
+    pub fn groups_of(&self, client: &ClientId) -> Vec<TopicFilter> {
+        let subscriptions = self.clients.subscriptions(client);
+        let shared = subscriptions.filter(|(filter, row)| is_logged_for_group(filter, row.params));
+        shared.map(|(filter, _)| filter).collect()
     }
 
     /// The sessions and groups that were deleted after `revision`, and may have left a backlog.

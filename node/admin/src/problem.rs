@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::openapi::{Content, Ref, RefOr, Response, ResponseBuilder};
-use utoipa::{IntoResponses, ToSchema};
+use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 /// The body of every error response: what failed, how to fix it, and its category.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize, ToSchema)]
@@ -19,6 +19,27 @@ pub struct Problem {
     pub hint: Option<String>,
     /// Category of the error.
     pub code: Code,
+    /// Present if the request would discard or alter messages. Repeat it with `force=true` to
+    /// confirm that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discards: Option<Discards>,
+}
+
+/// What a refused request would discard or alter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Discards {
+    /// Number of messages, which `error` may qualify as an estimate; null if it is unknown.
+    pub messages: Option<u64>,
+}
+
+/// The query parameter of every request that can discard messages. The server moves it from the
+/// query to the request's extensions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub struct DiscardOptions {
+    /// Proceed even if that discards or alters messages
+    pub force: bool,
 }
 
 /// Category of an error: an invalid request (`usage`), an unreachable node or cluster
@@ -59,6 +80,7 @@ impl Problem {
             error: error.into(),
             hint: None,
             code,
+            discards: None,
         }
     }
 

@@ -155,14 +155,14 @@ function retry(path, subject) {
 
 /**
  * @param {DeadLetters | `${DeadLetters}/{}`} path
- * @param {Child} subject
+ * @param {Child} subject Says how many are deleted.
  */
 function purge(path, subject) {
   confirmDialog({
     title: 'Purge dead letters',
     text: ['Delete ', subject, '? This cannot be undone.'],
     action: 'Purge',
-    submit: () => api.delete(path),
+    submit: () => api.delete(path, { force: true }),
     done: (result) => toast(`Purged ${plural(result.count, 'dead letter')}`),
   });
 }

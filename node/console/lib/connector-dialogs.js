@@ -46,7 +46,7 @@ export function createConnector(kind) {
   connectorDialog(kind, DEFAULTS[kind], {
     title: `Create ${kind}`,
     action: 'Create',
-    send: (query, settings) => api.post(`${kind}s`, settings, { query }),
+    send: ({ no_test }, settings) => api.post(`${kind}s`, settings, { query: { no_test } }),
     done: (object) => showCreated(present(object)),
   });
 }
@@ -91,7 +91,8 @@ export function pauseOrResume(object, verb) {
  * @param {string} spec.title
  * @param {Child} [spec.text]
  * @param {string} spec.action
- * @param {(query: {no_test: boolean}, settings: Settings) => Promise<Api.ObjectInfo>} spec.send
+ * @param {(query: {no_test: boolean, force: boolean}, settings: Settings) =>
+ *   Promise<Api.ObjectInfo>} spec.send
  * @param {string | ((object: ?Api.ObjectInfo) => void)} spec.done
  */
 async function connectorDialog(kind, initial, { send, ...dialog }) {
@@ -101,8 +102,11 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
   const rule = ruleField(initial.sql);
   const progress = h('p.hint', { role: 'status' });
 
-  /** @param {SettingValues & {no_test: boolean, url: string}} values */
-  async function submit({ no_test, url, sql = '', ...values }) {
+  /**
+   * @param {SettingValues & {no_test: boolean, url: string}} values
+   * @param {boolean} force
+   */
+  async function submit({ no_test, url, sql = '', ...values }, force) {
     /** @type {SettingValues} */
     const changes = changedValues({ ...values, url: url.trim(), sql }, initial);
     const changedOptions = options.changes(changes.url ?? undefined);
@@ -113,7 +117,7 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
     const isTested = !no_test && ['url', 'sql', 'options'].some((key) => key in changes);
     patch(progress, isTested ? 'Testing the connection…' : 'Saving…');
     try {
-      return await send({ no_test }, toSettings(changes));
+      return await send({ no_test, force }, toSettings(changes));
     } catch (error) {
       selectMistake(rule, error);
       if (error instanceof ApiError && error.hint?.includes('no_test'))

@@ -1,8 +1,9 @@
 /** Modal dialogs: for reading, for forms, for confirmations and for secrets. */
 
-import { notice } from './components.js';
+import { notice, prose } from './components.js';
 import { descendant, h } from './dom.js';
 import { button, field, form, iconButton, submitButton } from './form.js';
+import { ApiError } from './http.js';
 import { refreshAll } from './resource.js';
 import { toast } from './toast.js';
 
@@ -45,30 +46,56 @@ export function openDialog(title, render, { wide = false, escapable = true } = {
  * @property {string} action The label of the submit button.
  * @property {boolean} [danger]
  * @property {boolean} [wide]
- * @property {(values: V) => R | Promise<R>} submit See `form`.
+ * @property {(values: V, force: boolean) => R | Promise<R>} submit See `form`. `force` is whether
+ *   the operator has accepted that these values discard messages.
  * @property {string | ((result: R) => void)} done A message, or what to do with the result.
  */
 
 /**
  * Shows a form, or a confirmation if there are no `fields`. The dialog stays open if `submit`
- * fails; otherwise the page is refreshed.
+ * fails; otherwise the page is refreshed. If the node refuses because messages would be discarded,
+ * the dialog shows how many, with a checkbox to accept that.
  *
  * @template R
  * @template [V=Record<string, string>]
  * @param {DialogSpec<V, R>} spec
  */
 export function formDialog({ title, text, fields, action, danger, wide, submit, done }) {
+  const warning = h('div.form', { role: 'alert', hidden: true });
+  /** @type {?string} */
+  let warnedValues = null;
+
+  /**
+   * @param {ApiError} refusal
+   * @param {V} values
+   */
+  function warn(refusal, values) {
+    warnedValues = JSON.stringify(values);
+    // The checkbox has no name, so that it is not among the values.
+    const consent = field(null, 'Accept the loss', { type: 'checkbox' });
+    warning.replaceChildren(notice('warn', prose(refusal.message)), consent);
+    warning.hidden = false;
+    descendant(consent, 'input').focus();
+  }
+
   /** @param {() => void} close */
   const content = (close) =>
     form({
-      fields: [text && h('p', text), fields],
+      fields: [text && h('p', text), fields, warning],
       buttons: [
         button('Cancel', close),
         submitButton(action, danger ? { kind: 'primary danger' } : {}),
       ],
       /** @param {V} values */
       async submit(values) {
-        const result = await submit(values);
+        const isWarned = warnedValues === JSON.stringify(values);
+        let result;
+        try {
+          result = await submit(values, isWarned && descendant(warning, 'input').checked);
+        } catch (error) {
+          if (error instanceof ApiError && error.discards) return warn(error, values);
+          throw error;
+        }
         close();
         refreshAll();
         if (typeof done === 'string') toast(done);

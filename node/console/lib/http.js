@@ -34,6 +34,8 @@ export class ApiError extends Error {
     this.code = code;
     /** Whether the node cannot confirm the key, and so shows only the cluster's health. */
     this.needsQuorum = code === 'no_quorum';
+    /** Whether the request would discard messages, and is accepted only with `force`. */
+    this.discards = false;
   }
 }
 
@@ -87,5 +89,7 @@ export async function request(method, path, { key, query, body, signal } = {}) {
   /** @type {?Api.Problem} */
   const problem = json;
   const message = problem?.error ?? `the request failed with HTTP status ${response.status}`;
-  throw new ApiError(response.status, message, problem?.hint, problem?.code);
+  const error = new ApiError(response.status, message, problem?.hint, problem?.code);
+  error.discards = Boolean(problem?.discards);
+  throw error;
 }

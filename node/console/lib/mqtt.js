@@ -1,8 +1,9 @@
 /** How clients, sessions and subscriptions are presented on several pages. */
 
 import { badge, inline, muted, status, untrusted } from './components.js';
-import { confirmDialog } from './dialog.js';
+import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
+import { field } from './form.js';
 import { NONE, byteRate, bytes, count, humanise, messageRate } from './format.js';
 import { api } from './session.js';
 import { column } from './table.js';
@@ -135,10 +136,10 @@ export function confirmKick(id) {
     text: [
       'Disconnect ',
       h('strong', untrusted(id)),
-      ' and discard its session, with its subscriptions and messages? It may connect again.',
+      '? It may connect again. A persistent session keeps its subscriptions and messages.',
     ],
     action: 'Kick',
-    submit: () => api.delete('client', { id }),
+    submit: () => api.post('client/kick', undefined, { query: { id } }),
     done: 'Client kicked',
   });
 }
@@ -153,7 +154,24 @@ export function confirmDrop(id) {
       '? Its subscriptions and undelivered messages are lost, and any connection is closed.',
     ],
     action: 'Drop session',
-    submit: () => api.delete('client', { id }),
+    submit: (_, force) => api.delete('session', { client: id, force }),
     done: 'Session dropped',
+  });
+}
+
+/** @param {string} id */
+export function transferDialog(id) {
+  formDialog({
+    title: 'Transfer session',
+    text: [
+      'Give the session of ',
+      h('strong', untrusted(id)),
+      ' to another user, with its subscriptions and messages. Any connection is closed.',
+    ],
+    fields: field('to_user', 'New user', { required: true }),
+    action: 'Transfer',
+    submit: ({ to_user }, force) =>
+      api.post('session/transfer', { client: id, to_user }, { query: { force } }),
+    done: 'Session transferred',
   });
 }

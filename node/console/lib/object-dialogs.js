@@ -5,7 +5,7 @@ import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { field, fieldRow } from './form.js';
 import { capitalise, plural } from './format.js';
-import { ApiError, segment } from './http.js';
+import { segment } from './http.js';
 import { href } from './router.js';
 import { api } from './session.js';
 import { toast } from './toast.js';
@@ -137,10 +137,10 @@ export function editObject(object) {
     ],
     fields: settingFields(object.kind, initial),
     action: 'Save',
-    submit(values) {
+    submit(values, force) {
       const changes = changedValues(values, initial);
       if (Object.keys(changes).length === 0) return null;
-      return api.patch(objectPath(object), toSettings(changes));
+      return api.patch(objectPath(object), toSettings(changes), { query: { force } });
     },
     done: `${capitalise(object.kind)} updated`,
   });
@@ -159,15 +159,8 @@ export function deleteObject(object) {
       isEmpty ? 'It holds no messages.' : describeLoss(object),
     ],
     action: 'Delete',
-    async submit() {
-      try {
-        await api.delete(objectPath(object), { force: !isEmpty });
-      } catch (error) {
-        if (isEmpty && error instanceof ApiError && error.status === 409)
-          error.hint = 'it is no longer empty; cancel, and delete it again';
-        throw error;
-      }
-    },
+    // Unless the object was empty, the text has already stated the loss.
+    submit: (_, force) => api.delete(objectPath(object), { force: force || !isEmpty }),
     done() {
       toast(`${capitalise(kind)} deleted`);
       location.hash = href(`/${kind}s`);

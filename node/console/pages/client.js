@@ -28,6 +28,7 @@ import {
   reasonColumn,
   subscriptionOptions,
   trafficRate,
+  transferDialog,
   userName,
 } from '../lib/mqtt.js';
 import { Resource, live, orNull } from '../lib/resource.js';
@@ -151,6 +152,7 @@ function clientActions(id, state) {
   const isConnected = state?.session?.connected;
   return [
     linkButton('Trace this client', 'pulse', '/trace', { client: id }),
+    state?.stored && button('Transfer', () => transferDialog(id), { admin: true }),
     action('Ban', banDialog),
     isConnected && action('Kick', confirmKick),
     !isConnected && (state?.client || state?.stored) && action('Drop session', confirmDrop),

@@ -91,7 +91,8 @@ function setKey() {
       field('value', 'Value', { hint: prose('Written as for `--set`, such as `64` or `20GB`.') }),
     ],
     action: 'Set',
-    submit: ({ key, value }) => api.post('cluster/config', { values: { [key.trim()]: value } }),
+    submit: ({ key, value }, force) =>
+      api.post('cluster/config', { values: { [key.trim()]: value } }, { query: { force } }),
     done: (outcome) => showOutcome('Value set', outcome),
   });
 }
@@ -102,7 +103,7 @@ function unsetKey(key) {
     title: 'Unset cluster-wide value',
     text: ['Unset ', mono(key), '? Each node uses its own value again.'],
     action: 'Unset',
-    submit: () => api.delete(`cluster/config/${segment(key)}`),
+    submit: (_, force) => api.delete(`cluster/config/${segment(key)}`, { force }),
     done: (outcome) => showOutcome('Value unset', outcome),
   });
 }

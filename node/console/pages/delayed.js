@@ -67,7 +67,7 @@ function cancelOne({ id, topic }) {
     title: 'Cancel delayed message',
     text: ['Discard the message for ', mono(topic), '? It will not be published.'],
     action: 'Discard',
-    submit: () => api.delete(`delayed/${segment(present(id))}`),
+    submit: () => api.delete(`delayed/${segment(present(id))}`, { force: true }),
     done: 'Delayed message cancelled',
   });
 }
@@ -78,7 +78,7 @@ function cancelAll(total) {
     title: 'Cancel all delayed messages',
     text: `Discard all delayed messages (currently ${count(total)})? Only those that are already due will be published.`,
     action: 'Discard',
-    submit: () => api.delete('delayed'),
+    submit: () => api.delete('delayed', { force: true }),
     done: (result) => toast(`Cancelled ${plural(result.count, 'delayed message')}`),
   });
 }

@@ -107,7 +107,7 @@ function confirmDeleteMatching({ filter, total }) {
 async function deleteMatching(filter) {
   let total = 0;
   for (;;) {
-    const { deleted, remaining } = await api.delete('retained', { filter });
+    const { deleted, remaining } = await api.delete('retained', { filter, force: true });
     total += deleted;
     if (remaining === 0 || deleted === 0) return total;
   }

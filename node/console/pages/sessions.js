@@ -106,7 +106,7 @@ function dropByUser() {
     text: 'Discards all persistent sessions of a user with their messages, and disconnects them.',
     fields: field('user', 'User', { required: true }),
     action: 'Drop sessions',
-    submit: ({ user }) => api.delete('sessions', { user }),
+    submit: ({ user }, force) => api.delete('sessions', { user, force }),
     done: ({ dropped, complete }) =>
       toast(`Sessions dropped: ${count(dropped)}`, !complete && 'Some are still being deleted.'),
   });

@@ -96,7 +96,7 @@ function removeUser({ id }) {
       '? Its clients are disconnected, and its sessions and their messages are deleted.',
     ],
     action: 'Remove',
-    submit: () => api.delete('users', { name: id }),
+    submit: (_, force) => api.delete('users', { name: id, force }),
     done: 'User removed',
   });
 }

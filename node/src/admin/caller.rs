@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use quorate_admin::Peer;
-use quorate_admin::api::{AdminRole, Code, Identity, Problem};
+use quorate_admin::api::{AdminRole, Code, DiscardOptions, Identity, Problem};
 use quorate_model::admin::SOCKET_ACTOR;
 
 /// As a handler's argument, the sender of the request, which the server has already authorised.
@@ -15,6 +15,8 @@ pub(crate) struct Caller {
     pub(super) address: Option<IpAddr>,
     /// The replicant that forwarded the request.
     pub(super) via: Option<String>,
+    /// Whether the caller has confirmed that its change may discard messages.
+    pub(super) may_discard: bool,
 }
 
 impl Caller {
@@ -39,6 +41,7 @@ impl Caller {
             identity,
             address: peer.address(),
             via,
+            may_discard: false,
         }
     }
 }
@@ -48,13 +51,16 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let extensions = &parts.extensions;
-        match (extensions.get::<Peer>(), extensions.get::<Identity>()) {
-            (Some(peer), Some(identity)) => Ok(Self::new(identity.clone(), peer)),
-            (Some(Peer::Socket), None) => Ok(Self::local(SOCKET_ACTOR)),
-            _ => Err(Problem::new(
-                Code::Unauthenticated,
-                "this request requires an API key",
-            )),
-        }
+        let mut caller = match (extensions.get::<Peer>(), extensions.get::<Identity>()) {
+            (Some(peer), Some(identity)) => Self::new(identity.clone(), peer),
+            (Some(Peer::Socket), None) => Self::local(SOCKET_ACTOR),
+            _ => {
+                let error = "this request requires an API key";
+                return Err(Problem::new(Code::Unauthenticated, error));
+            }
+        };
+        let options = extensions.get::<DiscardOptions>();
+        caller.may_discard = options.is_some_and(|options| options.force);
+        Ok(caller)
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{ClusterConfig, Code, ConfigApplied, ConfigReloaded, NodeConfig, Problem};
+use quorate_admin::api::{
+    ClusterConfig, Code, ConfigApplied, ConfigReloaded, DiscardOptions, NodeConfig, Problem,
+};
 use quorate_admin::{JsonBody, PathParam, QueryParams};
 use quorate_conf::{REDACTED, is_sealed};
 use quorate_model::ids::{NodeId, Revision};
@@ -21,6 +23,7 @@ use utoipa_axum::routes;
 
 use super::access::blocking;
 use super::caller::Caller;
+use super::discard;
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::members::{NodeAction, Query, Responses};
 use crate::live_config::{self, ConfigCheck, LiveConfig, is_within, masked};
@@ -86,6 +89,7 @@ async fn cluster_config(State(node): HandlerState) -> Result<Json<ClusterConfig>
 /// is invalid on any node, or cannot be put into force there.
 #[utoipa::path(
     post, path = "/api/v1/cluster/config", tag = "cluster",
+    params(DiscardOptions),
     request_body = ClusterConfig,
     responses((status = OK, body = ConfigApplied), Problem)
 )]
@@ -129,7 +133,7 @@ async fn set_config(
 /// each node uses its own again.
 #[utoipa::path(
     delete, path = "/api/v1/cluster/config/{key}", tag = "cluster",
-    params(("key" = String, Path, description = "Full name of the key")),
+    params(("key" = String, Path, description = "Full name of the key"), DiscardOptions),
     responses((status = OK, body = ConfigApplied), Problem)
 )]
 async fn unset_config(
@@ -175,6 +179,11 @@ async fn change(
             require_effect(key, &values, &checks)?;
         }
     }
+
+    let draft = values.clone();
+    let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
+    let limits = in_background(node, preview).await?;
+    discard::check(caller, discard::of_limits(node, &limits)).await?;
 
     let command = seal(current.revision, values);
     let (revision, _) = node.commit(caller, action, target.clone(), command).await?;
@@ -378,6 +387,7 @@ async fn in_background<T: Send + 'static>(
 /// and keys of its listeners and authenticators. An invalid file does not take effect.
 #[utoipa::path(
     post, path = "/api/v1/node/reload", tag = "node",
+    params(DiscardOptions),
     responses((status = OK, body = ConfigReloaded), Problem)
 )]
 async fn reload_config(
@@ -397,13 +407,19 @@ async fn reload_config(
 
 pub(crate) async fn reload_on_signal(node: &LocalNode) {
     if let Err(problem) = reload(node, &Caller::local("SIGHUP")).await {
-        tracing::error!(error = problem.error, "configuration not reloaded");
+        let hint = problem
+            .discards
+            .map(|_| "confirm it with `quorate config reload`");
+        tracing::error!(error = problem.error, hint, "configuration not reloaded");
     }
     // The reloader logs the outcome.
     let _ = node.broker.reloader.reload().await;
 }
 
 async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Problem> {
+    let limits = in_background(node, LiveConfig::limits_after_reload).await?;
+    discard::check(caller, discard::of_limits(node, &limits)).await?;
+
     let reloaded = in_background(node, LiveConfig::reload).await?;
     for warning in &reloaded.warnings {
         tracing::warn!("{warning}");

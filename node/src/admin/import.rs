@@ -6,7 +6,7 @@
 //! are then staged one batch at a time, so that Raft entries for MQTT clients can commit in
 //! between.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use quorate_model::access::command::{
 use quorate_model::access::{ManagedBy, Policy, Rule, RuleId, StoredRule, User, UserName};
 use quorate_model::ids::{ClusterId, Revision};
 use quorate_model::limits::MAX_STAGED_EDITS;
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_wiring::ClusterHandle;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::access::{blocking, current_policy, local_policy, try_again};
 use super::caller::Caller;
+use super::discard;
 use super::local_node::LocalNode;
 use super::problems::from_rejection;
 use super::rule_info::rule_info;
@@ -203,10 +205,11 @@ pub(crate) async fn apply_access_file(
 ) -> Result<bool, Problem> {
     let users = hash_users(file.users, Some(cluster)).await?;
     let rules = file.rules;
+    let may_discard = file.discard_messages;
     let target = format!("users: {}, rules: {}", users.len(), rules.len());
     let (digest, users, rules) = blocking(move || {
         let users = BTreeMap::from_iter(users);
-        Ok((digest(&users, &rules)?, users, rules))
+        Ok((digest(&users, &rules, may_discard)?, users, rules))
     })
     .await?;
     if current_policy(node).await?.settings().file_digest == Some(digest) {
@@ -218,6 +221,9 @@ pub(crate) async fn apply_access_file(
         return Ok(false);
     }
     let mut edits = blocking(move || Ok(policy.edits_to_declare(users, rules))).await?;
+    let mut caller = Caller::local(node.config.node.name.as_str());
+    caller.may_discard = may_discard;
+    spare_backlogs(node, &caller, &mut edits).await?;
     let is_removal = |edit: &&Edit| matches!(edit, Edit::RemoveUser { .. });
     let removed = edits.iter().filter(is_removal).count();
     if removed > 0 {
@@ -227,17 +233,64 @@ pub(crate) async fn apply_access_file(
         );
     }
     edits.push(Edit::SetFileDigest(digest));
-    let caller = Caller::local(node.config.node.name.as_str());
     draft
         .commit(edits, &caller, "access-file.apply", target)
         .await?;
     Ok(true)
 }
 
+/// If removing users would discard messages, locks those that have sessions instead. Refusing the
+/// whole file would let one backlog hold up every revocation.
+async fn spare_backlogs(
+    node: &LocalNode,
+    caller: &Caller,
+    edits: &mut [Edit],
+) -> Result<(), Problem> {
+    let mut removed = Vec::new();
+    for edit in edits.iter() {
+        if let Edit::RemoveUser { name } = edit {
+            removed.push(name.clone());
+        }
+    }
+    let refusal = match discard::check(caller, discard::of_users(node, removed.clone())).await {
+        Err(problem) if problem.discards.is_some() => problem,
+        result => return result,
+    };
+    let sessions = node.read(ClusterState::sessions_snapshot).await?;
+    let locked = blocking(move || {
+        removed.retain(|name| sessions.clients_of(name).next().is_some());
+        Ok(BTreeSet::from_iter(removed))
+    })
+    .await?;
+    for edit in edits {
+        if let Edit::RemoveUser { name } = edit
+            && locked.contains(&*name)
+        {
+            *edit = Edit::AddUser {
+                name: name.clone(),
+                password: password::locked(),
+                is_superuser: false,
+                replace: true,
+            };
+        }
+    }
+    tracing::warn!(
+        locked = locked.len(),
+        reason = %refusal,
+        "locking users that the access file lacks, and keeping their sessions; to remove them, \
+         start the file with `discard_messages = true`"
+    );
+    Ok(())
+}
+
 /// Identifies the content of an access file. The digest covers the password hashes instead of the
 /// file's text: replicants receive it, and a fast hash of the text would let an attacker guess
 /// cleartext passwords cheaply.
-fn digest(users: &BTreeMap<UserName, User>, rules: &[(i32, Rule)]) -> Result<[u8; 32], Problem> {
+fn digest(
+    users: &BTreeMap<UserName, User>,
+    rules: &[(i32, Rule)],
+    may_discard: bool,
+) -> Result<[u8; 32], Problem> {
     let mut context = Context::new(&SHA256);
     let mut add = |field: &[u8]| {
         context.update(&(field.len() as u64).to_le_bytes());
@@ -257,6 +310,9 @@ fn digest(users: &BTreeMap<UserName, User>, rules: &[(i32, Rule)]) -> Result<[u8
             rule: rule.clone(),
         }));
         add(&json.map_err(|error| Problem::new(Code::Internal, error.to_string()))?);
+    }
+    if may_discard {
+        add(b"discard_messages");
     }
     let mut digest = [0; 32];
     digest.copy_from_slice(context.finish().as_ref());

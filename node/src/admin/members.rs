@@ -57,6 +57,8 @@ pub(super) enum Query {
         ids: Vec<String>,
         include_details: bool,
     },
+    /// Privileged: `bool`, whether the client was connected
+    Kick { client: String },
     /// `Vec<DisconnectInfo>`
     Disconnects { client: Option<String>, limit: u32 },
     /// `SubscriberList`
@@ -86,7 +88,7 @@ pub(super) enum Query {
     },
     /// `()`
     StopTrace { id: u64 },
-    /// `Published`. This is the only query that is not idempotent.
+    /// `Published`. Only this query and `Kick` are not idempotent.
     Publish(PublishRequest),
     /// To a core: `Option<Identity>`
     OutageLogin { key_hash: KeyHash },
@@ -138,6 +140,7 @@ impl Query {
         matches!(
             self,
             Self::Drain(_)
+                | Self::Kick { .. }
                 | Self::MoveClients { .. }
                 | Self::CheckConfig(_)
                 | Self::TestConnection(..)

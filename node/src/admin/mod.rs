@@ -6,6 +6,8 @@
 //! `caller` for the audit log. `throttle` limits `login`, and `publish_tally` limits the audit
 //! entries for publishes.
 //!
+//! A handler whose change can discard acknowledged messages calls `discard` first.
+//!
 //! A handler must enforce its own timeout: the server waits for as long as the client does.
 //!
 //! State that only one node has, such as its sessions, is fetched with a query of `members`, which
@@ -24,6 +26,7 @@ mod caller;
 mod cluster;
 mod config;
 mod console;
+mod discard;
 mod discovery;
 mod drain;
 mod gateway;

@@ -28,6 +28,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             ids,
             include_details,
         } => encode(&clients::local_clients(node, ids, include_details).await),
+        Query::Kick { client } => encode(&clients::kick_locally(node, client).await),
         Query::Disconnects { client, limit } => {
             encode(&clients::local_disconnects(node, client, limit))
         }

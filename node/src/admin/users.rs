@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Applied, ImportFormat, NewUser, Problem, UserCreated, UserImport, UserInfo, UserPage,
-    UserUpdate, UsersImported,
+    Applied, DiscardOptions, ImportFormat, NewUser, Problem, UserCreated, UserImport, UserInfo,
+    UserPage, UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
@@ -17,6 +17,7 @@ use utoipa_axum::routes;
 
 use super::access::{apply, blocking, confirm, current_policy, hash, local_policy, source_info};
 use super::caller::Caller;
+use super::discard;
 use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, Router};
 use super::search::Search;
@@ -141,7 +142,7 @@ struct NameQuery {
     delete,
     path = "/api/v1/users",
     tag = "access",
-    params(("name" = String, Query, description = "User name")),
+    params(("name" = String, Query, description = "User name"), DiscardOptions),
     responses((status = OK, body = Applied), Problem)
 )]
 async fn remove_user(
@@ -150,6 +151,14 @@ async fn remove_user(
     QueryParams(query): QueryParams<NameQuery>,
 ) -> Result<Json<Applied>, Problem> {
     let name = parse_name(&query.name)?;
+    // The removal of any other user is going to be rejected.
+    let policy = current_policy(&node).await?;
+    if policy
+        .user(&name)
+        .is_some_and(|user| user.source == ManagedBy::Api)
+    {
+        discard::check(&caller, discard::of_users(&node, vec![name.clone()])).await?;
+    }
     let edit = Edit::RemoveUser { name };
     let (_, unconfirmed) = apply(&node, &caller, "user.remove", query.name, edit).await?;
     Ok(Json(Applied { unconfirmed }))

@@ -23,6 +23,7 @@ use super::objects::sinks::SinkCommand;
 use super::objects::sources::SourceCommand;
 use super::objects::streams::StreamCommand;
 use super::operators::OperatorCommand;
+use super::prompt::Consent;
 use super::pub_sub::publish::PubArgs;
 use super::pub_sub::subscribe::SubArgs;
 use super::retained::RetainedCommand;
@@ -165,14 +166,20 @@ pub(super) enum ConfigCommand {
         /// Keys, such as mqtt.max_inflight, each followed by its value
         #[arg(required = true, value_name = "KEY VALUE")]
         pairs: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Remove a cluster-wide value, so that each node uses its own again
     Unset {
         /// Key to remove, or a section such as listeners.tcp.NAME
         key: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Make a node read its configuration file, certificates and keys again, as SIGHUP does
     Reload {
+        #[command(flatten)]
+        consent: Consent,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -67,7 +67,7 @@ pub(super) enum ClientCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Disconnect a client, on any node, and discard its session
+    /// Disconnect a client, on any node, and keep its session
     Kick {
         /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -135,8 +135,13 @@ pub(super) async fn run(
             Ok(())
         }
         ClientCommand::Kick { id } => {
-            client.kick_client(&id).await?;
-            output.line(&format!("requested disconnection of {}", one_line(&id)))
+            let kicked = client.kick_client(&id).await?;
+            let shown = one_line(&id);
+            if kicked.was_connected {
+                output.line(&format!("disconnected {shown}"))
+            } else {
+                output.line(&format!("{shown} is not connected; nothing was changed"))
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use super::args::{ConfigCommand, ExampleKind};
 use super::config_import;
 use super::global::GlobalArgs;
+use super::prompt::Consent;
 use crate::access_file::AccessFile;
 use crate::config::load;
 use crate::declarations_file::DeclarationsFile;
@@ -58,15 +59,23 @@ pub(super) fn run(
                 output.text(&with_cluster_values(loaded, &client).await.show(*origin))
             })
         }
-        ConfigCommand::Set { pairs } => block_on(set(&global.client()?, pairs, output)),
-        ConfigCommand::Unset { key } => block_on(async {
-            report(&global.client()?.unset_config(key).await?, output);
+        ConfigCommand::Set { pairs, consent } => {
+            block_on(set(&global.client()?, pairs, *consent, output))
+        }
+        ConfigCommand::Unset { key, consent } => block_on(async {
+            let send = async |client: &AdminClient| client.unset_config(key).await;
+            report(
+                &consent.request(&global.client()?, output, send).await?,
+                output,
+            );
             output.line(&format!(
                 "{} is no longer set for the cluster",
                 one_line(key)
             ))
         }),
-        ConfigCommand::Reload { json } => block_on(reload(&global.client()?, *json, output)),
+        ConfigCommand::Reload { consent, json } => {
+            block_on(reload(&global.client()?, *consent, *json, output))
+        }
         ConfigCommand::HashPassword => {
             let hash = quorate_auth::password::hash(read_password(output)?.as_bytes());
             output.line(hash.map_err(Problem::usage)?.reveal())
@@ -86,7 +95,12 @@ async fn with_cluster_values(loaded: LoadedConfig, client: &AdminClient) -> Load
     loaded.with_valid_overrides(&values).0
 }
 
-async fn set(client: &AdminClient, arguments: &[String], output: &Output) -> Result<(), Failure> {
+async fn set(
+    client: &AdminClient,
+    arguments: &[String],
+    consent: Consent,
+    output: &Output,
+) -> Result<(), Failure> {
     let (pairs, []) = arguments.as_chunks() else {
         let hint = "use `quorate config set KEY VALUE`, such as `mqtt.max_inflight 64`";
         return Err(Failure::usage("each key needs a value", hint));
@@ -97,7 +111,8 @@ async fn set(client: &AdminClient, arguments: &[String], output: &Output) -> Res
     let request = ClusterConfig {
         values: values.collect(),
     };
-    report(&client.set_config(&request).await?, output);
+    let send = async |client: &AdminClient| client.set_config(&request).await;
+    report(&consent.request(client, output, send).await?, output);
     let mut values = request.values.iter();
     values.try_for_each(|(key, value)| {
         let value = masked(key, value);
@@ -117,8 +132,14 @@ fn report(applied: &ConfigApplied, output: &Output) {
     }
 }
 
-async fn reload(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
-    let reloaded = client.reload_config().await?;
+async fn reload(
+    client: &AdminClient,
+    consent: Consent,
+    json: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let send = async |client: &AdminClient| client.reload_config().await;
+    let reloaded = consent.request(client, output, send).await?;
     if json {
         return output.json(&reloaded);
     }

@@ -2,16 +2,48 @@
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
+use clap::Args;
 use quorate_admin::api::{Code, Problem, Secret};
+use quorate_admin::{AdminClient, ClientError};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
-use crate::terminal::{Failure, one_line};
+use crate::terminal::{Failure, Output, one_line};
 
 /// Longer than any valid password, so that a truncated line is still rejected as too long.
 const MAX_LINE_BYTES: u64 = 4096;
 
 /// The character that Ctrl-C sends.
 const INTERRUPT: u8 = 3;
+
+// The flag of every command that can discard messages.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(super) struct Consent {
+    /// Do not ask for confirmation, even if messages are discarded
+    #[arg(long, short)]
+    pub(super) yes: bool,
+}
+
+impl Consent {
+    /// Makes a request. If the node refuses it because it would discard messages, says how many,
+    /// asks, and repeats it with that confirmation.
+    pub(super) async fn request<T>(
+        self,
+        client: &AdminClient,
+        output: &Output,
+        send: impl AsyncFn(&AdminClient) -> Result<T, ClientError>,
+    ) -> Result<T, Failure> {
+        let refusal = match send(client).await {
+            Err(ClientError::Problem(problem)) if problem.discards.is_some() => problem,
+            result => return Ok(result?),
+        };
+        output.warning(&one_line(&refusal.error));
+        if !self.yes {
+            ask("Proceed?")?;
+        }
+        let forced = client.forced();
+        Ok(send(&forced).await?)
+    }
+}
 
 /// Returns the first line of stdin if `from_stdin` is set, or else asks twice on the terminal.
 pub(super) fn read_password(from_stdin: bool) -> Result<Secret, Failure> {
@@ -39,7 +71,8 @@ pub(super) fn read_password(from_stdin: bool) -> Result<Secret, Failure> {
     Ok(Secret::new(password))
 }
 
-/// Asks a yes/no question, unless `yes` is set or stdin is not a terminal.
+/// Asks a yes/no question, unless `yes` is set or stdin is not a terminal. A command that can
+/// discard messages uses [`Consent`] instead.
 pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes || !io::stdin().is_terminal() {
         return Ok(());

@@ -1,12 +1,12 @@
 //! `quorate retained`: lists, shows and deletes retained messages.
 
 use clap::Subcommand;
+use quorate_admin::AdminClient;
 use quorate_admin::api::{Code, Problem, RetainedFilter, RetainedMessage};
-use quorate_admin::{AdminClient, PageRequest};
 
 use super::access::count;
 use super::page::PageArgs;
-use super::prompt::confirm;
+use super::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, one_line, preview};
 
 #[derive(Debug, Subcommand)]
@@ -33,9 +33,8 @@ pub(super) enum RetainedCommand {
     Delete {
         /// Topic name or topic filter
         filter: String,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -70,34 +69,26 @@ pub(super) async fn run(
             }
             Ok(())
         }
-        RetainedCommand::Delete { filter, yes } => delete(&client, &filter, yes, output).await,
+        RetainedCommand::Delete { filter, consent } => {
+            delete(&client, &filter, consent, output).await
+        }
     }
 }
 
 async fn delete(
     client: &AdminClient,
     filter: &str,
-    yes: bool,
+    consent: Consent,
     output: &Output,
 ) -> Result<(), Failure> {
     let messages = |number| count(number, "retained message");
-    let selection = RetainedFilter {
-        filter: Some(filter.to_owned()),
-        search: None,
-    };
-    let page = PageRequest {
-        from: None,
-        limit: 1,
-    };
-    let total = client.list_retained(&selection, &page).await?.total;
-    if total == 0 {
+    let send = async |client: &AdminClient| client.delete_retained(filter).await;
+    let mut step = consent.request(client, output, send).await?;
+    if step.deleted == 0 && step.remaining == 0 {
         return output.line(&format!("no retained messages match {}", one_line(filter)));
     }
-    let question = format!("Delete {} matching {filter}?", messages(total));
-    confirm(&question, yes)?;
     let mut deleted = 0;
     loop {
-        let step = client.delete_retained(filter).await?;
         deleted += step.deleted;
         if step.remaining == 0 {
             return output.line(&format!("deleted {}", messages(deleted)));
@@ -108,6 +99,7 @@ async fn delete(
             return Err(problem.with_hint("repeat the command").into());
         }
         output.note(&progress);
+        step = client.forced().delete_retained(filter).await?;
     }
 }
 

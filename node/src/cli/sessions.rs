@@ -1,16 +1,16 @@
-//! `quorate session`: lists, shows and deletes persistent sessions.
+//! `quorate session`: lists, shows, transfers and deletes persistent sessions.
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use quorate_admin::AdminClient;
-use quorate_admin::api::PersistentSessionInfo;
+use quorate_admin::api::{PersistentSessionInfo, SessionTransfer};
 use quorate_model::topic::filter::TopicFilter;
 
 use super::access::{count, note_unconfirmed};
 use super::clients::{last_disconnect, subscription_lines};
 use super::page::PageArgs;
 use super::progress::with_spinner;
-use super::prompt::confirm;
+use super::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 
 #[derive(Debug, Subcommand)]
@@ -35,6 +35,20 @@ pub(super) enum SessionCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Give a session, with its subscriptions and backlog, to another user
+    Transfer {
+        /// MQTT client ID
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        id: String,
+        /// The user, or name from a certificate, a JWT or the HTTP backend, that may resume it
+        #[arg(long, value_name = "NAME")]
+        to_user: String,
+        #[command(flatten)]
+        consent: Consent,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Delete a session, or all sessions of a user, with the backlog, and disconnect the clients
     Drop {
         /// MQTT client ID
@@ -43,9 +57,8 @@ pub(super) enum SessionCommand {
         /// Delete the sessions of this user, or name from a certificate, a JWT or the HTTP backend
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         user: Option<String>,
-        /// With --user, do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
         /// With --user, print JSON
         #[arg(long, conflicts_with = "id")]
         json: bool,
@@ -82,21 +95,40 @@ pub(super) async fn run(
             }
             output.details(json, &info, &lines)
         }
+        SessionCommand::Transfer {
+            id,
+            to_user,
+            consent,
+            json,
+        } => {
+            let text = format!("transferred the session of {id} to {to_user}");
+            let request = SessionTransfer {
+                client: id,
+                to_user,
+            };
+            let send = async |client: &AdminClient| client.transfer_session(&request).await;
+            let applied = consent.request(&client, output, send).await?;
+            note_unconfirmed(&applied.unconfirmed, output);
+            output.outcome(json, &applied, &one_line(&text))
+        }
         SessionCommand::Drop {
             user: Some(user),
-            yes,
+            consent,
             json,
             ..
-        } => {
-            let question = format!("Delete all sessions of {user} and their messages?");
-            confirm(&question, yes)?;
-            drop_by_user(&client, &user, json, output).await
+        } => drop_by_user(&client, &user, consent, json, output).await,
+        SessionCommand::Drop { id, consent, .. } => {
+            drop_one(&client, &id.unwrap_or_default(), consent, output).await
         }
-        SessionCommand::Drop { id, .. } => drop_one(&client, &id.unwrap_or_default(), output).await,
     }
 }
 
-async fn drop_one(client: &AdminClient, id: &str, output: &Output) -> Result<(), Failure> {
+async fn drop_one(
+    client: &AdminClient,
+    id: &str,
+    consent: Consent,
+    output: &Output,
+) -> Result<(), Failure> {
     let shown = one_line(id);
     if names_group(id) {
         return Err(Failure::usage(
@@ -104,18 +136,22 @@ async fn drop_one(client: &AdminClient, id: &str, output: &Output) -> Result<(),
             "delete its members' sessions, or have them unsubscribe",
         ));
     }
-    // Kicking a client also deletes its session.
-    client.kick_client(id).await?;
+    let send = async |client: &AdminClient| client.drop_session(id).await;
+    consent.request(client, output, send).await?;
     output.line(&format!("deleted the session of {shown}"))
 }
 
 async fn drop_by_user(
     client: &AdminClient,
     user: &str,
+    consent: Consent,
     json: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let result = with_spinner("deleting sessions", client.drop_sessions(user), output).await?;
+    let send = async |client: &AdminClient| {
+        with_spinner("deleting sessions", client.drop_sessions(user), output).await
+    };
+    let result = consent.request(client, output, send).await?;
     if json {
         output.json(&result)?;
     } else {

@@ -7,7 +7,7 @@ use quorate_admin::api::{NewUser, UserImport, UserInfo, UserUpdate};
 use super::access::{ImportArgs, count, note_unconfirmed};
 use super::page::PageArgs;
 use super::progress::{APPLYING, with_spinner};
-use super::prompt::{confirm, read_password};
+use super::prompt::{Consent, read_password};
 use crate::terminal::{Failure, Output, Table, one_line};
 
 #[derive(Debug, Subcommand)]
@@ -54,9 +54,8 @@ pub(super) enum UserCommand {
     Remove {
         /// MQTT user name
         name: String,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Import a mosquitto password file or an EMQX user export, replacing users of the same name
     Import {
@@ -136,12 +135,12 @@ pub(super) async fn run(
             args.hint_next(page.total, page.next.as_deref(), output);
             Ok(())
         }
-        UserCommand::Remove { name, yes } => {
+        UserCommand::Remove { name, consent } => {
             let shown = one_line(&name);
-            let question =
-                format!("Remove user {shown}, disconnect its clients and delete its sessions?");
-            confirm(&question, yes)?;
-            let applied = with_spinner(APPLYING, client.remove_user(&name), output).await?;
+            let send = async |client: &AdminClient| {
+                with_spinner(APPLYING, client.remove_user(&name), output).await
+            };
+            let applied = consent.request(&client, output, send).await?;
             output.line(&format!("removed user {shown}"))?;
             note_unconfirmed(&applied.unconfirmed, output);
             Ok(())

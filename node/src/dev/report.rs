@@ -76,6 +76,7 @@ pub(super) fn startup_failure(
         error: format!("{name} did not start: {error}"),
         hint,
         code: code_from_exit_status(status),
+        discards: None,
     })
 }
 

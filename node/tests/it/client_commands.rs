@@ -88,8 +88,7 @@ awaiting PUBACK   7    1      4  a/b
 }
 
 /// A session's lag counts all stored messages after its read position, and its backlog only those
-/// that match its subscriptions. `session drop` makes the same API call as `client kick`, because
-/// kicking a client also deletes its session.
+/// that match its subscriptions.
 #[test]
 fn session_list_show_and_drop() {
     let node = ScriptedNode::start();
@@ -130,7 +129,7 @@ subscriptions  1
         "GET /sessions/backlog?limit=5",
         show,
         "GET /disconnects?limit=1&client=meter%2F7",
-        "DELETE /clients/meter%2F7",
+        "DELETE /session?client=meter%2F7",
     ];
     assert_eq!(node.requests(), expected);
 }
@@ -160,8 +159,9 @@ fn kick_and_ban_commands_call_the_api() {
     let node = ScriptedNode::start();
     let bans = json!({"bans": [{"subject": "user:mallory", "reason": "too loud"}], "total": 1});
     node.respond("GET /bans", bans);
+    node.respond("POST /client/kick", json!({"was_connected": true}));
     for (line, expected) in [
-        ("client kick meter/7", "requested disconnection of meter/7"),
+        ("client kick meter/7", "disconnected meter/7"),
         (
             "ban add user:mallory --for 2h --reason x",
             "banned on all nodes",
@@ -174,7 +174,7 @@ fn kick_and_ban_commands_call_the_api() {
     assert_eq!(
         node.changes(),
         [
-            "DELETE /clients/meter%2F7",
+            "POST /client/kick?id=meter%2F7 {}",
             r#"POST /bans {"subject":"user:mallory","reason":"x","ttl_s":7200}"#,
             "DELETE /bans/user%3Amallory"
         ]

@@ -83,7 +83,7 @@ fn bridge_survives_restarts_keeps_dead_letters_and_does_not_loop() {
     );
 
     wait_for_output(&edge, "sink dead-letters up", "rule: ");
-    edge.run_cli(&["sink", "update", "up", "--sql", ""])
+    edge.run_cli(&["sink", "update", "up", "--sql", "", "--yes"])
         .expect_success();
     stdout(&edge, "sink dead-letters up --retry");
     wait_for_output(&hub, "stream read all", "poison");

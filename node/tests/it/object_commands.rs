@@ -62,8 +62,17 @@ fn objects_are_managed_audited_and_restored() {
     let node = Node::start_serving(dir.path(), "new", Vec::new());
     assert_eq!(stdout(&node, "export"), declarations);
     assert_eq!(offsets(&node, "plant"), [0, 1, 2, 3]);
+    assert_fails(&node, "delayed cancel --all", "discards 1 message");
+    assert_fails(
+        &node,
+        "queue dead-letters jobs --purge",
+        "discards 1 message",
+    );
     assert_eq!(query(&node, "delayed cancel --all --yes")["count"], 1);
-    assert_eq!(query(&node, "queue dead-letters jobs --purge")["count"], 1);
+    assert_eq!(
+        query(&node, "queue dead-letters jobs --purge --yes")["count"],
+        1
+    );
 
     assert_fails(&node, "stream delete plant", "holds 4 messages");
     stdout(&node, "stream delete plant --yes");
@@ -156,7 +165,7 @@ fn resolve_dead_letters(node: &Node) {
 
     let updated = query(node, "queue update jobs --ack-timeout 1m");
     assert_eq!(updated["delivery"]["max_attempts"], 1);
-    let purge = format!("queue dead-letters jobs --purge --id {first}");
+    let purge = format!("queue dead-letters jobs --purge --id {first} --yes");
     assert_eq!(stdout(node, &purge), "purged 1 dead letter\n");
     assert_fails(node, &purge, "has no dead letter");
     stdout(
@@ -189,7 +198,7 @@ fn cancel_a_delayed_message(node: &Node) {
     let first = &page["messages"][0];
     assert_eq!(first["topic"], "later");
     assert!(first["due"].as_str() > first["time"].as_str());
-    let cancel = format!("delayed cancel {}", first["id"].as_str().unwrap());
+    let cancel = format!("delayed cancel {} --yes", first["id"].as_str().unwrap());
     stdout(node, &cancel);
     assert_fails(node, &cancel, "unknown, cancelled or already due");
 }
@@ -244,7 +253,12 @@ fn declarations_are_applied_from_the_configuration_and_by_command() {
         &stdout(&node, &format!("{apply} --dry-run")),
         "create stream s7:",
     );
-    assert_fails(&node, &format!("{apply} --prune"), "delete queue a");
+    mqtt(&node, "pub -q 1 a x").expect_success();
+    assert_fails(
+        &node,
+        &format!("{apply} --prune"),
+        "queue `a` holds 1 message",
+    );
     assert_eq!(total("stream"), 0);
 
     assert_contains(&stdout(&node, &apply), "made 1000 changes");

@@ -124,7 +124,7 @@ fn retained_commands_work_on_any_node(cluster: &Cluster) {
         });
         assert_contains(node.cli("retained show plant/a").expect_success(), "warm");
         let admin = node.admin_client().with_api_key(created.key.clone());
-        assert_eq!(call(admin.delete_retained("plant/#")).deleted, 2);
+        assert_eq!(call(admin.forced().delete_retained("plant/#")).deleted, 2);
         node.cli("retained show plant/a").expect_failure(EXIT_USAGE);
         node.cli("retained show other").expect_success();
     }

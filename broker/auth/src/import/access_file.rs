@@ -37,6 +37,8 @@ pub struct AccessFile {
     pub users: Vec<ImportedUser>,
     /// Each rule with its priority, in the order of the file.
     pub rules: Vec<(i32, Rule)>,
+    /// Whether a user that the file lacks is removed even if messages wait for its sessions.
+    pub discard_messages: bool,
 }
 
 /// A value, and what an error needs to locate it.
@@ -61,7 +63,11 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
         key: "",
         value: &value,
     };
-    root.check_keys(&["user", "rule"])?;
+    root.check_keys(&["user", "rule", "discard_messages"])?;
+    let discard_messages = root
+        .get("discard_messages")
+        .map(Field::boolean)
+        .transpose()?;
 
     let mut list = UserList::default();
     let mut rules = Vec::new();
@@ -90,6 +96,7 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
     Ok(AccessFile {
         users: list.users,
         rules,
+        discard_messages: discard_messages.unwrap_or(false),
     })
 }
 

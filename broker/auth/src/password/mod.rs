@@ -58,6 +58,11 @@ pub fn hash_for(
     Ok(ScramKeys::derive(password, &salt, keys::ITERATIONS).encode())
 }
 
+/// The hash of a user that cannot log in. As in `/etc/shadow`, it is invalid and matches nothing.
+pub fn locked() -> PasswordHash {
+    PasswordHash::new("!")
+}
+
 /// Validates an encoded hash, including its cost: any client can make a node compute it.
 pub fn parse(text: &str) -> Result<PasswordHash, HashError> {
     Hash::parse(text).map(|_| PasswordHash::new(text))
@@ -70,6 +75,9 @@ pub fn verify(hash: &PasswordHash, password: &[u8]) -> bool {
 
 /// The name of the hash's algorithm, for display.
 pub fn scheme(hash: &PasswordHash) -> &'static str {
+    if *hash == locked() {
+        return "locked";
+    }
     Hash::parse(hash.reveal()).map_or("unknown", |hash| hash.name())
 }
 

@@ -207,9 +207,8 @@ impl OwnershipHandler<'_> {
         }
     }
 
-    /// Disconnects a kicked client and discards its session, even a persistent one, unless the
-    /// client has reconnected since the kick was issued. `epoch` identifies the connection that was
-    /// kicked; each later connection of the client has a higher epoch.
+    /// Disconnects a client whose session the cluster has ended, and discards the local copy,
+    /// unless the client has reconnected since. Each connection after `epoch` has a higher one.
     pub(crate) fn on_kicked(&mut self, client: &ClientId, epoch: Epoch) {
         if let Some(claims) = self.ownership.claims.get_mut(client) {
             claims.kicked = claims.kicked.max(Some(epoch));

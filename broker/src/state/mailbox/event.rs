@@ -131,6 +131,11 @@ pub(crate) enum ReactorEvent {
         count: usize,
         reply: oneshot::Sender<usize>,
     },
+    /// An operator disconnects the client. The reply is whether it was connected.
+    Kick {
+        client: ClientId,
+        reply: oneshot::Sender<bool>,
+    },
     /// New connections lack file descriptors: close some that are sheddable.
     ShedConnections,
     /// `Shared::limits` has changed.

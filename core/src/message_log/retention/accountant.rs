@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use quorate_conf::{ByteSize, ConsumerPattern};
+use quorate_conf::{ByteSize, ConsumerPattern, SessionsConfig};
 use quorate_model::access::UserName;
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
@@ -22,13 +22,13 @@ use quorate_model::state::command::Command;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use tokio::time::Instant;
 
+use crate::config::millis;
 use crate::leader_task::leader_task;
 use crate::message_log::retention::budget::{Budget, SETTLING_MS};
 use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::fair_share::{self, Cut};
 use crate::message_log::server::LogServer;
-use crate::state::core::Core;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,6 +64,50 @@ pub(crate) async fn run(log: Arc<LogServer>) {
     }
 }
 
+/// Estimates how many messages would be dropped at once if `new` replaced this core's limits.
+/// `None` if the cluster state or a shard is unavailable.
+pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64> {
+    let core = log.peers.core();
+    let old = core.config().sessions();
+    let before = Limits::of(&old);
+    let after = Limits::of(new);
+    let ends_protection = before
+        .protected
+        .iter()
+        .any(|pattern| !after.protected.contains(pattern));
+    let lowers_budget = ends_protection || after.budget.bytes < before.budget.bytes;
+    let lowers_quota = ends_protection || before.quota.exceeds(after.quota);
+    let max_age_ms = |config: &SessionsConfig| {
+        config
+            .max_message_age
+            .map_or(u64::MAX, |age| millis(age.get()))
+    };
+    let lowers_age = max_age_ms(new) < max_age_ms(&old);
+    let is_stricter = lowers_budget || lowers_quota || lowers_age;
+    if !is_stricter || core.read_local(|state| state.view().log_layout().is_none()) {
+        return Some(0);
+    }
+
+    let mut round = core.read_local(|state| Round::new(log, state))?;
+    round.limits = after;
+    round.mode = Mode::Preview;
+    let sizes = try_join_all((0..round.shard_count).map(|shard| log.size(shard)));
+    let sizes = sizes.await.ok()?;
+    // Each limit drops the oldest messages, so their counts overlap.
+    let mut messages = 0;
+    if lowers_budget {
+        messages = round.enforce_budget(&sizes).await.ok()?.dropped;
+    }
+    if lowers_quota {
+        messages = round.enforce_quota(&sizes).await.ok()?.max(messages);
+    }
+    if lowers_age {
+        let cutoff = round.now.minus_millis(max_age_ms(new));
+        messages = round.count_until(&sizes, cutoff).await.ok()?.max(messages);
+    }
+    Some(messages)
+}
+
 #[derive(Default)]
 struct Accountant {
     last_round: Option<LastRound>,
@@ -97,9 +141,17 @@ struct Limits {
     quota: BacklogSize,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Enforce,
+    /// Only counts what would be dropped.
+    Preview,
+}
+
 /// What one round knows about the cluster.
 struct Round<'a> {
     log: &'a LogServer,
+    mode: Mode,
     limits: Limits,
     sessions: SessionsSnapshot,
     revision: Revision,
@@ -115,7 +167,8 @@ struct Round<'a> {
 #[derive(Default)]
 struct Outcome {
     live_bytes: u64,
-    has_dropped: bool,
+    /// The number of messages.
+    dropped: u64,
     /// Whether another round would do nothing, unless its inputs change.
     is_final: bool,
 }
@@ -154,16 +207,16 @@ impl Accountant {
         let started = Instant::now();
         let mut outcome = Outcome {
             live_bytes: stored_bytes,
-            has_dropped: false,
+            dropped: 0,
             is_final: true,
         };
         if is_large || !round.alarms.is_empty() {
             outcome = round.enforce_budget(&inputs.sizes).await?;
         }
         if has_quota {
-            outcome.is_final &= round.enforce_quota(&inputs.sizes).await?;
+            outcome.is_final &= round.enforce_quota(&inputs.sizes).await? == 0;
         }
-        if outcome.has_dropped {
+        if outcome.dropped > 0 {
             self.urgent_until = Some(Instant::now() + URGENT_TIME);
         }
         self.last_round = Some(LastRound {
@@ -198,11 +251,12 @@ impl Accountant {
 }
 
 impl Limits {
-    fn of(core: &Core) -> Self {
-        let config = core.config().sessions();
+    fn of(config: &SessionsConfig) -> Self {
         Self {
-            budget: Budget::of_sessions(core.config()),
-            protected: config.refuse_when_full,
+            budget: Budget {
+                bytes: config.max_log_bytes.bytes(),
+            },
+            protected: config.refuse_when_full.clone(),
             quota: BacklogSize {
                 messages: config.max_backlog_messages.map_or(u64::MAX, u64::from),
                 bytes: config.max_backlog_bytes.map_or(u64::MAX, ByteSize::bytes),
@@ -253,7 +307,8 @@ impl<'a> Round<'a> {
             .filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_) | LogAlarm::NoDiskForObjects));
         Some(Self {
             log,
-            limits: Limits::of(core),
+            mode: Mode::Enforce,
+            limits: Limits::of(&core.config().sessions()),
             sessions: state.sessions_snapshot(),
             revision: state.revision(),
             shard_count: layout.session_shard_count(),
@@ -297,7 +352,10 @@ impl<'a> Round<'a> {
     /// Keeps the needed messages of the fullest core within the budget.
     async fn enforce_budget(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
         let budget = self.limits.budget;
-        let until = self.now.minus_millis(SETTLING_MS);
+        let until = match self.mode {
+            Mode::Enforce => self.now.minus_millis(SETTLING_MS),
+            Mode::Preview => Timestamp::NEVER,
+        };
         let surveys = self.survey(sizes, until, None).await?;
         let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
         let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
@@ -318,7 +376,9 @@ impl<'a> Round<'a> {
             alarms.extend(self.name_holder(&unprotected, holder_cuts[0].holder));
         }
 
-        self.set_alarms(&alarms).await?;
+        if self.mode == Mode::Enforce {
+            self.set_alarms(&alarms).await?;
+        }
         let allowance = |cut: &Cut<'_>| Allowance::Cut {
             fraction: cut.fraction,
             max_bytes: excess,
@@ -329,14 +389,15 @@ impl<'a> Round<'a> {
             .collect();
         let shards = stored_shards(sizes).filter(|shard| shards.contains(shard));
         let shards: Vec<u8> = shards.collect();
-        self.drop_oldest(&payers, &shards, until, DropCause::LogFull)
+        let dropped = self
+            .drop_oldest(&payers, &shards, until, DropCause::LogFull)
             .await?;
         let is_settled = surveys.iter().all(|survey| !survey.has_newer_messages);
         // A refusal must also end when the messages expire.
         let is_refusing = alarms.iter().any(is_refusal);
         Ok(Outcome {
             live_bytes,
-            has_dropped: !cuts.is_empty(),
+            dropped,
             is_final: is_settled && cuts.is_empty() && !is_refusing,
         })
     }
@@ -407,8 +468,8 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Keeps each unprotected offline session within its quota. Returns whether none exceeded it.
-    async fn enforce_quota(&self, sizes: &[ShardSize]) -> Result<bool, RetentionError> {
+    /// Keeps each unprotected offline session within its quota. Returns how many it dropped.
+    async fn enforce_quota(&self, sizes: &[ShardSize]) -> Result<u64, RetentionError> {
         let quota = self.limits.quota;
         // A backlog that exceeds the quota exceeds an equal part of it in some shard.
         let part = BacklogSize {
@@ -427,7 +488,38 @@ impl<'a> Round<'a> {
         let payers: Vec<_> = candidates.map(|id| (id, Allowance::Quota(quota))).collect();
         let shards: Vec<u8> = stored_shards(sizes).collect();
         let dropped = self.drop_oldest(&payers, &shards, Timestamp::NEVER, DropCause::BacklogQuota);
-        Ok(dropped.await? == 0)
+        dropped.await
+    }
+
+    /// Counts the waiting messages up to the time `until`.
+    async fn count_until(
+        &self,
+        sizes: &[ShardSize],
+        until: Timestamp,
+    ) -> Result<u64, RetentionError> {
+        // A survey only finds the consumers, because it cannot stop at an exact time.
+        let surveys = self.survey(sizes, Timestamp::NEVER, None).await?;
+        let mut messages = 0;
+        for (shard, survey) in (0..).zip(surveys) {
+            let mut readers = Vec::new();
+            for holder in survey.holders {
+                readers.extend(holder.consumers.into_iter().map(|(reader, _)| reader));
+            }
+            let batches = batches(&readers, |reader: &ReaderId| reader.name().len());
+            for batch in batches {
+                let query = BacklogQuery {
+                    shard,
+                    min_revision: self.revision,
+                    until,
+                    readers: batch.to_vec(),
+                    max_spans: 1,
+                };
+                let backlogs = self.log.backlogs(query).await?;
+                let spans = backlogs.readers.iter().flatten();
+                messages += spans.map(|span| span.size.messages).sum::<u64>();
+            }
+        }
+        Ok(messages)
     }
 
     /// Drops what exceeds the allowance of each consumer, of its messages in `shards` up to the
@@ -474,8 +566,10 @@ impl<'a> Round<'a> {
                 }
                 dropped.add(consumer, self.sessions.user_of(consumer).as_ref(), messages);
             }
-            self.advance_cursors(shards, cursors).await?;
-            self.log.shards.drops.record(cause, &dropped);
+            if self.mode == Mode::Enforce {
+                self.advance_cursors(shards, cursors).await?;
+                self.log.shards.drops.record(cause, &dropped);
+            }
             total += dropped.messages;
         }
         Ok(total)
@@ -500,6 +594,7 @@ impl<'a> Round<'a> {
     }
 
     async fn commit(&self, commands: Vec<Command>) -> Result<(), RetentionError> {
+        assert_eq!(self.mode, Mode::Enforce, "a preview changes nothing");
         let core = self.log.peers.core();
         // A new leader drops the same messages, so continuing here would count them twice.
         if core.replica().leader_term().is_none() {

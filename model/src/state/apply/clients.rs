@@ -295,6 +295,11 @@ pub(super) fn release(
     if !rules::may_release(current_owner, tx.origin, epoch) {
         return Err(claim_lost(current_owner));
     }
+    if client.is_being_transferred() {
+        // The session is no longer this connection's to end.
+        tx.core.clients.replace_will(&client.id, None);
+        return sessions::leave_session(tx, client, epoch, None);
+    }
     let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     sessions::delete_session(tx, client);
     client.owner = None;
@@ -430,7 +435,7 @@ fn offer(id: &WillId, will: &Will) -> Notice {
 
 /// Tells the node that owns the client, if any, to disconnect it and end its session. The session
 /// of an offline client is deleted here.
-pub(super) fn kick(tx: &mut Transaction<'_>, client: &mut Client) -> CommandResult {
+pub(super) fn drop_session(tx: &mut Transaction<'_>, client: &mut Client) -> CommandResult {
     let Some(owner) = client.owner.as_ref() else {
         if client.session.is_none() {
             return Err(Rejection::NoSuchClient);
@@ -444,7 +449,7 @@ pub(super) fn kick(tx: &mut Transaction<'_>, client: &mut Client) -> CommandResu
     };
     tx.notices.push((owner.node, notice));
     // Do not leave this to the owner: it ignores the notice if it has just unloaded the session.
-    if !owner.is_connected {
+    if !owner.is_connected || client.is_being_transferred() {
         sessions::delete_session(tx, client);
     }
     Ok(Reply::Done)

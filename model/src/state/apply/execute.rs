@@ -133,7 +133,12 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::TakeWill { id } => clients::take_will(tx, id),
         Command::RemoveWill { id } => clients::remove_will(tx, id),
         Command::OfferWills { to } => clients::offer_wills(tx, *to),
-        Command::Kick { client } => tx.with_client(client, |tx, client| clients::kick(tx, client)),
+        Command::DropSession { client } => {
+            tx.with_client(client, |tx, client| clients::drop_session(tx, client))
+        }
+        Command::TransferSession { client, user } => tx.with_client(client, |tx, client| {
+            sessions::transfer_session(tx, client, user)
+        }),
         Command::ClaimSession { client, request } => tx.with_client(client, |tx, client| {
             sessions::claim_session(tx, client, request)
         }),

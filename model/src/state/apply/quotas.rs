@@ -60,6 +60,22 @@ pub(super) fn check_claim(
     Ok(())
 }
 
+/// Checks that `user` has room for the client's session. The total does not grow.
+pub(super) fn check_transfer(
+    tx: &Transaction<'_>,
+    client: &Client,
+    user: &UserName,
+) -> Result<(), Exceeded> {
+    let subscriptions = tx
+        .core
+        .client_table()
+        .subscription_bytes(&client.id, usize::MAX);
+    let size = PersistentSession::min_size(&client.id) + subscriptions;
+    let usage = &tx.core.clients.stored.session_bytes;
+    let own = usage.of(user.as_str()) + size as u64;
+    (tx.view.quotas()).check_growth(Resource::SessionBytes, usage.total(), own)
+}
+
 /// A will that is no larger than the one it replaces is always accepted.
 pub(super) fn check_will(
     tx: &Transaction<'_>,

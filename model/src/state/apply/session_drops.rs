@@ -6,8 +6,8 @@
 //!
 //! An import can remove millions of users in one step. Their names are collected while it is
 //! staged. Once it is committed, each entry turns a bounded number of them into drops, and a claim
-//! does so first for its own principal. Such a late drop covers the same sessions, because only a
-//! claim gives a principal a session.
+//! or transfer does so first for its own principal. Such a late drop covers the same sessions,
+//! because nothing else gives a principal a session.
 
 use crate::access::UserName;
 use crate::state::apply::sessions;
@@ -38,7 +38,7 @@ pub(in crate::state) fn has_removed_users(view: &ClusterView, core: &CoreTables)
     view.tables.access.draft.is_none() && core.rows.removed_users.len() > 0
 }
 
-/// Must precede a claim by `user`.
+/// Must precede a claim by `user`, or a transfer to it.
 pub(super) fn drop_if_removed(tx: &mut Transaction<'_>, user: &UserName) {
     if has_removed_users(tx.view, tx.core) && tx.core.rows.removed_users.remove(user).is_some() {
         drop_sessions(tx, user);

@@ -411,13 +411,65 @@ pub(super) fn leave_session(
             session.start_expiry(time);
         }
     }
-    if expiry_s.is_none() {
+    if client.is_being_transferred() {
+        finish_transfer(tx, client);
+    } else if expiry_s.is_none() {
         remove_reader_routes(tx, client);
         // Leaves the client without an owner, and starts the delay of its will.
         tx.core.abandon(client, time);
     }
     clients::complete_handover(tx, client, &waiters);
     Ok(Reply::Done)
+}
+
+/// Gives the session to `user`. From now on, only that principal can claim it. The owner of a
+/// connected client hands it over as it would to another node, with a final checkpoint.
+pub(super) fn transfer_session(
+    tx: &mut Transaction<'_>,
+    client: &mut Client,
+    user: &UserName,
+) -> CommandResult {
+    let session = client.session.as_ref();
+    if session.is_none_or(|session| tx.core.has_session_ended(session, tx.time)) {
+        return Err(Rejection::NoSuchClient);
+    }
+    if client.session_user() == Some(user.as_str()) {
+        return Ok(Reply::Done);
+    }
+    quotas::check_transfer(tx, client, user)?;
+    session_drops::drop_if_removed(tx, user);
+    tx.core
+        .clients
+        .transfer_subscriptions(client, Some(user.as_str()));
+    if let Some(session) = &mut client.session {
+        session.user = Some(user.clone());
+        session.user_since = tx.revision;
+    }
+    if let Some(owner) = client.owner.as_ref().filter(|owner| owner.is_connected) {
+        let notice = Notice::HandoverRequested {
+            client: client.id.clone(),
+            epoch: owner.epoch,
+        };
+        tx.notices.push((owner.node, notice));
+    } else {
+        finish_transfer(tx, client);
+    }
+    Ok(Reply::Done)
+}
+
+/// Takes a disconnected client from its owner, whose copy of the session has the old principal.
+fn finish_transfer(tx: &mut Transaction<'_>, client: &mut Client) {
+    let Some(owner) = &client.owner else {
+        return;
+    };
+    assert!(!owner.is_connected, "{} is still connected", client.id);
+    let notice = Notice::TakenOver {
+        client: client.id.clone(),
+        epoch: Epoch::new(tx.revision),
+    };
+    tx.notices.push((owner.node, notice));
+    remove_reader_routes(tx, client);
+    tx.core.abandon(client, tx.time);
 }
 
 /// Moves the cursors of sessions and groups in `shard` forward to the given offsets.

@@ -25,8 +25,12 @@ impl RouteRefs {
     }
 
     pub(in crate::state) fn has_extra(&self, holder: NodeId, filter: &TopicFilter) -> bool {
+        self.extra(holder, filter) > 0
+    }
+
+    pub(in crate::state) fn extra(&self, holder: NodeId, filter: &TopicFilter) -> u64 {
         let counters = self.0.get(&holder);
-        counters.is_some_and(|counters| counters.get(filter.as_str()) > 0)
+        counters.map_or(0, |counters| counters.get(filter.as_str()))
     }
 
     /// Returns `false` if there is no extra reference.

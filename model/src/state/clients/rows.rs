@@ -117,6 +117,12 @@ impl Client {
         self.owner.as_ref().map(|owner| owner.node)
     }
 
+    /// Whether the owner still holds the client for the principal that had its session before.
+    pub(in crate::state) fn is_being_transferred(&self) -> bool {
+        let both = self.owner.as_ref().zip(self.session.as_ref());
+        both.is_some_and(|(owner, session)| owner.user != session.user)
+    }
+
     pub(in crate::state) fn session_user(&self) -> Option<&str> {
         self.session.as_ref()?.user()
     }

@@ -240,10 +240,16 @@ impl ClientTable {
         (since < revision.get()).then_some(id)
     }
 
-    /// Visits each of the user's sessions.
-    pub(in crate::state) fn count_sessions_of(&self, user: &UserName) -> usize {
+    pub(in crate::state) fn sessions_of(
+        &self,
+        user: &UserName,
+    ) -> impl Iterator<Item = ClientId> + use<'_> {
         let prefix = text_prefix(user.as_str());
-        scan_prefix(self.index(Index::User), prefix, |_, _| ()).count()
+        scan_prefix(self.index(Index::User), prefix, |rest, _| {
+            let mut input = Reader::new(rest);
+            let _since: u64 = well_formed(input.fixed());
+            well_formed(rows::decode_id(input.remaining()))
+        })
     }
 
     /// The sessions that read `filter` from the log, each with its subscription's `since`.

@@ -477,3 +477,63 @@ fn import_drops_the_sessions_of_its_removed_users_only_when_it_commits() {
     assert_eq!(cluster.sessions_of("ann"), 1);
     cluster.accepts(begin(3, ManagedBy::Api));
 }
+
+fn transfer(id: &str, user: &str) -> Command {
+    Command::TransferSession {
+        client: client(id),
+        user: name(user),
+    }
+}
+
+#[test]
+fn transferred_session_is_resumed_only_by_its_new_user() {
+    let mut cluster = TestCluster::formed();
+    cluster.rejects(transfer("a", "bob"), &Rejection::NoSuchClient);
+    let first = cluster.grant(1, "a", session_as("ann", None));
+    cluster.run(subscribe("a", first.epoch, "t", QoS::AtLeastOnce));
+    cluster.accepts(leave_session("a", first.epoch, Some(60)));
+
+    let applied = cluster.effects(2, transfer("a", "bob"));
+    assert!(matches!(
+        applied.notices[..],
+        [(_, Notice::TakenOver { .. })]
+    ));
+    cluster.accepts(drop_sessions("ann"));
+    cluster.rejects(
+        claim_session("a", session_as("ann", None)),
+        &Rejection::UserMismatch,
+    );
+    let resumed = cluster.grant(2, "a", session_as("bob", None));
+    assert_eq!(resumed.session, first.session);
+    assert_eq!(resumed.subscriptions.len(), 1);
+}
+
+#[test]
+fn transferred_session_outlives_the_old_connection_however_that_ends() {
+    for releases in [false, true] {
+        let mut cluster = TestCluster::formed();
+        let first = cluster.grant(1, "a", session_as("ann", None));
+        let epoch = first.epoch;
+        cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
+
+        let applied = cluster.effects(2, transfer("a", "bob"));
+        assert!(matches!(
+            applied.notices[..],
+            [(_, Notice::HandoverRequested { .. })]
+        ));
+        assert_eq!(cluster.snapshot_round_trip().session_count(), 1);
+        let reconnect = claim_session("a", session_as("ann", Some(epoch)));
+        cluster.rejects(reconnect, &Rejection::UserMismatch);
+        if releases {
+            cluster.accepts(Command::Release {
+                client: client("a"),
+                epoch,
+            });
+        } else {
+            cluster.accepts(leave_session("a", epoch, Some(60)));
+        }
+        assert_eq!(cluster.epoch_of("a"), None);
+        let resumed = cluster.grant(1, "a", session_as("bob", None));
+        assert_eq!(resumed.session, first.session);
+    }
+}

@@ -175,7 +175,7 @@ fn replicant_may_not_propose_the_changes_of_operators() {
         create_key(1, None),
         add_alice(),
         unconditional_audit("t"),
-        kick("c"),
+        drop_session("c"),
         ban,
         Command::Unban { subject },
     ] {

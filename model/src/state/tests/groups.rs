@@ -142,7 +142,7 @@ fn client_with_the_name_of_a_group_does_not_affect_the_group() {
     let mut cluster = TestCluster::formed();
     add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let position = group_position(&cluster);
-    cluster.rejects(kick(GROUP), &Rejection::NoSuchClient);
+    cluster.rejects(drop_session(GROUP), &Rejection::NoSuchClient);
     let epoch = cluster.grant(1, GROUP, session(None, 60)).epoch;
     cluster.run(commit_cursors(GROUP, epoch, vec![cursor(0, 99, &[])]));
     cluster.snapshot_round_trip();

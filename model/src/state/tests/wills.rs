@@ -216,14 +216,14 @@ fn inherited_will_bytes_per_request_are_limited() {
 }
 
 #[test]
-fn kick_notifies_the_owner() {
+fn dropping_a_session_notifies_the_owner() {
     let mut cluster = TestCluster::formed_by(Roles::Both);
-    cluster.rejects(kick("c"), &Rejection::NoSuchClient);
+    cluster.rejects(drop_session("c"), &Rejection::NoSuchClient);
     let claimed = granted_epoch(&cluster.run(claim("c", None)));
     let notice = Notice::Kicked {
         client: client("c"),
         epoch: claimed,
     };
-    let applied = cluster.effects(2, kick("c"));
+    let applied = cluster.effects(2, drop_session("c"));
     assert_eq!(applied.notices, [(NodeId::new(1), notice)]);
 }

@@ -279,7 +279,9 @@ fn command() -> impl Strategy<Value = Command> {
             drops_messages,
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
-        1 => client().prop_map(|client| Command::Kick { client }),
+        1 => client().prop_map(|client| Command::DropSession { client }),
+        2 => (client(), user())
+            .prop_map(|(client, user)| Command::TransferSession { client, user }),
         4 => (topic(), message(), retained_owner()).prop_map(
             |(topic, message, owner)| Command::Retain { publisher: None, topic, message, owner }
         ),

@@ -128,3 +128,10 @@ pub struct DisconnectInfo {
     /// Why the connection was refused, in words; null if it had been accepted.
     pub refusal: Option<String>,
 }
+
+/// The outcome of a kick.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClientKicked {
+    /// False if the client was offline, so that nothing has changed.
+    pub was_connected: bool,
+}

@@ -66,5 +66,5 @@ pub use traffic::*;
 pub use upgrade::*;
 pub use users::*;
 
-pub use crate::problem::{Code, Problem};
+pub use crate::problem::{Code, DiscardOptions, Discards, Problem};
 pub use crate::secret::Secret;

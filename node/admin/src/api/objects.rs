@@ -259,8 +259,6 @@ pub struct ApplyOptions {
     pub dry_run: bool,
     /// Delete the objects that the file does not declare
     pub prune: bool,
-    /// With `prune`, delete them even if they hold messages
-    pub force: bool,
 }
 
 /// The changes that make the cluster match a file of declarations.

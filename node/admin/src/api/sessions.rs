@@ -44,6 +44,16 @@ pub struct PersistentSessionInfo {
     pub node_down_at: Option<String>,
 }
 
+/// Gives a persistent session to another principal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionTransfer {
+    /// MQTT client ID, which stays the same.
+    pub client: String,
+    /// Name of a stored user, or from a certificate, a JWT or the HTTP backend.
+    pub to_user: String,
+}
+
 /// The outcome of dropping the persistent sessions of a principal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SessionsDropped {

@@ -2,25 +2,11 @@
 
 use hyper::Method;
 
-use super::{AdminClient, ClientError, Sink, WRITE_TIMEOUT, escape};
+use super::{AdminClient, ClientError, Sink, WRITE_TIMEOUT, escape, with_parameters};
 use crate::api::*;
 
 #[derive(serde::Serialize)]
 struct NoParameters {}
-
-type Parameter<'a> = (&'a str, Option<&'a str>);
-
-/// Appends the parameters that have a value to the query of `path`.
-fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> String {
-    let mut path = path.into();
-    for (name, value) in parameters {
-        if let Some(value) = value {
-            path.push(if path.contains('?') { '&' } else { '?' });
-            path.push_str(&format!("{name}={}", escape(value)));
-        }
-    }
-    path
-}
 
 /// Returns the path and query that request `page` of `list`.
 fn paged(list: &str, page: &PageRequest) -> String {
@@ -237,10 +223,23 @@ impl AdminClient {
         self.get(&format!("/api/v1/clients/{}", escape(id))).await
     }
 
-    /// Disconnects the client and discards its session, even a persistent one.
-    pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/clients/{}", escape(id)))
+    /// Disconnects the client, and keeps its session.
+    pub async fn kick_client(&self, id: &str) -> Result<ClientKicked, ClientError> {
+        let path = format!("/api/v1/client/kick?id={}", escape(id));
+        self.post(&path, &NoParameters {}).await
+    }
+
+    /// Deletes the client's session, and disconnects it.
+    pub async fn drop_session(&self, id: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/session?client={}", escape(id)))
             .await
+    }
+
+    pub async fn transfer_session(
+        &self,
+        request: &SessionTransfer,
+    ) -> Result<Applied, ClientError> {
+        self.post("/api/v1/session/transfer", request).await
     }
 
     pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
@@ -567,15 +566,8 @@ impl AdminClient {
         self.call(Method::PATCH, &path, body, WRITE_TIMEOUT).await
     }
 
-    /// Without `force`, fails with [`Code::Conflict`] if the object holds messages.
-    pub async fn delete_object(
-        &self,
-        kind: ObjectType,
-        name: &str,
-        force: bool,
-    ) -> Result<(), ClientError> {
-        let path = format!("{}?force={force}", object_path(kind, name));
-        self.delete(&path).await
+    pub async fn delete_object(&self, kind: ObjectType, name: &str) -> Result<(), ClientError> {
+        self.delete(&object_path(kind, name)).await
     }
 
     /// Pauses or resumes a sink or source.
@@ -670,8 +662,8 @@ impl AdminClient {
         options: ApplyOptions,
     ) -> Result<ApplyPlan, ClientError> {
         let path = format!(
-            "/api/v1/declarations/import?dry_run={}&prune={}&force={}",
-            options.dry_run, options.prune, options.force
+            "/api/v1/declarations/import?dry_run={}&prune={}",
+            options.dry_run, options.prune
         );
         self.post_text(&path, text).await
     }

@@ -56,6 +56,7 @@ pub struct AdminClient {
     target: Target,
     api_key: Option<Secret>,
     ca: Option<PathBuf>,
+    is_forced: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -88,6 +89,7 @@ impl AdminClient {
             target,
             api_key: None,
             ca: None,
+            is_forced: false,
         }
     }
 
@@ -103,6 +105,15 @@ impl AdminClient {
     pub fn with_ca(mut self, file: impl Into<PathBuf>) -> Self {
         self.ca = Some(file.into());
         self
+    }
+
+    /// Returns a client whose requests may discard messages. See [`Problem::discards`].
+    #[must_use]
+    pub fn forced(&self) -> Self {
+        Self {
+            is_forced: true,
+            ..self.clone()
+        }
     }
 
     /// Returns the socket path or URL, for use in messages.
@@ -206,6 +217,7 @@ impl AdminClient {
         time_limit: Duration,
         sink: Option<Sink<'_>>,
     ) -> Result<RawResponse, ClientError> {
+        let path = with_parameters(path, &[("force", self.is_forced.then_some("true"))]);
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -364,4 +376,18 @@ fn usage_error(error: impl ToString) -> ClientError {
 /// Escapes a client ID, topic or name, which may contain any character, for use in a URL.
 fn escape(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+type Parameter<'a> = (&'a str, Option<&'a str>);
+
+/// Appends the parameters that have a value to the query of `path`.
+fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> String {
+    let mut path = path.into();
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            path.push(if path.contains('?') { '&' } else { '?' });
+            path.push_str(&format!("{name}={}", escape(value)));
+        }
+    }
+    path
 }

@@ -12,7 +12,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::http_error::HttpError;
-use crate::problem::Problem;
+use crate::problem::{Discards, Problem};
 
 /// These paths, [`LOGIN_PATH`] and the console's files are the only ones that need no key.
 pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
@@ -24,7 +24,7 @@ pub const LOGIN_PATH: &str = "/api/v1/login";
         title = "Quorate admin API",
         description = "Manages a Quorate node and its cluster. API errors have a Problem body."
     ),
-    components(schemas(Problem))
+    components(schemas(Problem, Discards))
 )]
 struct ApiDoc;
 

@@ -16,7 +16,7 @@ use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use hyper::service::Service;
@@ -28,7 +28,8 @@ use super::body::{discard_body, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
 use super::router::{LOGIN_PATH, PROBE_PATHS, router};
 use crate::api::{
-    AdminRole, Code, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret, TOPIC_TREE_PATH,
+    AdminRole, Code, DiscardOptions, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret,
+    TOPIC_TREE_PATH,
 };
 
 /// Each import is held in memory while its handler runs.
@@ -190,6 +191,8 @@ impl AdminService {
         let must_finish = is_known && is_audited && !is_import(&head);
         let limit = DefaultBodyLimit::max(body_limit(&head));
         head.extensions.insert(peer);
+        let options = take_discard_options(&mut head.uri)?;
+        head.extensions.insert(options);
         let mut request = Request::from_parts(head, body);
         limit.apply(&mut request);
         let response = TowerToHyperService::new(self.router.clone()).call(request);
@@ -270,6 +273,21 @@ fn needs_admin(head: &Parts) -> bool {
     !is_read(head) && !["/api/v1/logout", TOPIC_TREE_PATH].contains(&head.uri.path())
 }
 
+/// Removes `force` from the query, so that handlers can reject unknown parameters.
+fn take_discard_options(uri: &mut Uri) -> Result<DiscardOptions, Problem> {
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let (own, others): (Vec<&str>, Vec<&str>) = pairs.partition(|pair| pair.starts_with("force="));
+    let force = match own[..] {
+        [] => return Ok(DiscardOptions::default()),
+        ["force=true"] => true,
+        ["force=false"] => false,
+        _ => return Err(Problem::usage("`force` must be either true or false")),
+    };
+    let remainder = format!("{}?{}", uri.path(), others.join("&"));
+    *uri = Uri::try_from(remainder).map_err(Problem::usage)?;
+    Ok(DiscardOptions { force })
+}
+
 fn bearer_token(headers: &HeaderMap) -> Option<Secret> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
@@ -321,6 +339,15 @@ fn check_body_headers(head: &Parts) -> Result<(), HttpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn force_is_taken_out_of_the_query() {
+        let mut uri = Uri::from_static("/a?name=force=true&force=true&b=%26");
+        assert!(take_discard_options(&mut uri).unwrap().force);
+        assert_eq!(uri.query(), Some("name=force=true&b=%26"));
+        assert!(!take_discard_options(&mut uri).unwrap().force);
+        assert!(take_discard_options(&mut Uri::from_static("/a?force=no")).is_err());
+    }
 
     #[test]
     fn ipv6_peers_are_grouped_by_prefix() {

@@ -21,7 +21,7 @@ async fn arguments_round_trip_over_unix_socket_and_tcp() {
     for client in [server.unix_client(), server.tcp_client()] {
         client.leave().await.unwrap();
         client.join(&join).await.unwrap();
-        client.kick_client("a/b?c#d %2F").await.unwrap();
+        client.unban("a/b?c#d %2F").await.unwrap();
         assert_eq!(client.list_clients(&page).await.unwrap().total, 7);
     }
     let expected = [

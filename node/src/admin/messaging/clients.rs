@@ -2,13 +2,14 @@
 //! the details of its session.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    ClientFilter, ClientInfo, ClientPage, Code, DisconnectInfo, DisconnectList, PendingMessage,
-    Problem, Rate, SessionInfo,
+    ClientFilter, ClientInfo, ClientKicked, ClientPage, Code, DisconnectInfo, DisconnectList,
+    PendingMessage, Problem, Rate, SessionInfo,
 };
 use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_broker::{ClientReport, Disconnect};
@@ -18,7 +19,9 @@ use quorate_model::protocol::control::{
     ClientReports, ClientSelector, ControlRequest, ControlResponse,
 };
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::command::Command;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::ClusterState;
+use quorate_model::state::reply::Rejection;
 use quorate_mqtt::session;
 use serde::Deserialize;
 use utoipa_axum::routes;
@@ -27,14 +30,17 @@ use super::subscribers::subscription_info;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
-use crate::admin::problems::{UNKNOWN_CLIENT_HINT, unexpected_response};
+use crate::admin::problems::{UNKNOWN_CLIENT_HINT, from_rejection, unexpected_response};
 use crate::admin::search::Search;
+
+const KICK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_clients))
         .routes(routes!(show_client, kick_client))
         .routes(routes!(show_client_by_query, kick_client_by_query))
+        .routes(routes!(kick))
         .routes(routes!(list_disconnects))
 }
 
@@ -93,25 +99,23 @@ async fn show_client(
     })
 }
 
-/// Disconnect a client and discard its session.
+/// Disconnect a client, and keep its session.
 #[utoipa::path(
     delete,
     path = "/api/v1/clients/{id}",
     tag = "clients",
     params(("id" = String, Path, description = "MQTT client ID")),
     responses(
-        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        (status = NO_CONTENT, description = "The client is disconnected"),
         Problem
     )
 )]
 async fn kick_client(
-    State(node): HandlerState,
+    node: HandlerState,
     caller: Caller,
     PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
-    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
-    let command = Command::Kick { client };
-    node.commit(&caller, "client.kick", id, command).await?;
+    disconnect(&node, &caller, id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -139,12 +143,12 @@ async fn show_client_by_query(
     show_client(node, PathParam(query.id)).await
 }
 
-/// Disconnect a client and discard its session. The query can hold any ID.
+/// Disconnect a client, and keep its session. The query can hold any ID.
 #[utoipa::path(
     delete, path = "/api/v1/client", tag = "clients",
     params(ClientQuery),
     responses(
-        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        (status = NO_CONTENT, description = "The client is disconnected"),
         (status = NOT_FOUND, description = "No such client", body = Problem),
         Problem
     )
@@ -155,6 +159,62 @@ async fn kick_client_by_query(
     QueryParams(query): QueryParams<ClientQuery>,
 ) -> Result<StatusCode, Problem> {
     kick_client(node, caller, PathParam(query.id)).await
+}
+
+/// Disconnect a client, keep its session, and report whether it was connected.
+///
+/// Prefer this to DELETE, with which release 0.3 discards the session.
+#[utoipa::path(
+    post, path = "/api/v1/client/kick", tag = "clients",
+    params(ClientQuery),
+    responses(
+        (status = OK, body = ClientKicked),
+        (status = NOT_FOUND, description = "No such client", body = Problem),
+        Problem
+    )
+)]
+async fn kick(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<ClientQuery>,
+) -> Result<Json<ClientKicked>, Problem> {
+    let was_connected = disconnect(&node, &caller, query.id).await?;
+    Ok(Json(ClientKicked { was_connected }))
+}
+
+/// Has the client's node close its connection. Returns whether there was one.
+async fn disconnect(node: &LocalNode, caller: &Caller, id: String) -> Result<bool, Problem> {
+    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
+    let copy = |state: &ClusterState| (state.sessions_snapshot(), state.owners_snapshot());
+    let (sessions, owners) = node.read(copy).await?;
+    let owner = owners.node_of(&client);
+    let session = sessions.report(&ReaderId::Session(client), &[], 0);
+    let owner = match (owner, session) {
+        (None, None) => return Err(from_rejection(&Rejection::NoSuchClient)),
+        (None, Some(_)) => return Ok(false),
+        (Some(_), Some(session)) if session.expires.is_some() => return Ok(false),
+        (Some(owner), _) => owner,
+    };
+    // Audited first, because the kick can take effect without a response.
+    node.audit(caller, "client.kick", id.clone()).await;
+    let query = Query::Kick { client: id };
+    let response = node
+        .members
+        .ask_once::<bool>(owner, &query, KICK_TIMEOUT)
+        .await;
+    response.map_err(|problem| {
+        let name = node.node_names()(owner);
+        let error = format!("{name} did not confirm the kick: {problem}");
+        Problem::new(Code::TryAgain, error).with_hint(
+            "check that the node is up and upgraded; `quorate ban add` also disconnects a client \
+             and keeps its session",
+        )
+    })
+}
+
+pub(in crate::admin) async fn kick_locally(node: &LocalNode, id: String) -> Result<bool, Problem> {
+    let client = ClientId::new(id).map_err(Problem::usage)?;
+    Ok(node.broker()?.kick(client).await)
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -1,13 +1,14 @@
 //! Retained messages: `/api/v1/retained`. They are read from this node's view, and deleted through
 //! Raft.
 
+use std::future::ready;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    Code, MessageProperties, Payload, Problem, RetainedDeleted, RetainedFilter, RetainedMessage,
-    RetainedPage, UserProperty,
+    Code, DiscardOptions, MessageProperties, Payload, Problem, RetainedDeleted, RetainedFilter,
+    RetainedMessage, RetainedPage, UserProperty,
 };
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_model::cluster::clock::ClockOffset;
@@ -23,6 +24,7 @@ use utoipa_axum::routes;
 
 use crate::admin::access::blocking;
 use crate::admin::caller::Caller;
+use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, Router, log_change};
 use crate::admin::search::Search;
 
@@ -127,7 +129,7 @@ struct FilterQuery {
 /// Delete the retained messages that match a filter. Subscribers are not notified.
 #[utoipa::path(
     delete, path = "/api/v1/retained", tag = "topics",
-    params(FilterQuery),
+    params(FilterQuery, DiscardOptions),
     responses((status = OK, body = RetainedDeleted), Problem)
 )]
 async fn delete_retained(
@@ -144,6 +146,10 @@ async fn delete_retained(
     let list = node.view(ClusterView::retained_list)?;
     let scan = blocking(move || Ok(list.page((Some(&filter), ""), "", MAX_DELETED)));
     let (topics, total) = scan.await?;
+    let loss = Loss::new(total as u64, |messages| {
+        format!("this discards {messages} retained on matching topics")
+    });
+    discard::check(&caller, ready(Ok(loss))).await?;
     let mut deleted = 0;
     let deadline = Instant::now() + DELETE_TIME_LIMIT;
     while deleted < topics.len() && Instant::now() < deadline {

@@ -1,45 +1,52 @@
 //! Persistent sessions: `/api/v1/sessions`. They are fetched from a core.
-//!
-//! `DELETE /api/v1/clients/{id}` discards a single session.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
 use quorate_admin::api::{
-    BacklogInfo, Code, PersistentSessionInfo, PersistentSessionPage, Problem, SessionsDropped,
+    Applied, BacklogInfo, Code, DiscardOptions, PersistentSessionInfo, PersistentSessionPage,
+    Problem, SessionTransfer, SessionsDropped,
 };
-use quorate_admin::{PageRequest, PathParam, QueryParams};
-use quorate_model::access::UserName;
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_model::access::{Client, Coverage, Method, Policy, Principal, UserName};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{
     ControlRequest, ControlResponse, SessionBacklog, SessionReport,
 };
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
 use super::subscribers::stored_subscription_info;
-use crate::admin::access::{blocking, confirm};
+use crate::admin::access::{blocking, confirm, current_policy, try_again};
 use crate::admin::caller::Caller;
+use crate::admin::discard::{self, Loss};
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::problems::unexpected_response;
 use crate::admin::search::Search;
 
-/// How long a request waits for dropped sessions to be deleted. With the wait for the confirmation
-/// that follows, it ends before the client's timeout.
-const DELETION_WAIT: Duration = Duration::from_secs(10);
-const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits for sessions to be deleted or handed over. With the wait for the
+/// confirmation that follows, it ends before the client's timeout.
+const COMPLETION_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_sessions, drop_sessions))
         .routes(routes!(list_sessions_by_backlog))
         .routes(routes!(show_session))
-        .routes(routes!(show_session_by_query))
+        .routes(routes!(show_session_by_query, drop_session))
+        .routes(routes!(transfer_session))
 }
 
 /// List persistent sessions, sorted by client ID.
@@ -84,7 +91,7 @@ struct DropQuery {
     delete,
     path = "/api/v1/sessions",
     tag = "sessions",
-    params(DropQuery),
+    params(DropQuery, DiscardOptions),
     responses((status = OK, body = SessionsDropped), Problem)
 )]
 async fn drop_sessions(
@@ -93,6 +100,7 @@ async fn drop_sessions(
     QueryParams(query): QueryParams<DropQuery>,
 ) -> Result<Json<SessionsDropped>, Problem> {
     let user = UserName::new(query.user.as_str()).map_err(Problem::usage)?;
+    discard::check(&caller, discard::of_users(&node, vec![user.clone()])).await?;
     let sessions = node.read(ClusterState::sessions_snapshot).await?;
     let counted = user.clone();
     let dropped = blocking(move || Ok(sessions.count_of(&counted))).await?;
@@ -101,7 +109,7 @@ async fn drop_sessions(
     let (committed, _) = node
         .commit(&caller, "session.drop", target, command)
         .await?;
-    let deleted = await_deletion(&node, &user).await?;
+    let deleted = wait_until(&node, |state| !state.is_dropping_sessions_of(&user)).await?;
     Ok(Json(SessionsDropped {
         user: query.user,
         dropped: dropped as u64,
@@ -110,20 +118,20 @@ async fn drop_sessions(
     }))
 }
 
-/// Returns a revision at which the user's dropped sessions are gone, or `None` on timeout.
-async fn await_deletion(node: &LocalNode, user: &UserName) -> Result<Option<Revision>, Problem> {
-    let deadline = Instant::now() + DELETION_WAIT;
+/// Returns a revision at which `is_done` holds, or `None` on timeout.
+async fn wait_until(
+    node: &LocalNode,
+    is_done: impl Fn(&ClusterState) -> bool,
+) -> Result<Option<Revision>, Problem> {
+    let deadline = Instant::now() + COMPLETION_WAIT;
     loop {
-        if !node
-            .read(|state| state.is_dropping_sessions_of(user))
-            .await?
-        {
+        if node.read(&is_done).await? {
             return Ok(Some(node.cluster.announced_revision()));
         }
         if Instant::now() >= deadline {
             return Ok(None);
         }
-        sleep(DELETION_POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -202,6 +210,137 @@ async fn show_session_by_query(
     QueryParams(query): QueryParams<SessionQuery>,
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
     show_session(node, PathParam(query.client)).await
+}
+
+/// Delete a client's session with its subscriptions and messages, and disconnect the client.
+#[utoipa::path(
+    delete, path = "/api/v1/session", tag = "sessions",
+    params(SessionQuery, DiscardOptions),
+    responses(
+        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        (status = NOT_FOUND, description = "No such session", body = Problem),
+        Problem
+    )
+)]
+async fn drop_session(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<SessionQuery>,
+) -> Result<StatusCode, Problem> {
+    let client = ClientId::new(query.client.as_str()).map_err(Problem::usage)?;
+    discard::check(&caller, discard::of_sessions(&node, vec![client.clone()])).await?;
+    let command = Command::DropSession { client };
+    node.commit(&caller, "session.drop", query.client, command)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Give a persistent session, with its subscriptions and messages, to another principal.
+///
+/// Its client is disconnected, and can resume the session only under the new name.
+#[utoipa::path(
+    post, path = "/api/v1/session/transfer", tag = "sessions",
+    params(DiscardOptions),
+    request_body = SessionTransfer,
+    responses(
+        (status = OK, body = Applied),
+        (status = NOT_FOUND, description = "No such session", body = Problem),
+        Problem
+    )
+)]
+async fn transfer_session(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<SessionTransfer>,
+) -> Result<Json<Applied>, Problem> {
+    let client = ClientId::new(request.client.as_str()).map_err(Problem::usage)?;
+    let user = UserName::new(request.to_user.as_str()).map_err(Problem::usage)?;
+    let command = Command::TransferSession {
+        client: client.clone(),
+        user: user.clone(),
+    };
+    let version = node.read(|state| state.view().cluster_version()).await?;
+    if command.required_version() > Some(version) {
+        let error = "sessions cannot be transferred until the upgrade is finalized";
+        let hint = "upgrade all nodes, and run `quorate cluster upgrade finalize`";
+        return Err(Problem::new(Code::NotAllowed, error).with_hint(hint));
+    }
+    discard::check(
+        &caller,
+        unreadable_backlog(&node, client.clone(), user.clone()),
+    )
+    .await?;
+    let target = format!("{client} to user {user}");
+    node.commit(&caller, "session.transfer", target, command)
+        .await?;
+    let handed_over = wait_until(&node, |state| {
+        let owner = state.owner(&client);
+        owner.is_none_or(|owner| owner.user.as_ref() == Some(&user))
+    });
+    let Some(revision) = handed_over.await? else {
+        return Err(try_again(
+            "the session is transferred, but its old connection may still be open",
+        ));
+    };
+    let unconfirmed = confirm(&node, revision).await?;
+    Ok(Json(Applied { unconfirmed }))
+}
+
+/// The session's backlog, if the rules may deny `user` a part that its present user can receive.
+async fn unreadable_backlog(
+    node: &LocalNode,
+    client: ClientId,
+    user: UserName,
+) -> Result<Loss, Problem> {
+    let policy = current_policy(node).await?;
+    let sessions = node.read(ClusterState::sessions_snapshot).await?;
+    let readers = [ReaderId::Session(client.clone())];
+    let denied = blocking(move || {
+        let reader = ReaderId::Session(client.clone());
+        let previous = sessions.user_of(&reader);
+        if previous.as_ref() == Some(&user) {
+            return Ok(None);
+        }
+        let mut filters = sessions.positions(&reader, 0).map(|(filter, _)| filter);
+        Ok(filters.find(|filter| {
+            coverage(&policy, &client, Some(&user), filter) != Coverage::All
+                && coverage(&policy, &client, previous.as_ref(), filter) != Coverage::None
+        }))
+    });
+    let Some(filter) = denied.await? else {
+        return Ok(Loss::default());
+    };
+    Ok(Loss::new(
+        discard::backlog(node, &readers).await?,
+        |messages| {
+            format!("the new user may not receive all of `{filter}`, and loses up to {messages}")
+        },
+    ))
+}
+
+/// How much of `filter` the stored rules allow. The client's address and token are unknown.
+fn coverage(
+    policy: &Policy,
+    id: &ClientId,
+    user: Option<&UserName>,
+    filter: &TopicFilter,
+) -> Coverage {
+    let principal = user.map(|name| Principal {
+        name: name.clone(),
+        method: match policy.user(name) {
+            Some(stored) => Method::Password(stored.password.clone()),
+            None => Method::Certificate,
+        },
+    });
+    let client = Client {
+        principal: principal.as_ref(),
+        id: id.as_str(),
+        address: Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let permissions = policy.permissions(client);
+    permissions
+        .subscribe(client, filter, QoS::AtLeastOnce)
+        .coverage
 }
 
 /// The returned page has no `next`; a caller that paginates sets it.

@@ -6,16 +6,16 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::QueryParams;
-use quorate_admin::api::{ApplyOptions, ApplyPlan, Code, Declarations, Problem};
-use quorate_model::object::CatalogCommand;
+use quorate_admin::api::{ApplyOptions, ApplyPlan, Code, Declarations, DiscardOptions, Problem};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use utoipa_axum::routes;
 
-use super::catalog;
 use super::declarations::{Change, DeclaredObjects};
+use super::{catalog, loss};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
+use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
 
 /// Keeps a Raft entry within its limit even if every change is of the largest size.
@@ -44,7 +44,7 @@ async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarati
 /// `ObjectSettings`. An omitted setting means its default. No connection is tested.
 #[utoipa::path(
     post, path = "/api/v1/declarations/import", tag = "streams and queues",
-    params(ApplyOptions),
+    params(ApplyOptions, DiscardOptions),
     request_body(content = String, content_type = "text/plain", description = "The file"),
     responses((status = OK, body = ApplyPlan), Problem)
 )]
@@ -64,7 +64,14 @@ pub(crate) async fn apply_declarations_file(
     declared: &DeclaredObjects,
 ) -> Result<ApplyPlan, Problem> {
     let caller = Caller::local(node.config.node.name.as_str());
-    apply(node, &caller, declared, ApplyOptions::default()).await
+    let result = apply(node, &caller, declared, ApplyOptions::default()).await;
+    result.map_err(|mut problem| {
+        if problem.discards.is_some() {
+            let advice = "; to proceed anyway, start the file with `discard_messages = true`";
+            problem.error.push_str(advice);
+        }
+        problem
+    })
 }
 
 async fn apply(
@@ -78,14 +85,8 @@ async fn apply(
     if options.dry_run {
         return Ok(plan.into_info());
     }
-    if !options.force {
-        let mut deleted = Vec::new();
-        for change in &plan.changes {
-            if let CatalogCommand::Delete { id } = change.command {
-                deleted.extend(before.get(id));
-            }
-        }
-        catalog::require_empty(node, &deleted).await?;
+    if !declared.discard_messages {
+        discard::check(caller, loss::of_changes(node, &before, &plan.changes)).await?;
     }
     for batch in plan.changes.chunks(MAX_BATCH_CHANGES) {
         commit(node, caller, batch).await?;

@@ -3,6 +3,7 @@
 //! Reads use this node's view. A change returns only once the visibility watermark has passed it,
 //! so a new object captures every publish that is acknowledged afterwards.
 
+use std::slice;
 use std::time::Duration;
 
 use quorate_admin::PageRequest;
@@ -13,27 +14,17 @@ use quorate_admin::api::{
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
 use quorate_model::object::{Catalog, CatalogCommand, Fill, Object, ObjectKind, ObjectStatus};
 use quorate_model::state::command::Command;
-use serde::Deserialize;
 use tokio::time::timeout;
-use utoipa::IntoParams;
 
 use super::declarations::{Change, StoredSecrets};
-use super::{messages, settings, workers};
+use super::{loss, messages, settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
+use crate::admin::discard;
 use crate::admin::local_node::LocalNode;
 
 /// After this time, objects are described without their statistics.
 const STATS_TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(super) struct DeleteOptions {
-    /// Delete it even if it holds messages
-    #[serde(default)]
-    force: bool,
-}
 
 pub(super) fn local(node: &LocalNode) -> Result<Catalog, Problem> {
     node.view(|view| view.catalog().clone())
@@ -153,6 +144,8 @@ pub(super) async fn update(
     let object = find(&catalog, kind, name)?;
     let draft = settings::merge(object.spec.clone(), settings)?;
     let change = Change::update(&object, draft, &stored)?;
+    let changes = slice::from_ref(&change);
+    discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;
     // The limits must be adjustable while the target is down.
     let affects_connection =
         settings.url.is_some() || settings.sql.is_some() || settings.options.is_some();
@@ -206,6 +199,7 @@ pub(super) async fn resolve(
     id: Option<&str>,
 ) -> Result<MessageCount, Problem> {
     let object = find(&current(node).await?, kind, name)?;
+    discard::check(caller, loss::of_pending(node, object.id, action, id)).await?;
     let resolved = messages::resolve(node, caller, object.id, name, action, id).await?;
     if let Some(id) = id
         && resolved.count == 0
@@ -222,31 +216,14 @@ pub(super) async fn delete(
     caller: &Caller,
     kind: ObjectKind,
     name: &str,
-    options: DeleteOptions,
 ) -> Result<(), Problem> {
-    let object = find(&current(node).await?, kind, name)?;
-    if !options.force {
-        require_empty(node, &[&object]).await?;
-    }
-    commit(node, caller, Change::delete(&object)).await?;
+    let catalog = current(node).await?;
+    let object = find(&catalog, kind, name)?;
+    let change = Change::delete(&object);
+    let changes = slice::from_ref(&change);
+    discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;
+    commit(node, caller, change).await?;
     workers::reconcile(node, &object).await;
-    Ok(())
-}
-
-/// Guards against an operator's mistake. It cannot exclude a publish before the deletion commits.
-pub(super) async fn require_empty(node: &LocalNode, objects: &[&Object]) -> Result<(), Problem> {
-    let ids = objects.iter().map(|object| object.id).collect();
-    let stats = messages::stats(node, ids).await?;
-    for (object, stats) in objects.iter().zip(stats) {
-        let held = match stats.held.messages {
-            0 => continue,
-            1 => String::from("1 message"),
-            count => format!("{count} messages"),
-        };
-        let error = format!("{} `{}` holds {held}", object.spec.kind(), object.name);
-        let hint = "to delete its messages too, pass --yes, or `force=true` in the API";
-        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
-    }
     Ok(())
 }
 

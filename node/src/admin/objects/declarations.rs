@@ -22,11 +22,16 @@ pub(super) type StoredSecrets = BTreeMap<ObjectId, Options>;
 
 /// A validated file. Its sinks and sources are drafts.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct DeclaredObjects(BTreeMap<(ObjectKind, ObjectName), ObjectSpec>);
+pub(crate) struct DeclaredObjects {
+    objects: BTreeMap<(ObjectKind, ObjectName), ObjectSpec>,
+    /// Whether the file applies even if that discards or alters messages.
+    pub(super) discard_messages: bool,
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Tables {
+    discard_messages: bool,
     stream: Vec<Spanned<ObjectSettings>>,
     queue: Vec<Spanned<ObjectSettings>>,
     sink: Vec<Spanned<ObjectSettings>>,
@@ -79,20 +84,26 @@ impl DeclaredObjects {
                 }
             }
         }
-        Ok(Self(declared))
+        Ok(Self {
+            objects: declared,
+            discard_messages: tables.discard_messages,
+        })
     }
 
     pub(super) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
         let entries = objects
             .into_iter()
             .map(|object| (key(object), object.spec.clone()));
-        Self(entries.collect())
+        Self {
+            objects: entries.collect(),
+            discard_messages: false,
+        }
     }
 
     /// Leaves out the settings that have their defaults.
     pub(super) fn to_toml(&self) -> String {
         let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
-        for ((kind, name), spec) in &self.0 {
+        for ((kind, name), spec) in &self.objects {
             let settings = differences(&defaults(*kind), spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
         }
@@ -107,8 +118,12 @@ impl DeclaredObjects {
         prunes: bool,
     ) -> Result<Plan, Problem> {
         let mut plan = Plan::default();
-        let mut missing = self.0.clone();
-        let mut connectors = self.0.values().filter_map(ObjectSpec::connector).count();
+        let mut missing = self.objects.clone();
+        let mut connectors = self
+            .objects
+            .values()
+            .filter_map(ObjectSpec::connector)
+            .count();
         for object in existing {
             match missing.remove(&key(object)) {
                 Some(draft) => {
@@ -127,7 +142,9 @@ impl DeclaredObjects {
                 }
             }
         }
-        if self.0.len() + plan.undeclared as usize > MAX_OBJECTS || connectors > MAX_CONNECTORS {
+        if self.objects.len() + plan.undeclared as usize > MAX_OBJECTS
+            || connectors > MAX_CONNECTORS
+        {
             return Err(Problem::usage(CatalogRejection::TooMany));
         }
         for (key, draft) in missing {
@@ -259,7 +276,7 @@ mod tests {
 
     fn plan(before: &str, after: &str, prunes: bool) -> Result<Vec<String>, Problem> {
         let mut objects = Vec::new();
-        for ((_, name), spec) in DeclaredObjects::parse(before)?.0 {
+        for ((_, name), spec) in DeclaredObjects::parse(before)?.objects {
             let id = ObjectId::new(objects.len() as u64 + 1);
             objects.push(Object {
                 id,

@@ -2,14 +2,15 @@
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{Code, MessageCount, Problem, StoredMessagePage};
+use quorate_admin::api::{Code, DiscardOptions, MessageCount, Problem, StoredMessagePage};
 use quorate_admin::{PageRequest, PathParam};
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::{PendingAction, Selection};
 use utoipa_axum::routes;
 
-use super::messages;
+use super::{loss, messages};
 use crate::admin::caller::Caller;
+use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 
 pub(super) fn router() -> Router {
@@ -35,6 +36,7 @@ async fn list_delayed(
 /// Cancel all delayed messages that are not due yet.
 #[utoipa::path(
     delete, path = "/api/v1/delayed", tag = "streams and queues",
+    params(DiscardOptions),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn cancel_all_delayed(
@@ -47,7 +49,7 @@ async fn cancel_all_delayed(
 /// Cancel a delayed message that is not due yet.
 #[utoipa::path(
     delete, path = "/api/v1/delayed/{id}", tag = "streams and queues",
-    params(("id" = String, Path, description = "Message ID")),
+    params(("id" = String, Path, description = "Message ID"), DiscardOptions),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn cancel_delayed(
@@ -70,5 +72,10 @@ async fn cancel(
     id: Option<&str>,
 ) -> Result<MessageCount, Problem> {
     let action = PendingAction::CancelDelayed;
+    discard::check(
+        caller,
+        loss::of_pending(node, ObjectId::DELAYED, action, id),
+    )
+    .await?;
     messages::resolve(node, caller, ObjectId::DELAYED, "$delayed", action, id).await
 }

@@ -151,7 +151,7 @@ pub(super) async fn resolve(
     Ok(MessageCount { count })
 }
 
-fn parse_id(text: &str) -> Result<Offset, Problem> {
+pub(super) fn parse_id(text: &str) -> Result<Offset, Problem> {
     match text.parse().map(Offset::new) {
         Ok(offset) if offset < Offset::MAX => Ok(offset),
         _ => Err(Problem::usage(format!("{text:?} is not a message ID"))),

@@ -4,15 +4,16 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage, TestOptions,
+    DiscardOptions, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem,
+    StoredMessagePage, TestOptions,
 };
-use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_admin::{JsonBody, PageRequest, PathParam};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Queue;
 use utoipa_axum::routes;
 
-use super::catalog::{self, DeleteOptions};
+use super::catalog;
 use super::messages;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
@@ -76,7 +77,7 @@ async fn show_queue(
 /// Change some of a queue's settings. Lower limits also apply to the messages that it holds.
 #[utoipa::path(
     patch, path = "/api/v1/queues/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name")),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
@@ -101,16 +102,15 @@ async fn update_queue(
 /// Delete a queue, and disconnect its subscribers. One that holds messages needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), DeleteOptions),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
     responses((status = NO_CONTENT, description = "Queue deleted"), Problem)
 )]
 async fn delete_queue(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
-    QueryParams(options): QueryParams<DeleteOptions>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Queue, &name, options).await?;
+    catalog::delete(&node, &caller, Queue, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -182,7 +182,7 @@ async fn retry_dead_letter(
 /// Delete all of a queue's dead letters.
 #[utoipa::path(
     delete, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name")),
+    params(("name" = String, Path, description = "Queue name"), DiscardOptions),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn purge_dead_letters(
@@ -200,6 +200,7 @@ async fn purge_dead_letters(
     params(
         ("name" = String, Path, description = "Queue name"),
         ("id" = String, Path, description = "Message ID"),
+        DiscardOptions,
     ),
     responses((status = OK, body = MessageCount), Problem)
 )]

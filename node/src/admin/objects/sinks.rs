@@ -4,7 +4,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem, StoredMessagePage, TestOptions,
+    DiscardOptions, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem,
+    StoredMessagePage, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
@@ -12,7 +13,7 @@ use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Sink;
 use utoipa_axum::routes;
 
-use super::catalog::{self, DeleteOptions};
+use super::catalog;
 use super::messages;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
@@ -78,7 +79,7 @@ async fn show_sink(
 /// Change some of a sink's settings. They also apply to the messages that it holds.
 #[utoipa::path(
     patch, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), TestOptions),
+    params(("name" = String, Path, description = "Sink name"), TestOptions, DiscardOptions),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
@@ -96,16 +97,15 @@ async fn update_sink(
 /// Delete a sink. One that holds messages needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), DeleteOptions),
+    params(("name" = String, Path, description = "Sink name"), DiscardOptions),
     responses((status = NO_CONTENT, description = "Sink deleted"), Problem)
 )]
 async fn delete_sink(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
-    QueryParams(options): QueryParams<DeleteOptions>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Sink, &name, options).await?;
+    catalog::delete(&node, &caller, Sink, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -207,7 +207,7 @@ async fn retry_sink_dead_letter(
 /// Delete all of a sink's dead letters.
 #[utoipa::path(
     delete, path = "/api/v1/sinks/{name}/dead-letters", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name")),
+    params(("name" = String, Path, description = "Sink name"), DiscardOptions),
     responses((status = OK, body = MessageCount), Problem)
 )]
 async fn purge_sink_dead_letters(
@@ -225,6 +225,7 @@ async fn purge_sink_dead_letters(
     params(
         ("name" = String, Path, description = "Sink name"),
         ("id" = String, Path, description = "Message ID"),
+        DiscardOptions,
     ),
     responses((status = OK, body = MessageCount), Problem)
 )]

@@ -3,12 +3,14 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{ObjectInfo, ObjectPage, ObjectSettings, Problem, TestOptions};
+use quorate_admin::api::{
+    DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem, TestOptions,
+};
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::object::ObjectKind::Source;
 use utoipa_axum::routes;
 
-use super::catalog::{self, DeleteOptions};
+use super::catalog;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
 use crate::admin::search::Search;
@@ -68,7 +70,7 @@ async fn show_source(
 /// Change some of a source's settings.
 #[utoipa::path(
     patch, path = "/api/v1/sources/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Source name"), TestOptions),
+    params(("name" = String, Path, description = "Source name"), TestOptions, DiscardOptions),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
@@ -86,16 +88,15 @@ async fn update_source(
 /// Delete a source and its position.
 #[utoipa::path(
     delete, path = "/api/v1/sources/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Source name"), DeleteOptions),
+    params(("name" = String, Path, description = "Source name"), DiscardOptions),
     responses((status = NO_CONTENT, description = "Source deleted"), Problem)
 )]
 async fn delete_source(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
-    QueryParams(options): QueryParams<DeleteOptions>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Source, &name, options).await?;
+    catalog::delete(&node, &caller, Source, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -6,7 +6,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    ObjectInfo, ObjectPage, ObjectSettings, Problem, StreamPage, StreamQuery, TestOptions,
+    DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem, StreamPage, StreamQuery,
+    TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_conf::HumanDuration;
@@ -20,7 +21,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::catalog::{self, DeleteOptions};
+use super::catalog;
 use super::messages::{self, PAGE_BYTES, malformed_response, message_info};
 use super::settings::parse_filter;
 use crate::admin::caller::Caller;
@@ -82,7 +83,7 @@ async fn show_stream(
 /// Change some of a stream's settings. Lower limits also apply to the messages that it holds.
 #[utoipa::path(
     patch, path = "/api/v1/streams/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name")),
+    params(("name" = String, Path, description = "Stream name"), DiscardOptions),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
@@ -107,16 +108,15 @@ async fn update_stream(
 /// Delete a stream, and disconnect its subscribers. One that holds messages needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/streams/{name}", tag = "streams and queues",
-    params(("name" = String, Path, description = "Stream name"), DeleteOptions),
+    params(("name" = String, Path, description = "Stream name"), DiscardOptions),
     responses((status = NO_CONTENT, description = "Stream deleted"), Problem)
 )]
 async fn delete_stream(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
-    QueryParams(options): QueryParams<DeleteOptions>,
 ) -> Result<StatusCode, Problem> {
-    catalog::delete(&node, &caller, Stream, &name, options).await?;
+    catalog::delete(&node, &caller, Stream, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

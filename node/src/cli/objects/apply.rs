@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_admin::AdminClient;
-use quorate_admin::api::{ApplyOptions, ApplyPlan, ChangeAction};
+use quorate_admin::api::{ApplyOptions, ApplyPlan};
 
 use crate::cli::access::{count, read_text};
-use crate::cli::prompt::ask;
+use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output, one_line};
 
 #[derive(Debug, Args)]
@@ -20,9 +20,8 @@ pub(in crate::cli) struct ApplyArgs {
     /// Delete the objects that the file does not declare, with their messages
     #[arg(long)]
     prune: bool,
-    /// Do not ask for confirmation before deleting
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -34,26 +33,12 @@ pub(in crate::cli) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     let text = read_text(&args.file)?;
-    let mut options = ApplyOptions {
+    let options = ApplyOptions {
         dry_run: args.dry_run,
         prune: args.prune,
-        force: true,
     };
-    if args.prune && !args.dry_run && !args.yes {
-        let preview = ApplyOptions {
-            dry_run: true,
-            ..options
-        };
-        let mut plan = client.apply_declarations(text.clone(), preview).await?;
-        plan.changes
-            .retain(|change| change.action == ChangeAction::Delete);
-        options.prune = !plan.changes.is_empty();
-        if options.prune {
-            output.write_stderr(&describe_changes(&plan));
-            ask("Delete these, with their messages?")?;
-        }
-    }
-    let plan = client.apply_declarations(text, options).await?;
+    let send = async |client: &AdminClient| client.apply_declarations(text.clone(), options).await;
+    let plan = args.consent.request(&client, output, send).await?;
     if args.json {
         return output.json(&plan);
     }

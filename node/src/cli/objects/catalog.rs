@@ -3,15 +3,15 @@
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use quorate_admin::api::{
-    Code, ConnectorInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy,
+    ConnectorInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy,
     SizeSetting, SubscriberQuery, TestOptions, WorkerState,
 };
-use quorate_admin::{AdminClient, ClientError, PageRequest};
+use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::topic::reserved::QUEUE_PREFIX;
 use serde_json::json;
 
 use crate::cli::page::{PageArgs, warn_unreachable};
-use crate::cli::prompt::ask;
+use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, Tone};
 
 const NO_STATISTICS: &str = "statistics are missing, because the message log did not respond";
@@ -60,9 +60,8 @@ pub(in crate::cli) struct ListArgs {
 pub(in crate::cli) struct DeleteArgs {
     #[command(flatten)]
     pub(super) target: NameArgs,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    pub(super) yes: bool,
+    #[command(flatten)]
+    pub(super) consent: Consent,
 }
 
 impl SettingArgs {
@@ -120,6 +119,7 @@ impl Catalog<'_> {
         args: NameArgs,
         settings: ObjectSettings,
         test: TestOptions,
+        consent: Consent,
     ) -> Result<(), Failure> {
         let kind = self.kind;
         let name = &args.name;
@@ -127,10 +127,9 @@ impl Catalog<'_> {
             let hint = format!("run `quorate {kind} update --help` to see the settings");
             return Err(Failure::usage("no setting to change", hint));
         }
-        let info = self
-            .client
-            .update_object(kind, name, &settings, test)
-            .await?;
+        let send =
+            async |client: &AdminClient| client.update_object(kind, name, &settings, test).await;
+        let info = consent.request(self.client, self.output, send).await?;
         self.warn_if_failing(&info);
         let text = format!("updated {kind} {name}");
         self.output.outcome(args.json, &info, &text)
@@ -166,13 +165,8 @@ impl Catalog<'_> {
     pub(super) async fn delete(&self, args: DeleteArgs) -> Result<(), Failure> {
         let kind = self.kind;
         let NameArgs { name, json } = args.target;
-        match self.client.delete_object(kind, &name, args.yes).await {
-            Err(ClientError::Problem(problem)) if problem.code == Code::Conflict => {
-                ask(&format!("The {problem}. Delete it?"))?;
-                self.client.delete_object(kind, &name, true).await?;
-            }
-            result => result?,
-        }
+        let send = async |client: &AdminClient| client.delete_object(kind, &name).await;
+        args.consent.request(self.client, self.output, send).await?;
         let text = format!("deleted {kind} {name}");
         self.output
             .outcome(json, &json!({ "deleted": name }), &text)

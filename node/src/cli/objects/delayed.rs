@@ -5,7 +5,7 @@ use quorate_admin::AdminClient;
 
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
-use crate::cli::prompt::confirm;
+use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, preview};
 
 #[derive(Debug, Subcommand)]
@@ -20,9 +20,8 @@ pub(in crate::cli) enum DelayedCommand {
         /// Cancel all of them
         #[arg(long, conflicts_with = "id")]
         all: bool,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -48,14 +47,15 @@ pub(in crate::cli) async fn run(
             args.hint_next(page.total, page.next.as_deref(), output);
             Ok(())
         }
-        DelayedCommand::Cancel { id, all, yes, json } => {
-            let selection = if all {
-                "all delayed messages"
-            } else {
-                "this delayed message"
-            };
-            confirm(&format!("Cancel {selection}?"), yes)?;
-            let cancelled = client.cancel_delayed(id).await?;
+        DelayedCommand::Cancel {
+            id,
+            consent,
+            json,
+            all,
+        } => {
+            assert_eq!(all, id.is_none(), "clap requires either an ID or --all");
+            let send = async |client: &AdminClient| client.cancel_delayed(id).await;
+            let cancelled = consent.request(&client, output, send).await?;
             let text = format!("cancelled {}", count(cancelled.count, "delayed message"));
             output.outcome(json, &cancelled, &text)
         }

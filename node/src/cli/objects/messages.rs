@@ -1,12 +1,13 @@
 //! Lists the waiting messages of a queue or sink, and resolves its dead letters.
 
 use clap::{ArgGroup, Args};
+use quorate_admin::AdminClient;
 use quorate_admin::api::StoredMessagePage;
 
 use super::catalog::Catalog;
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
-use crate::cli::prompt::confirm;
+use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, preview};
 
 #[derive(Debug, Args)]
@@ -31,9 +32,8 @@ pub(in crate::cli) struct DeadLetterArgs {
     /// Retry or purge only this one
     #[arg(long, requires = "action")]
     id: Option<u64>,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     page: PageArgs,
 }
@@ -63,15 +63,9 @@ pub(super) async fn dead_letters(
             client.retry_dead_letters(kind, name, args.id).await?,
         )
     } else if args.purge {
-        let question = match args.id {
-            Some(id) => format!("Delete dead letter {id} of {kind} {name}?"),
-            None => format!("Delete all dead letters of {kind} {name}?"),
-        };
-        confirm(&question, args.yes)?;
-        (
-            "purged",
-            client.purge_dead_letters(kind, name, args.id).await?,
-        )
+        let send =
+            async |client: &AdminClient| client.purge_dead_letters(kind, name, args.id).await;
+        ("purged", args.consent.request(client, output, send).await?)
     } else {
         let page = client
             .list_dead_letters(kind, name, &args.page.request())

@@ -6,6 +6,7 @@ use quorate_admin::api::{ObjectSettings, ObjectType, TestOptions};
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
 use super::messages::{self, DeadLetterArgs, MessageArgs};
+use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output};
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +32,8 @@ pub(in crate::cli) enum QueueCommand {
         target: NameArgs,
         #[command(flatten)]
         settings: QueueSettingArgs,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Delete a queue and its messages
     Delete(DeleteArgs),
@@ -98,9 +101,18 @@ pub(in crate::cli) async fn run(
         }
         QueueCommand::List(args) => queues.list(args).await,
         QueueCommand::Show(args) => queues.show(args).await,
-        QueueCommand::Update { target, settings } => {
+        QueueCommand::Update {
+            target,
+            settings,
+            consent,
+        } => {
             queues
-                .update(target, settings.into_settings(), TestOptions::default())
+                .update(
+                    target,
+                    settings.into_settings(),
+                    TestOptions::default(),
+                    consent,
+                )
                 .await
         }
         QueueCommand::Delete(args) => queues.delete(args).await,

@@ -10,6 +10,7 @@ use super::connector_flags::SinkFlags;
 use super::messages::{self, DeadLetterArgs, MessageArgs};
 use crate::admin::evaluate_rule;
 use crate::cli::global::GlobalArgs;
+use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output};
 
 #[derive(Debug, Subcommand)]
@@ -25,7 +26,12 @@ pub(in crate::cli) enum SinkCommand {
     /// Show a sink's settings, lag and last error
     Show(NameArgs),
     /// Change the given settings of a sink; they also apply to the messages that wait
-    Update(SinkArgs),
+    Update {
+        #[command(flatten)]
+        args: SinkArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// Delete a sink and its undelivered messages
     Delete(DeleteArgs),
     /// Stop delivering, and keep the messages
@@ -125,9 +131,9 @@ pub(in crate::cli) async fn run(
             let (target, settings, test) = args.into_parts()?;
             sinks.create(target, settings, test).await
         }
-        SinkCommand::Update(args) => {
+        SinkCommand::Update { args, consent } => {
             let (target, settings, test) = args.into_parts()?;
-            sinks.update(target, settings, test).await
+            sinks.update(target, settings, test, consent).await
         }
         SinkCommand::List(args) => sinks.list(args).await,
         SinkCommand::Show(args) => sinks.show(args).await,

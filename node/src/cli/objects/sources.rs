@@ -6,7 +6,7 @@ use quorate_admin::api::{ObjectSettings, ObjectType, Secret, TestOptions};
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs};
 use super::connector_flags::SourceFlags;
-use crate::cli::prompt::confirm;
+use crate::cli::prompt::{Consent, confirm};
 use crate::terminal::{Failure, Output};
 
 #[derive(Debug, Subcommand)]
@@ -80,14 +80,19 @@ pub(in crate::cli) async fn run(
         }
         SourceCommand::Update(args) => {
             let (target, settings, test) = args.into_parts()?;
-            sources.update(target, settings, test).await
+            sources
+                .update(target, settings, test, Consent::default())
+                .await
         }
         SourceCommand::List(args) => sources.list(args).await,
         SourceCommand::Show(args) => sources.show(args).await,
         SourceCommand::Delete(args) => {
             let name = &args.target.name;
             client.show_object(ObjectType::Source, name).await?;
-            confirm(&format!("Delete source {name} and its position?"), args.yes)?;
+            confirm(
+                &format!("Delete source {name} and its position?"),
+                args.consent.yes,
+            )?;
             sources.delete(args).await
         }
         SourceCommand::Pause(args) => sources.set_paused(args, true).await,

@@ -10,6 +10,7 @@ use quorate_admin::{AdminClient, PageRequest};
 use tokio::time::sleep;
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
+use crate::cli::prompt::Consent;
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output};
 
@@ -37,6 +38,8 @@ pub(in crate::cli) enum StreamCommand {
         target: NameArgs,
         #[command(flatten)]
         settings: SettingArgs,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Delete a stream and its messages
     Delete(DeleteArgs),
@@ -85,9 +88,18 @@ pub(in crate::cli) async fn run(
         },
         StreamCommand::List(args) => streams.list(args).await,
         StreamCommand::Show(args) => streams.show(args).await,
-        StreamCommand::Update { target, settings } => {
+        StreamCommand::Update {
+            target,
+            settings,
+            consent,
+        } => {
             streams
-                .update(target, settings.into_settings(), TestOptions::default())
+                .update(
+                    target,
+                    settings.into_settings(),
+                    TestOptions::default(),
+                    consent,
+                )
                 .await
         }
         StreamCommand::Delete(args) => streams.delete(args).await,

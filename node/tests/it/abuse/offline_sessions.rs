@@ -96,7 +96,10 @@ fn operator_can_find_and_drop_largest_backlog() {
         let sessions = list_sessions("session list --by-backlog --limit 1");
         ensure(sessions == ["reader offline"], sessions)
     });
-    target.node.cli("session drop reader").expect_success();
+    target
+        .node
+        .cli("session drop reader --yes")
+        .expect_success();
     wait_for_value("the number of dropped messages", 1_u64, || {
         target.node.metric("quorate_message_log_dropped_total")
     });

@@ -242,7 +242,7 @@ fn replicant_socket_changes_data_only_with_an_admin_key() {
     let _client = connect_v5(cluster.address(0), "meter");
     for (line, action, target) in [
         ("retained delete # --yes", "retained.delete", "#"),
-        ("session drop meter", "client.kick", "meter"),
+        ("session drop meter", "session.drop", "meter"),
         ("ban add client:a", "ban.add", "client:a"),
         ("ban remove client:a", "ban.remove", "client:a"),
     ] {

@@ -134,7 +134,7 @@ def test_binary_payload_is_base64_in_json_and_raw_in_a_template(rig, webhook):
     body = json.loads(webhook.requests[0].body)
     assert body["payload_encoding"] == "base64"
     assert b64decode(body["payload"]) == BINARY_PAYLOAD
-    sink.run("update", body="${payload}")
+    sink.run("update", body="${payload}", yes=True)
     rig.deliver(sink, BINARY_PAYLOAD)
     assert webhook.requests[1].body == BINARY_PAYLOAD
 
@@ -206,7 +206,7 @@ def test_rule_can_skip_a_message_that_always_fails(rig, webhook):
     rig.publish("stuck", "good")
     sink.wait_for_worker(state="failing")
     stuck = webhook.requests[0].headers["webhook-id"]
-    sink.run("update", sql=f"SELECT * FROM \"{rig.name}/#\" WHERE id != '{stuck}'")
+    sink.run("update", sql=f"SELECT * FROM \"{rig.name}/#\" WHERE id != '{stuck}'", yes=True)
     sink.wait_drained()
     assert accepted(webhook) == [b"good"]
 

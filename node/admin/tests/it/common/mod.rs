@@ -100,6 +100,7 @@ fn handlers(node: Arc<FakeNode>) -> OpenApiRouter {
         .route("/api/v1/node/join", post(join))
         .route("/api/v1/tokens", post(create_token))
         .route("/api/v1/tokens/{id}", delete(remove))
+        .route("/api/v1/bans/{id}", delete(remove))
         .route("/api/v1/clients/{id}", delete(remove))
         .route("/api/v1/clients", get(list))
         .route("/api/v1/users/import", post(import))

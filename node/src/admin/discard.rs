@@ -1,0 +1,175 @@
+//! Refuses a change that would discard or alter acknowledged messages, until it is confirmed.
+//!
+//! A handler passes [`check`] a count of what its change would cost. This module counts for
+//! sessions and the message log, and `objects::loss` for objects. The count precedes the commit, so
+//! it misses what is published in between. See `docs/design/operations.md`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_admin::api::{Code, Discards, Problem};
+use quorate_conf::SessionsConfig;
+use quorate_model::access::UserName;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::ClusterState;
+use quorate_model::topic::filter::TopicFilter;
+use tokio::time::{sleep, timeout};
+
+use super::access::blocking;
+use super::caller::Caller;
+use super::local_node::LocalNode;
+
+/// Ends before a client gives up, and before the draft of an access file expires.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// By then, the cursors of a connected consumer show what it had acknowledged.
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(2);
+const READERS_PER_QUERY: usize = 256;
+const MAX_REASONS: usize = 10;
+
+/// The messages that a change would discard or alter. Each counts once for every consumer.
+#[derive(Debug, Default)]
+pub(super) struct Loss {
+    messages: u64,
+    reasons: Vec<String>,
+}
+
+impl Loss {
+    /// `describe` makes a clause of a quantity such as "3 messages".
+    pub(super) fn new(messages: u64, describe: impl FnOnce(String) -> String) -> Self {
+        let quantity = match messages {
+            0 => return Self::default(),
+            1 => String::from("1 message"),
+            _ => format!("{messages} messages"),
+        };
+        Self {
+            messages,
+            reasons: vec![describe(quantity)],
+        }
+    }
+
+    pub(super) fn include(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.reasons.extend(other.reasons);
+    }
+}
+
+/// Fails unless the caller has confirmed the change, or `count` finds that it costs nothing. A
+/// confirmed change is not counted, so it is possible while the message log is unavailable.
+pub(super) async fn check(
+    caller: &Caller,
+    count: impl Future<Output = Result<Loss, Problem>>,
+) -> Result<(), Problem> {
+    if caller.may_discard {
+        return Ok(());
+    }
+    let counted = timeout(COUNT_TIMEOUT, Box::pin(count)).await;
+    let Loss {
+        messages,
+        mut reasons,
+    } = counted.map_err(|_| uncounted())??;
+    if messages == 0 {
+        return Ok(());
+    }
+    if reasons.len() > 1 {
+        reasons.truncate(MAX_REASONS);
+        reasons.push(format!("{messages} messages are affected in all"));
+    }
+    Err(refusal(reasons.join("; "), Some(messages)))
+}
+
+/// The refusal of a change whose cost is unknown.
+pub(super) fn uncounted() -> Problem {
+    let error = "this may discard messages, and the message log did not count them in time";
+    refusal(error.to_owned(), None)
+}
+
+fn refusal(error: String, messages: Option<u64>) -> Problem {
+    let mut problem = Problem::new(Code::Conflict, error);
+    problem.discards = Some(Discards { messages });
+    problem.with_hint("to proceed anyway, pass --yes, or `force=true` in the API")
+}
+
+/// What deleting all sessions of `users` would discard.
+pub(super) async fn of_users(node: &LocalNode, users: Vec<UserName>) -> Result<Loss, Problem> {
+    let sessions = node.read(ClusterState::sessions_snapshot).await?;
+    let clients = blocking(move || {
+        let mut clients = Vec::new();
+        for user in &users {
+            clients.extend(sessions.clients_of(user));
+        }
+        Ok(clients)
+    });
+    of_sessions(node, clients.await?).await
+}
+
+/// What deleting the sessions of `clients` would discard. That includes the backlog of each group
+/// that has no other persistent member.
+pub(super) async fn of_sessions(node: &LocalNode, clients: Vec<ClientId>) -> Result<Loss, Problem> {
+    let sessions = node.read(ClusterState::sessions_snapshot).await?;
+    let (readers, leaving, is_any_connected) = blocking(move || {
+        let mut leaving = BTreeMap::<TopicFilter, u64>::new();
+        for group in clients.iter().flat_map(|client| sessions.groups_of(client)) {
+            *leaving.entry(group).or_default() += 1;
+        }
+        let readers: Vec<ReaderId> = clients.into_iter().map(ReaderId::Session).collect();
+        let is_any_connected = readers.iter().any(|reader| !sessions.is_offline(reader));
+        Ok((readers, leaving, is_any_connected))
+    })
+    .await?;
+    let mut groups = Vec::new();
+    for (group, count) in leaving {
+        if node.read_clients(|state| state.persistent_members(&group))? <= count {
+            groups.push(ReaderId::Group(group));
+        }
+    }
+    let loss = of_readers(node, &readers, &groups).await?;
+    let is_settled = !is_any_connected && groups.is_empty();
+    if loss.messages == 0 || is_settled {
+        return Ok(loss);
+    }
+    sleep(CHECKPOINT_WAIT).await;
+    of_readers(node, &readers, &groups).await
+}
+
+async fn of_readers(
+    node: &LocalNode,
+    sessions: &[ReaderId],
+    groups: &[ReaderId],
+) -> Result<Loss, Problem> {
+    let mut loss = Loss::new(backlog(node, sessions).await?, |messages| match sessions {
+        [only] => format!("this discards {messages} of the session {:?}", only.name()),
+        _ => format!("this discards {messages} of {} sessions", sessions.len()),
+    });
+    let shared = backlog(node, groups).await?;
+    loss.include(Loss::new(shared, |messages| {
+        format!("shared subscriptions with {messages} lose their last persistent member")
+    }));
+    Ok(loss)
+}
+
+/// The number of messages that wait for `readers`.
+pub(super) async fn backlog(node: &LocalNode, readers: &[ReaderId]) -> Result<u64, Problem> {
+    let core = node.core()?;
+    let mut messages = 0;
+    for batch in readers.chunks(READERS_PER_QUERY) {
+        let backlogs = core.backlogs_of(batch).await;
+        if backlogs.len() < batch.len() || backlogs.iter().any(|backlog| !backlog.complete) {
+            return Err(uncounted());
+        }
+        messages += backlogs.iter().map(|backlog| backlog.messages).sum::<u64>();
+    }
+    Ok(messages)
+}
+
+/// What `limits` would discard at once, if they replaced this node's.
+pub(super) async fn of_limits(node: &LocalNode, limits: &SessionsConfig) -> Result<Loss, Problem> {
+    // Only cores enforce them.
+    let Ok(core) = node.core() else {
+        return Ok(Loss::default());
+    };
+    let messages = core.messages_beyond(limits).await.ok_or_else(uncounted)?;
+    Ok(Loss::new(messages, |messages| {
+        format!("the new limits discard about {messages} of sessions and shared subscriptions")
+    }))
+}

@@ -1,0 +1,194 @@
+//! Counts the messages that a change to objects would discard or alter, for `discard::check`.
+
+use quorate_admin::api::Problem;
+use quorate_model::ids::{ObjectId, Offset, Timestamp};
+use quorate_model::message_log::objects::{
+    ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
+};
+use quorate_model::object::{
+    Catalog, CatalogCommand, Object, ObjectKind, ObjectSpec, Overflow, StreamStart,
+};
+
+use super::declarations::Change;
+use super::messages::{self, malformed_response};
+use crate::admin::discard::{Loss, uncounted};
+use crate::admin::local_node::LocalNode;
+
+/// `catalog` is the one that `changes` were planned for.
+pub(super) async fn of_changes(
+    node: &LocalNode,
+    catalog: &Catalog,
+    changes: &[Change],
+) -> Result<Loss, Problem> {
+    let mut total = Loss::default();
+    for change in changes {
+        let (id, new) = match &change.command {
+            CatalogCommand::Update { id, spec, .. } => (*id, Some(spec)),
+            CatalogCommand::Delete { id } => (*id, None),
+            CatalogCommand::Create { .. } | CatalogCommand::SetStatus { .. } => continue,
+        };
+        // A source holds no messages.
+        if let Some(object) = catalog.get(id)
+            && object.spec.kind() != ObjectKind::Source
+        {
+            let loss = match new {
+                Some(spec) => of_update(node, object, spec).await?,
+                None => of_deletion(node, object).await?,
+            };
+            total.include(loss);
+        }
+    }
+    Ok(total)
+}
+
+async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem> {
+    let held = stats(node, object.id).await?.held;
+    Ok(Loss::new(held.messages, |messages| {
+        format!(
+            "{} holds {messages}, which deleting it discards",
+            label(object)
+        )
+    }))
+}
+
+async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
+    let old = &object.spec;
+    let lowers_size = kept_bytes(new) < kept_bytes(old);
+    let lower_age_ms = new
+        .max_age_ms
+        .filter(|age| *age < old.max_age_ms.unwrap_or(u64::MAX));
+    let alters = transformation(new) != transformation(old);
+    if !lowers_size && lower_age_ms.is_none() && !alters {
+        return Ok(Loss::default());
+    }
+
+    let stats = stats(node, object.id).await?;
+    let held = stats.held;
+    let mut removed = 0;
+    if lowers_size && held.bytes > new.max_bytes {
+        let share = (held.bytes - new.max_bytes) as f64 / held.bytes as f64;
+        removed = (held.messages as f64 * share).ceil() as u64;
+    }
+    if let Some(age_ms) = lower_age_ms {
+        removed = older_than(node, object.id, &stats, age_ms)
+            .await?
+            .max(removed);
+    }
+    let label = label(object);
+    let mut loss = Loss::new(removed, |messages| {
+        format!("the new limits discard about {messages} of {label}")
+    });
+    if alters {
+        let waiting = (held.messages - stats.dead_letters).saturating_sub(removed);
+        loss.include(Loss::new(waiting, |messages| {
+            format!("{label} holds {messages}, which the new rule or body may skip or alter")
+        }));
+    }
+    Ok(loss)
+}
+
+/// The size above which the object drops messages.
+const fn kept_bytes(spec: &ObjectSpec) -> u64 {
+    match spec.overflow {
+        Overflow::DropOldest => spec.max_bytes,
+        Overflow::Refuse => u64::MAX,
+    }
+}
+
+/// The rule and the template that decide what a sink delivers of a message.
+fn transformation(spec: &ObjectSpec) -> Option<(Option<&str>, Option<&str>)> {
+    let connector = spec.connector()?;
+    Some((connector.sql.as_deref(), connector.options.get("body")))
+}
+
+/// Counts all dead letters if the first of them is too old, and likewise the retries.
+async fn older_than(
+    node: &LocalNode,
+    id: ObjectId,
+    stats: &ObjectStats,
+    age_ms: u64,
+) -> Result<u64, Problem> {
+    let start = StreamStart::Time(node.time_of_day().minus_millis(age_ms));
+    let ObjectResponse::Seek(Ok(kept)) = read(node, ObjectRequest::Seek(id, start)).await? else {
+        return Err(malformed_response());
+    };
+    let cursor = stats.first_offset.get();
+    let mut count = kept.offset.get().saturating_sub(cursor);
+
+    let after_cursor = stats.next_offset.get() - cursor;
+    let retries = (stats.held.messages - stats.dead_letters).saturating_sub(after_cursor);
+    let cutoff = node.cluster.clock().now().minus_millis(age_ms);
+    for (selection, pending) in [
+        (Selection::DeadLetters, stats.dead_letters),
+        (Selection::Retries, retries),
+    ] {
+        if pending > 0
+            && let Some((_, time)) = first(node, id, selection, Offset::default()).await?
+            && time < cutoff
+        {
+            count += pending;
+        }
+    }
+    Ok(count.min(stats.held.messages))
+}
+
+/// What applying `action` to the message `id`, or else to all, would discard.
+pub(super) async fn of_pending(
+    node: &LocalNode,
+    object: ObjectId,
+    action: PendingAction,
+    id: Option<&str>,
+) -> Result<Loss, Problem> {
+    let (selection, place) = match action {
+        PendingAction::RetryDeadLetters => return Ok(Loss::default()),
+        PendingAction::PurgeDeadLetters => (Selection::DeadLetters, "from the dead letters"),
+        PendingAction::CancelDelayed => (Selection::Waiting, "scheduled for later"),
+    };
+    let offset = id.map(messages::parse_id).transpose()?;
+    let count = match offset {
+        Some(offset) => {
+            let found = first(node, object, selection, offset).await?;
+            u64::from(found.is_some_and(|(found, _)| found == offset))
+        }
+        None if selection == Selection::DeadLetters => stats(node, object).await?.dead_letters,
+        None => stats(node, object).await?.held.messages,
+    };
+    Ok(Loss::new(count, |messages| {
+        format!("this discards {messages} {place}")
+    }))
+}
+
+/// The offset and time of the first selected message at or after `from`.
+async fn first(
+    node: &LocalNode,
+    object: ObjectId,
+    selection: Selection,
+    from: Offset,
+) -> Result<Option<(Offset, Timestamp)>, Problem> {
+    let request = ListRequest {
+        object,
+        selection,
+        from,
+        limit: 1,
+    };
+    let ObjectResponse::List(listing) = read(node, ObjectRequest::List(request)).await? else {
+        return Err(malformed_response());
+    };
+    let message = listing.batch.messages().next();
+    Ok(message.map(|message| (message.offset, message.time)))
+}
+
+async fn stats(node: &LocalNode, id: ObjectId) -> Result<ObjectStats, Problem> {
+    let mut stats = messages::stats(node, vec![id])
+        .await
+        .map_err(|_| uncounted())?;
+    stats.pop().ok_or_else(malformed_response)
+}
+
+async fn read(node: &LocalNode, request: ObjectRequest) -> Result<ObjectResponse, Problem> {
+    messages::read(node, request).await.map_err(|_| uncounted())
+}
+
+fn label(object: &Object) -> String {
+    format!("{} `{}`", object.spec.kind(), object.name)
+}

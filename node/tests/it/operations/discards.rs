@@ -1,0 +1,144 @@
+//! Administration discards no acknowledged message unless that is confirmed.
+
+use std::fs;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::support::assertions::{EXIT_USAGE, assert_contains};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::mqtt::{
+    connect_with, expect_numbers, incompressible_payload, offline_session, publish_numbers, resume,
+};
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::wait::{ensure, wait_until};
+
+#[track_caller]
+fn assert_asks(node: &Node, line: &str, loss: &str) {
+    assert_contains(node.cli(line).expect_failure(EXIT_USAGE), loss);
+}
+
+#[test]
+fn changes_ask_only_if_they_would_discard_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "solo", Vec::new());
+    let address = node.mqtt_address();
+    offline_session(address, "idle");
+    offline_session(address, "meter");
+    let mut worker = resume(address, "worker");
+    worker.subscribe_to("$share/g/meter", QoS::AtLeastOnce);
+    worker.disconnect();
+    node.cli("queue create jobs -t large").expect_success();
+    publish_numbers(address, "meter", 0..5);
+    let payload = incompressible_payload();
+    let mut publisher = connect_v5(address, "publisher");
+    for _ in 0..4 {
+        publisher.publish(&message("large", QoS::AtLeastOnce, &payload));
+    }
+
+    for line in [
+        "client kick meter",
+        "session drop idle",
+        "config set sessions.max_backlog_messages 5 sessions.max_message_age 1h",
+        "queue update jobs --max-bytes 1MB --max-age 1h",
+    ] {
+        node.cli(line).expect_success();
+    }
+    for (line, loss) in [
+        ("session drop meter", "discards 5 messages"),
+        // A group is counted twice, 2 s apart, so the messages are then older than the ages below.
+        ("session drop worker", "subscriptions with 5 messages"),
+        ("config set sessions.max_backlog_messages 2", "3 messages"),
+        ("config set sessions.max_message_age 1s", "10 messages"),
+        ("queue update jobs --overflow drop-oldest", "2 messages"),
+        ("queue update jobs --max-age 1s", "4 messages"),
+    ] {
+        assert_asks(&node, line, loss);
+    }
+    expect_numbers(&mut resume(address, "meter"), 5);
+
+    let file = dir.path().join("objects.toml");
+    let apply = format!("apply --prune {}", file.display());
+    fs::write(&file, "discard_messages = false").unwrap();
+    assert_asks(&node, &apply, "holds 4 messages");
+    fs::write(&file, "discard_messages = true").unwrap();
+    node.cli(&apply).expect_success();
+}
+
+fn login(user: &str) -> Connect<'_> {
+    Connect {
+        clean_start: false,
+        session_expiry_s: Some(3_600),
+        user_name: Some(user),
+        password: Some(b"secret"),
+        ..Connect::new(Version::V5, "meter")
+    }
+}
+
+#[track_caller]
+fn assert_cannot_resume(node: &Node, user: &str) {
+    let mut client = Client::open(node.mqtt_address(), Version::V5);
+    client.send(&Packet::Connect(login(user)));
+    assert_ne!(client.receive().as_connack().reason, ReasonCode::Success);
+}
+
+#[test]
+fn backlog_survives_a_kick_a_transfer_and_an_incomplete_access_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.toml");
+    let declare = |header: &str, users: &[&str]| {
+        let mut text = format!("{header}\n");
+        for user in users {
+            text.push_str(&format!("[[user]]\nname = '{user}'\npassword = 'secret'\n"));
+        }
+        fs::write(&file, text).unwrap();
+    };
+    declare("", &["ann", "bob"]);
+    let settings = vec![
+        format!("auth.file={}", file.display()),
+        FAST_TIMING.to_owned(),
+    ];
+    let node = Node::start_serving(dir.path(), "solo", settings);
+    let wait_for_users = |is_expected: fn(&str) -> bool| {
+        wait_until("the access file is applied", || {
+            ensure(is_expected(&node.cli("user list").stdout), "other users")
+        });
+    };
+    // The message is never acknowledged, so each connection gets it again.
+    let resume_as = |user: &str| {
+        let mut client = connect_with(node.mqtt_address(), &login(user));
+        client.expect_message("t", b"kept");
+        client
+    };
+    let mut client = connect_with(node.mqtt_address(), &login("ann"));
+    client.subscribe_to("t", QoS::AtLeastOnce);
+    let publisher = Connect {
+        client_id: "publisher",
+        ..login("ann")
+    };
+    connect_with(node.mqtt_address(), &publisher).publish(&message("t", QoS::AtLeastOnce, b"kept"));
+    client.expect_message("t", b"kept");
+
+    node.cli("client kick meter").expect_success();
+    client.expect_disconnect(ReasonCode::AdministrativeAction);
+    let mut client = resume_as("ann");
+
+    node.cli("session transfer meter --to-user bob")
+        .expect_success();
+    client.expect_disconnect(ReasonCode::SessionTakenOver);
+    assert_cannot_resume(&node, "ann");
+    resume_as("bob").disconnect();
+    assert_asks(&node, "session drop --user bob", "discards 1 message");
+
+    declare("", &["ann"]);
+    wait_for_users(|users| users.contains("locked"));
+    assert_cannot_resume(&node, "bob");
+    declare("", &["ann", "bob"]);
+    wait_for_users(|users| !users.contains("locked"));
+    resume_as("bob").disconnect();
+
+    declare("discard_messages = true", &["ann"]);
+    wait_for_users(|users| !users.contains("bob"));
+}
