@@ -77,6 +77,8 @@ test('a rule is added, tested, traced and removed', async (tab) => {
   await tab.seesRow('Events', 'Denied', 'line/stop');
 
   await tab.visit('Rules');
+  await tab.complete(tab.button('Edit', tab.rows('Rules', 'line/stop')), 'Save', { User: 'eve' });
+  await tab.seesRow('Rules', 'line/stop', 'eve');
   await tab.complete(tab.button('Remove', tab.rows('Rules', 'line/stop')), 'Remove');
   await publish('line/stop');
 });

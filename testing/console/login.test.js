@@ -93,7 +93,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     Sessions: ['Drop by user', 'Drop'],
     'Retained messages': ['Delete by filter', 'Delete'],
     Users: ['Add user', 'Make superuser', 'Change password', 'Remove'],
-    Rules: ['Add rule', 'Remove'],
+    Rules: ['Add rule', 'Edit', 'Remove'],
     Bans: ['Add ban', 'Lift'],
     'API keys': ['Create API key', 'Revoke'],
     Operators: ['Add operator', 'Change password', 'Remove'],

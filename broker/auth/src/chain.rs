@@ -27,10 +27,11 @@ pub(crate) struct Plan {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     Done(Verdict),
-    Password(UserName, PasswordHash),
-    /// Computes another user's hash and then denies, so that an unknown user takes as long to
+    /// Any of the hashes admits the user.
+    Password(UserName, Vec<PasswordHash>),
+    /// Computes another user's hashes and then denies, so that an unknown user takes as long to
     /// refuse as a known one.
-    Decoy(PasswordHash),
+    Decoy(Vec<PasswordHash>),
     Token,
 }
 
@@ -111,12 +112,15 @@ impl Chain {
                 AuthMethod::Password => {
                     let name = name.as_ref()?;
                     match (policy.user(name), could_match) {
-                        (Some(user), true) => {
-                            Some(Check::Password(name.clone(), user.password.clone()))
+                        (Some(_), true) => {
+                            let hashes = policy.passwords(name).cloned().collect();
+                            Some(Check::Password(name.clone(), hashes))
                         }
                         (Some(_), false) => Some(Check::Done(Err(Refusal::WrongCredentials))),
                         (None, _) => {
-                            decoy = could_match.then(|| neighbours_hash(name, policy)).flatten();
+                            decoy = could_match
+                                .then(|| neighbours_hashes(name, policy))
+                                .flatten();
                             None
                         }
                     }
@@ -154,12 +158,12 @@ fn can_check(steps: &[AuthMethod], policy: &Policy) -> bool {
     })
 }
 
-/// The hash of the next user in name order. Unlike a fixed decoy, it costs what the cluster's
+/// The hashes of the next user in name order. Unlike a fixed decoy, they cost what the cluster's
 /// hashes cost, whichever scheme they were imported with.
-fn neighbours_hash(name: &UserName, policy: &Policy) -> Option<PasswordHash> {
+fn neighbours_hashes(name: &UserName, policy: &Policy) -> Option<Vec<PasswordHash>> {
     let next = policy.users_from(Some(name)).next();
-    let (_, user) = next.or_else(|| policy.users_from(None).next())?;
-    Some(user.password.clone())
+    let (neighbour, _) = next.or_else(|| policy.users_from(None).next())?;
+    Some(policy.passwords(neighbour).cloned().collect())
 }
 
 #[cfg(test)]
@@ -237,7 +241,7 @@ mod tests {
         let login = Login::sample(Some("a"), Some("b"));
         let check = |login: &Login, policy: &Policy| open.plan(login, false, policy).check;
         assert_eq!(check(&login, &Policy::default()), Check::Done(Ok(None)));
-        assert_eq!(check(&login, &with_alice()), Check::Decoy(hash()));
+        assert_eq!(check(&login, &with_alice()), Check::Decoy(vec![hash()]));
         let anonymous = Login::sample(None, None);
         assert_eq!(check(&anonymous, &with_alice()), Check::Done(Ok(None)));
         // Known and unknown users are refused alike.
@@ -277,10 +281,10 @@ mod tests {
             (plan.asks_backend, plan.check)
         };
         let all = [Password, Jwt, Http];
-        let alice = || Check::Password(name("alice"), hash());
+        let alice = || Check::Password(name("alice"), vec![hash()]);
         assert_eq!(plan(&all, "alice", true), (false, alice()));
         assert_eq!(plan(&all, "zoe", true), (false, Check::Token));
-        assert_eq!(plan(&all, "zoe", false), (true, Check::Decoy(hash())));
+        assert_eq!(plan(&all, "zoe", false), (true, Check::Decoy(vec![hash()])));
         assert_eq!(plan(&[Http, Password], "alice", false), (true, alice()));
         let refused = Check::Done(Err(Refusal::WrongCredentials));
         assert_eq!(plan(&[Jwt], "alice", false), (false, refused));
@@ -301,7 +305,7 @@ mod tests {
         let claims_alice = certified("sensor", Some("alice"), None);
         assert_eq!(check(&both, &claims_alice), sensor());
         let with_password = certified("sensor", Some("alice"), Some("pencil"));
-        let alice = Check::Password(name("alice"), hash());
+        let alice = Check::Password(name("alice"), vec![hash()]);
         assert_eq!(check(&both, &with_password), alice);
         assert_eq!(check(&[Certificate], &with_password), sensor());
 

@@ -249,12 +249,17 @@ impl Workers {
     fn check(&self, job: &Job) -> Option<Verdict> {
         let password = job.login.password.as_deref().unwrap_or_default();
         let principal = match (&job.check, self.jwt()) {
-            (Check::Password(name, hash), _) if password::verify(hash, password) => Ok(Principal {
-                name: name.clone(),
-                method: Method::Password(hash.clone()),
-            }),
-            (Check::Decoy(hash), _) => {
-                std::hint::black_box(password::verify(hash, password));
+            (Check::Password(name, hashes), _) => match password::find_match(hashes, password) {
+                Some(hash) => Ok(Principal {
+                    name: name.clone(),
+                    method: Method::Password(hash.clone()),
+                }),
+                None => Err(Refusal::WrongCredentials),
+            },
+            (Check::Decoy(hashes), _) => {
+                for hash in hashes {
+                    std::hint::black_box(password::verify(hash, password));
+                }
                 Err(Refusal::WrongCredentials)
             }
             (Check::Token, Some(jwt)) => match jwt.verify(&job.login, wall_clock()) {
@@ -454,7 +459,7 @@ mod tests {
             };
             let plan = Plan {
                 asks_backend: false,
-                check: Check::Password(UserName::new(user).unwrap(), self.hash.clone()),
+                check: Check::Password(UserName::new(user).unwrap(), vec![self.hash.clone()]),
             };
             self.workers.submit(login, plan, reply)
         }

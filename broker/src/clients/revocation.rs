@@ -2,7 +2,8 @@
 //!
 //! A *sweep* visits every session of the reactor, a bounded number per turn, and disconnects the
 //! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
-//! the messages that it may no longer receive leave its queue.
+//! the messages that it may no longer receive leave its queue. Those from the message log have
+//! already gone back there, to be withheld.
 //!
 //! A subscription that is no longer authorised is kept, and resumes if it is authorised again.
 //! Usually it stays in the router and its messages are just not delivered. In two cases it is
@@ -11,7 +12,6 @@
 //! because such a rule cannot be checked per message.
 
 use quorate_model::access::Coverage;
-use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::Input;
@@ -172,11 +172,8 @@ impl RevocationHandler<'_> {
         }
         let client = entry.session.client_id().clone();
         let access = &entry.access;
-        // A queued message does not record the QoS of its subscription.
-        let is_denied = |topic: &str, group: Option<&str>| {
-            let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
-            levels.all(|qos| access.coverage(&client, topic, group, qos) != Coverage::All)
-        };
+        let is_denied =
+            |topic: &str, group: Option<&str>| access.denies_at_every_qos(&client, topic, group);
         let (count, undelivered) = entry.session.withdraw(is_denied);
         if count == 0 {
             return;

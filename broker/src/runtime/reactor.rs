@@ -861,6 +861,7 @@ impl Reactor {
                         .resume(session.key, &mut self.sessions, &self.shared);
                 }
             }
+            Effect::ReleaseWithheld(session) => self.read_handler().release_withheld(session),
             Effect::Checkpoint(session) => self.checkpoints.schedule_urgent(session),
             Effect::OfflineBacklog(session) => self.ownership_handler().on_offline_backlog(session),
             Effect::WentOffline(session) => {
@@ -900,7 +901,9 @@ impl Reactor {
             Effect::ReviewSubscriptions(session) => {
                 // This comes first, so that a reader which loses its stream skips no withdrawn message.
                 self.object_handler().review_session(session);
+                let has_deferred = self.read_handler().defer_denied(session);
                 self.revocation_handler().review(session);
+                self.read_handler().on_reviewed(session, has_deferred);
             }
             Effect::ReviewObjects(session) => self.object_handler().review_session(session),
             Effect::ReviewObject(change) => {

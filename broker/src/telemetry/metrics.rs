@@ -49,6 +49,8 @@ pub struct Metrics {
     pub not_captured: AtomicU64,
     /// Messages that a stream had removed before a reader got to them.
     pub missed_in_streams: AtomicU64,
+    /// Stored messages that were kept for a session that has lost its right to them.
+    pub withheld: AtomicU64,
     pub reader_lag: ReaderLag,
 
     pub packets_received: AtomicU64,

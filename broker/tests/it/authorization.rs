@@ -131,6 +131,10 @@ impl Cluster {
         wait_until(|| self.metrics().denied_publishes.load(Ordering::Relaxed) == count);
     }
 
+    fn wait_for_withheld(&self, count: u64) {
+        wait_until(|| self.metrics().withheld.load(Ordering::Relaxed) >= count);
+    }
+
     fn wait_for_routes(&self, count: usize) {
         wait_until(|| self.control_plane.route_count() == count);
     }
@@ -639,12 +643,13 @@ fn resumed_session_is_not_sent_its_denied_queued_and_inflight_messages() {
 }
 
 #[test]
-fn cursor_advances_past_denied_log_messages() {
+fn cursor_advances_past_messages_stored_without_the_right() {
     let cluster = Cluster::with_log();
     let connect = persistent_connect(V5, "client");
     cluster.subscribe_offline(&connect, "#", AtLeastOnce);
-    cluster.publish_all(&["secret", "open", "secret"]);
     let denial = cluster.deny("client", Action::Subscribe, "secret");
+    cluster.publish_all(&["secret", "open", "secret"]);
+    cluster.deny("other", Action::Subscribe, "secret");
     let mut client = cluster.expect_session(&connect, true);
     expect_all(&mut client, &["open"]);
     let dropped = &cluster.metrics().dropped_not_authorized;
@@ -655,6 +660,70 @@ fn cursor_advances_past_denied_log_messages() {
     cluster.remove_rule(denial);
     cluster.publish_all(&["last"]);
     expect_all(&mut cluster.expect_session(&connect, true), &["last"]);
+}
+
+#[test]
+fn backlog_is_withheld_until_the_right_returns_and_blocks_nothing() {
+    for qos in [AtLeastOnce, ExactlyOnce] {
+        let cluster = Cluster::with_log();
+        let connect = persistent_connect(V5, "client");
+        cluster.subscribe_offline(&connect, "#", qos);
+        for topic in ["s/a", "open", "s/b", "s/c"] {
+            cluster.publish(V5, &message(topic, qos, topic.as_bytes()));
+        }
+        let all = cluster.deny("client", Action::Subscribe, "s/#");
+        let one = cluster.deny("client", Action::Subscribe, "s/b");
+        let mut client = cluster.expect_session(&connect, true);
+        cluster.publish_all(&["s/unowed", "later"]);
+        expect_all(&mut client, &["open", "later"]);
+
+        cluster.remove_rule(all);
+        cluster.publish_all(&["s/new"]);
+        expect_all(&mut client, &["s/a", "s/c", "s/new"]);
+        cluster.remove_rule(one);
+        cluster.publish_all(&["last"]);
+        expect_all(&mut client, &["s/b", "last"]);
+        client.expect_nothing_pending();
+        client.disconnect();
+        let session = cluster.control_plane.wait_for_offline_session("client");
+        assert_eq!(session.lag, 0);
+    }
+}
+
+#[test]
+fn queued_messages_are_withheld_and_survive_an_unloaded_session() {
+    let cluster = Cluster::with_config(|config| config.mqtt.max_offline_sessions = 0);
+    cluster.control_plane.enable_message_log();
+    let connect = one_at_a_time(persistent_connect(V5, "client"));
+    let mut client = cluster.subscriber_with(&connect, "#", AtLeastOnce);
+    cluster.publish_all(&["first", "s/a", "open", "s/b"]);
+    let first = client.expect_message("first", b"first");
+    wait_until(|| cluster.metrics().delivered.load(Ordering::Relaxed) == 4);
+    let denial = cluster.deny("client", Action::Subscribe, "s/#");
+    cluster.wait_for_withheld(2);
+    client.acknowledge(&first.as_publish());
+    expect_all(&mut client, &["open"]);
+    client.expect_nothing_pending();
+    client.disconnect();
+    wait_until(|| cluster.metrics().sessions.load(Ordering::Relaxed) == 0);
+
+    cluster.remove_rule(denial);
+    cluster.publish_all(&["last"]);
+    let mut client = cluster.expect_session(&connect, true);
+    expect_all(&mut client, &["s/a", "s/b", "last"]);
+}
+
+#[test]
+fn group_keeps_its_backlog_while_its_only_member_lacks_the_right() {
+    let cluster = Cluster::with_log();
+    let connect = persistent_connect(V5, "client");
+    cluster.subscribe_offline(&connect, "$share/g/t", AtLeastOnce);
+    cluster.publish_all(&["t"]);
+    let denial = cluster.deny("client", Action::Subscribe, "t");
+    let mut client = cluster.expect_session(&connect, true);
+    expect_subscribe_refused(&mut client, "$share/g/t");
+    cluster.remove_rule(denial);
+    expect_all(&mut client, &["t"]);
 }
 
 // Users and bans.

@@ -71,7 +71,7 @@ fn two_node_view() -> ClusterView {
             roles: Roles::Replicant,
             key: [0; 32],
             addresses: Vec::new(),
-            max_version: 1,
+            max_version: quorate_model::version::NEWEST,
             memory_limit: None,
             version: String::new(),
             incarnation: Incarnation::new(incarnation),

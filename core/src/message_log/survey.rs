@@ -4,6 +4,9 @@
 //! extents from the newest to the oldest, and keeps a running total for each filter. On passing the
 //! start of a subscription, it charges that total to the subscriber. The work is thus proportional
 //! to the number of posting lists plus the number of subscriptions, not to their product.
+//!
+//! A held position also has an end. It joins with the extent that contains that end, and is charged
+//! what the total grows by from there.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -44,7 +47,11 @@ struct FilterUsage {
     /// Those that hold the messages visited so far, each with the offset at which it starts. In
     /// ascending order of that offset.
     holding: Vec<(Offset, ReaderId)>,
-    /// What each of them holds so far.
+    /// The held positions that the survey has not reached, in ascending order of their end.
+    unreached: Vec<(ReadPosition, ReaderId)>,
+    /// The running total at which each held position has joined `holding`.
+    joined_at: BTreeMap<(Offset, ReaderId), Usage>,
+    /// The running total.
     size: BacklogSize,
     share: f64,
     /// The other subscribers that hold any message, with the smallest usage first.
@@ -120,6 +127,9 @@ impl<'a> Survey<'a> {
         let mut survey = sweep.survey;
         for filter in &mut survey.filters {
             filter.charge_while(|_| true);
+            filter
+                .charged
+                .sort_by_key(|(_, usage)| usage.size.stored_bytes);
         }
         Ok(survey)
     }
@@ -212,6 +222,7 @@ impl<'a> Sweep<'a> {
             let mut from = Offset::MAX;
             let slots = self.slots_of(&list.filters);
             for &slot in &self.set_slots[slots] {
+                self.survey.filters[slot].reach(extent.offsets.start);
                 let start = self.survey.filters[slot].first_start();
                 if self.coverage(extent, list, start) != Coverage::Nothing {
                     subscribed.push(slot);
@@ -320,13 +331,22 @@ impl<'a> Sweep<'a> {
             return *slot;
         }
         let readers = self.survey.sessions.readers(filter, self.shard);
-        let starts = readers.map(|(reader, position)| (self.start_of(position), reader));
-        let mut holding: Vec<_> = starts
-            .filter(|(start, _)| *start < self.index.end())
-            .collect();
+        let mut holding = Vec::new();
+        let mut unreached = Vec::new();
+        for (reader, position) in readers {
+            let start = self.start_of(position);
+            if position.is_held() {
+                unreached.push((position, reader));
+            } else if start < self.index.end() {
+                holding.push((start, reader));
+            }
+        }
+        unreached.sort_by_key(|(position, _)| position.end);
         holding.sort_by_key(|(start, _)| *start);
         self.survey.filters.push(FilterUsage {
             holding,
+            unreached,
+            joined_at: BTreeMap::new(),
             size: BacklogSize::default(),
             share: 0.0,
             charged: Vec::new(),
@@ -358,13 +378,35 @@ impl FilterUsage {
         last.map_or(Offset::MAX, |(start, _)| *start)
     }
 
-    /// Charges the running total to the subscribers whose start the survey has passed.
-    fn charge_while(&mut self, is_passed: impl Fn(Offset) -> bool) {
-        let usage = Usage {
+    fn total(&self) -> Usage {
+        Usage {
             size: self.size,
             share: self.share.ceil() as u64,
-        };
-        while let Some((_, reader)) = self.holding.pop_if(|(start, _)| is_passed(*start)) {
+        }
+    }
+
+    /// Lets the held positions that end after `offset` join.
+    fn reach(&mut self, offset: Offset) {
+        let total = self.total();
+        let count = self.holding.len();
+        while let Some((held, reader)) = self.unreached.pop_if(|(held, _)| held.end > offset) {
+            self.joined_at.insert((held.next, reader.clone()), total);
+            self.holding.push((held.next, reader));
+        }
+        if self.holding.len() > count {
+            self.holding.sort_by_key(|(start, _)| *start);
+        }
+    }
+
+    /// Charges the running total to the subscribers whose start the survey has passed.
+    fn charge_while(&mut self, is_passed: impl Fn(Offset) -> bool) {
+        while let Some(passed) = self.holding.pop_if(|(start, _)| is_passed(*start)) {
+            let mut usage = self.total();
+            if let Some(earlier) = self.joined_at.remove(&passed) {
+                usage.size -= earlier.size;
+                usage.share -= earlier.share;
+            }
+            let (_, reader) = passed;
             if usage.size.messages > 0 {
                 self.charged.push((reader, usage));
             }

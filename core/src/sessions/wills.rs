@@ -96,10 +96,11 @@ impl Pacer {
             self.next_deletion = Some(now + DELETE_INTERVAL);
         }
         let has_expired = state.has_expired_sessions(time);
-        let must_delete = has_expired || state.has_dropped_sessions();
+        let must_delete =
+            has_expired || state.has_dropped_sessions() || state.has_expired_passwords(time);
         if must_delete && self.next_deletion.is_none_or(|next| next <= now) {
             self.has_just_deleted = true;
-            // Any entry deletes dropped sessions.
+            // Any entry deletes dropped sessions and expired passwords.
             let command = if has_expired {
                 Command::ExpireSessions
             } else {

@@ -13,9 +13,9 @@ use thiserror::Error;
 
 use super::policy::PolicySettings;
 use super::rule::{Rule, RuleId, StoredRule};
-use super::user::{ManagedBy, PasswordHash, User, UserName};
+use super::user::{ManagedBy, OldPassword, PasswordHash, User, UserName};
 pub use crate::ids::ImportId;
-use crate::ids::Timestamp;
+use crate::ids::{Revision, Timestamp};
 use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
     MAX_USERS,
@@ -76,6 +76,24 @@ pub enum Edit {
     DenyByDefault,
     /// Records which content of the access file has been applied.
     SetFileDigest([u8; 32]),
+    /// Replaces a rule, provided that it is still `expected`. It keeps its ID.
+    UpdateRule {
+        expected: Box<StoredRule>,
+        rule: Box<Rule>,
+        priority: i32,
+    },
+    /// Sets a user's password, and keeps the current one as its old password for `keep_ms`. If the
+    /// password is unchanged, as in a retry, the old one is kept for that time instead.
+    RotatePassword {
+        name: UserName,
+        password: PasswordHash,
+        keep_ms: u64,
+    },
+    /// Sets an old password that does not expire, or removes the old password.
+    SetOldPassword {
+        name: UserName,
+        hash: Option<PasswordHash>,
+    },
 }
 
 /// A change to the access tables of a view.
@@ -98,6 +116,11 @@ pub enum PolicyChange {
     RuleRemoved(RuleId),
     DefaultDenied,
     FileDigestSet([u8; 32]),
+    RuleUpdated(StoredRule),
+    OldPasswordSet(UserName, Option<OldPassword>),
+    Revoked(Revision, Box<Rule>),
+    /// Gives the revocations of a draft the revision at which it is committed.
+    RevocationsDated(Revision),
 }
 
 /// The import that owns the draft.
@@ -148,6 +171,8 @@ pub enum AccessRejection {
     ImportDiscarded,
     #[error("the user name {0:?} starts with `clientid:`, which is reserved")]
     ReservedName(UserName),
+    #[error("another request has just changed rule {0}")]
+    RuleChanged(RuleId),
 }
 
 impl AccessCommand {
@@ -161,16 +186,33 @@ impl AccessCommand {
 }
 
 impl Edit {
+    pub(crate) const fn required_version(&self) -> Option<u16> {
+        match self {
+            Self::UpdateRule { .. } | Self::RotatePassword { .. } | Self::SetOldPassword { .. } => {
+                Some(4)
+            }
+            _ => None,
+        }
+    }
+
     /// An upper bound on the encoded size, with which a proposer limits a batch.
     pub fn bytes(&self) -> usize {
         let hash_bytes = |hash: &PasswordHash| hash.reveal().len();
         256 + match self {
-            Self::AddUser { name, password, .. } => name.as_str().len() + hash_bytes(password),
-            Self::UpdateUser { name, password, .. } => {
-                name.as_str().len() + password.as_ref().map_or(0, hash_bytes)
+            Self::AddUser { name, password, .. } | Self::RotatePassword { name, password, .. } => {
+                name.as_str().len() + hash_bytes(password)
             }
+            Self::UpdateUser { name, password, .. }
+            | Self::SetOldPassword {
+                name,
+                hash: password,
+            } => name.as_str().len() + password.as_ref().map_or(0, hash_bytes),
             Self::RemoveUser { name } => name.as_str().len(),
             Self::AddRule { rule, .. } => rule.text_lengths().iter().sum(),
+            Self::UpdateRule { expected, rule, .. } => {
+                let lengths = [expected.rule.text_lengths(), rule.text_lengths()];
+                256 + lengths.iter().flatten().sum::<usize>()
+            }
             Self::RemoveRule { .. } | Self::DenyByDefault | Self::SetFileDigest(_) => 0,
         }
     }

@@ -5,6 +5,7 @@
 //! - `permissions`: evaluates the rules for one client.
 //! - `id_pattern`: binds client IDs to the names of their clients.
 //! - `policy`: the replicated users and rules.
+//! - `revocations`: when rights to receive messages were taken away.
 //! - `queries`: lists and compares users and rules for the admin API.
 //! - `command`, `tables`: changes to the policy, and the staging of imports.
 
@@ -14,6 +15,7 @@ mod permissions;
 mod policy;
 mod principal;
 mod queries;
+pub(crate) mod revocations;
 mod rule;
 pub(crate) mod tables;
 #[cfg(test)]
@@ -22,12 +24,12 @@ mod topic;
 mod user;
 
 pub use id_pattern::{ClientIdPattern, ClientIdPatternError, NameSource};
-pub use permissions::{Client, Coverage, Decision, Permissions, Reason, is_reserved};
+pub use permissions::{Client, Coverage, Decision, Permissions, Reason, Ruling, is_reserved};
 pub use policy::{Policy, PolicySettings};
 pub use principal::{Grant, Method, Principal, WillAuthor};
 pub use queries::RuleQuery;
 pub use rule::{
     Action, Cidr, NameMatcher, NameRegex, Permission, QosSet, Rule, RuleError, RuleId, StoredRule,
 };
-pub use topic::{RuleTopic, TopicTemplate};
-pub use user::{ManagedBy, PasswordHash, User, UserName, UserNameError};
+pub use topic::{RuleTopic, TopicSet, TopicTemplate};
+pub use user::{ManagedBy, OldPassword, PasswordHash, User, UserName, UserNameError};

@@ -17,8 +17,10 @@ use std::sync::Arc;
 
 use super::policy::{Policy, ProtectedGroups, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
-use super::rule::{Action, Permission, Rule, RuleId, StoredRule};
+use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
+use crate::digest::RowHasher;
+use crate::ids::Revision;
 use crate::retained::QoS;
 use crate::topic::filter::TopicFilter;
 use crate::topic::reserved::object_topic;
@@ -51,6 +53,15 @@ pub struct Permissions {
 pub struct Decision {
     pub coverage: Coverage,
     pub reason: Reason,
+}
+
+/// The first rule that matches a message for a subscription that is not shared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ruling {
+    /// The rule's topics. `None` for all topics, as when no rule matches.
+    pub filter: Option<String>,
+    /// The subscription's QoS, if any of the client's rules depends on it.
+    pub qos: Option<QoS>,
 }
 
 /// How many of a request's topics are allowed.
@@ -154,6 +165,19 @@ impl Policy {
         }
     }
 
+    /// Whether a change after `revision` may have taken the client's right to receive `topic`.
+    pub fn is_revoked_after(
+        &self,
+        revision: Revision,
+        client: Client<'_>,
+        topic: &str,
+        qos: QoS,
+    ) -> bool {
+        let request = Request::Receive { qos };
+        let mut later = self.revocations.later_than(revision);
+        later.any(|rule| relation(rule, client, request, topic) == Relation::Covers)
+    }
+
     /// Whether the will that `author` registered under `client_id` may be published now.
     pub fn allows_will(
         &self,
@@ -187,6 +211,13 @@ impl Policy {
 impl<'a> Client<'a> {
     fn user(self) -> Option<&'a str> {
         self.principal.map(|principal| principal.name.as_str())
+    }
+
+    fn placeholders(self) -> Placeholders<'a> {
+        Placeholders {
+            username: self.user(),
+            client_id: self.id,
+        }
     }
 
     fn grant_rules(self) -> &'a [Rule] {
@@ -273,6 +304,47 @@ impl Permissions {
         qos: QoS,
     ) -> Decision {
         self.decide_in_group(client, Request::Receive { qos }, topics, group)
+    }
+
+    /// Finds the rule by which [`Self::receive`] decides on a topic.
+    pub fn ruling(&self, client: Client<'_>, topic: &str, qos: QoS) -> Ruling {
+        let request = Request::Receive { qos };
+        let mut rules = self.delivery_rules(client);
+        let first = rules.find(|rule| relation(rule, client, request, topic) == Relation::Covers);
+        let filter = match first.map(|rule| &rule.topic) {
+            None | Some(RuleTopic::Any) => None,
+            Some(RuleTopic::Literal(template)) => Some(template.as_str().to_owned()),
+            Some(RuleTopic::Filter(template)) => template
+                .expand(client.placeholders(), false)
+                .map(String::from),
+        };
+        let depends_on_qos = self
+            .delivery_rules(client)
+            .any(|rule| rule.qos != QosSet::ALL);
+        Ruling {
+            filter,
+            qos: depends_on_qos.then_some(qos),
+        }
+    }
+
+    /// A stable hash of all that decides which messages the client may receive outside groups. It
+    /// is 0 for an unrestricted client.
+    pub fn fingerprint(&self, client: Client<'_>) -> u64 {
+        if self.is_unrestricted() {
+            return 0;
+        }
+        let mut hasher = RowHasher::new(0);
+        hasher.write_str(client.user().unwrap_or_default());
+        for rule in self.delivery_rules(client) {
+            rule.hash(&mut hasher);
+        }
+        hasher.finish().get() as u64
+    }
+
+    fn delivery_rules<'a>(&'a self, client: Client<'a>) -> impl Iterator<Item = &'a Rule> {
+        let stored = self.rules().map(|stored| &stored.rule);
+        let rules = client.grant_rules().iter().chain(stored);
+        rules.filter(move |rule| rule.decides_deliveries() && concerns(rule, client))
     }
 
     #[inline]
@@ -401,10 +473,7 @@ fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> 
     if !applies || !concerns(rule, client) {
         return Relation::Disjoint;
     }
-    let values = Placeholders {
-        username: client.user(),
-        client_id: client.id,
-    };
+    let values = client.placeholders();
     match (&rule.topic, request) {
         (RuleTopic::Any, _) => Relation::Covers,
         (RuleTopic::Filter(template), _) => template.relation(topics, values, is_grant),

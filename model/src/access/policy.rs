@@ -3,14 +3,15 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::principal::{Method, Principal};
+use super::revocations::Revocations;
 use super::rule::{NameMatcher, Rule, RuleId, StoredRule};
-use super::user::{User, UserName};
+use super::user::{OldPassword, PasswordHash, User, UserName};
 use crate::digest::RowHasher;
-use crate::ids::Digest;
+use crate::ids::{Digest, Timestamp};
 use crate::table::{Schema, Table};
 use crate::text::contains_ignore_case;
 
@@ -23,6 +24,10 @@ pub struct Policy {
     pub(crate) settings: PolicySettings,
     pub(crate) users: Table<Users>,
     pub(crate) rules: Table<Rules>,
+    pub(crate) revocations: Table<Revocations>,
+    pub(crate) old_passwords: Table<OldPasswords>,
+    /// Derived from `old_passwords`.
+    password_expiries: OrdSet<(Timestamp, UserName)>,
     /// Derived from `rules`, so that a client is checked only against the rules that can concern
     /// it.
     by_scope: OrdMap<Scope, RuleList>,
@@ -75,6 +80,35 @@ impl Policy {
         self.users.get(name)
     }
 
+    pub fn old_password(&self, name: &UserName) -> Option<&OldPassword> {
+        self.old_passwords.get(name)
+    }
+
+    /// The hashes with which a user can log in, the current one first.
+    pub fn passwords(&self, name: &UserName) -> impl Iterator<Item = &PasswordHash> + use<'_> {
+        let current = self.user(name).map(|user| &user.password);
+        let old = current.and(self.old_password(name));
+        current.into_iter().chain(old.map(|old| &old.hash))
+    }
+
+    /// The users whose old passwords are due for removal.
+    pub fn expired_passwords(&self, now: Timestamp) -> impl Iterator<Item = &UserName> {
+        let expiries = self.password_expiries.iter();
+        let expired = expiries.take_while(move |(until, _)| *until <= now);
+        expired.map(|(_, name)| name)
+    }
+
+    pub(crate) fn set_old_password(&mut self, name: UserName, old: Option<OldPassword>) {
+        if let Some(previous) = self.old_passwords.remove(&name) {
+            self.password_expiries
+                .remove(&(previous.until, name.clone()));
+        }
+        if let Some(old) = old {
+            self.password_expiries.insert((old.until, name.clone()));
+            self.old_passwords.insert(name, old);
+        }
+    }
+
     /// Iterates over the users in name order, starting at `name`.
     pub fn users_from(&self, name: Option<&UserName>) -> impl Iterator<Item = (&UserName, &User)> {
         let from = name.cloned().map_or(Bound::Unbounded, Bound::Included);
@@ -121,14 +155,13 @@ impl Policy {
         self.rules.len()
     }
 
-    /// False if the principal logged in as a user that has since been removed or given another
-    /// password.
+    /// False if the principal logged in as a user that has since been removed, or with a password
+    /// that is no longer valid.
     pub fn accepts(&self, principal: &Principal) -> bool {
         let Method::Password(hash) = &principal.method else {
             return true;
         };
-        let user = self.user(&principal.name);
-        user.is_some_and(|user| user.password == *hash)
+        self.passwords(&principal.name).any(|valid| valid == hash)
     }
 
     /// A stored user's flag counts only if the principal logged in with that user's password.
@@ -155,6 +188,10 @@ impl Policy {
     /// The number of stored rules that are checked for the same clients as `rule`.
     pub(crate) fn rules_in_scope_of(&self, rule: &Rule) -> usize {
         self.rules_in(&Scope::of(rule)).map_or(0, |list| list.len())
+    }
+
+    pub(crate) fn is_same_scope(rule: &Rule, other: &Rule) -> bool {
+        Scope::of(rule) == Scope::of(other)
     }
 
     pub(crate) fn insert_rule(&mut self, stored: Arc<StoredRule>) {
@@ -196,13 +233,21 @@ impl Policy {
         hasher.write_u64(u64::from(settings.has_had_users));
         hasher.write_u64(u64::from(settings.denies_by_default));
         hasher.write_bytes(settings.file_digest.as_ref().map_or(&[], |digest| digest));
-        let tables = self.users.digest().with(self.rules.digest());
-        tables.with(hasher.finish())
+        let tables = [
+            self.users.digest(),
+            self.rules.digest(),
+            self.revocations.digest(),
+            self.old_passwords.digest(),
+        ];
+        tables.into_iter().fold(hasher.finish(), Digest::with)
     }
 
     pub(crate) fn validate(&self) {
         self.users.validate();
         self.rules.validate();
+        self.revocations.validate();
+        self.old_passwords.validate();
+        assert_eq!(self.password_expiries.len(), self.old_passwords.len());
         let mut rebuilt = Self::default();
         for (_, rule) in self.rules.iter() {
             rebuilt.insert_rule(Arc::clone(rule));
@@ -214,6 +259,7 @@ impl Policy {
 
 pub(crate) struct Users;
 pub(crate) struct Rules;
+pub(crate) struct OldPasswords;
 
 impl Schema for Users {
     const TAG: u8 = 18;
@@ -242,5 +288,21 @@ impl Schema for Rules {
 
     fn row_bytes(_: &RuleId, stored: &Arc<StoredRule>) -> usize {
         128 + stored.rule.text_lengths().iter().sum::<usize>()
+    }
+}
+
+impl Schema for OldPasswords {
+    const TAG: u8 = 27;
+    type Key = UserName;
+    type Value = OldPassword;
+
+    fn hash(name: &UserName, old: &OldPassword, hasher: &mut RowHasher) {
+        hasher.write_str(name.as_str());
+        hasher.write_str(old.hash.reveal());
+        hasher.write_u64(old.until.get());
+    }
+
+    fn row_bytes(name: &UserName, old: &OldPassword) -> usize {
+        32 + name.as_str().len() + old.hash.reveal().len()
     }
 }

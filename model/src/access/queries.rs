@@ -7,7 +7,7 @@ use super::command::Edit;
 use super::policy::{Policy, Scope};
 use super::rule::{Action, NameMatcher, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
-use super::user::{ManagedBy, User, UserName};
+use super::user::{ManagedBy, PasswordHash, User, UserName};
 
 /// Selects rules in evaluation order.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +67,11 @@ impl Policy {
     /// If `rule` could never match once added through the API, returns an earlier rule that decides
     /// in its place. Misses a rule whose topics or clients are covered only by several together.
     pub fn shadowing_rule(&self, rule: &Rule, priority: i32) -> Option<RuleId> {
+        self.shadowing_rule_of(RuleId::new(u64::MAX), rule, priority)
+    }
+
+    /// Like [`Self::shadowing_rule`], if `rule` were to replace the rule `id`.
+    pub fn shadowing_rule_of(&self, id: RuleId, rule: &Rule, priority: i32) -> Option<RuleId> {
         let user = exact_name(&rule.user);
         let client = exact_name(&rule.client);
         // No topic contains NUL, so a name that the rule leaves open equals only itself.
@@ -84,7 +89,7 @@ impl Policy {
             let lists = lists.filter_map(|scope| self.rules_in(scope));
             let earlier = lists.flat_map(|list| list.iter());
             let mut covering: Vec<&StoredRule> = earlier
-                .filter(|other| (other.priority, other.source) <= (priority, ManagedBy::Api))
+                .filter(|other| other.id != id && other.order() < (priority, ManagedBy::Api, id))
                 .filter(|other| other.rule.has_weaker_conditions(rule, action))
                 .filter(|other| covers_topics(&other.rule, &rule.topic, values))
                 .map(|other| &**other)
@@ -167,6 +172,28 @@ impl Policy {
         for (priority, rules) in missing {
             let rules = rules.into_iter();
             edits.extend(rules.map(|rule| Edit::AddRule { rule, priority }));
+        }
+        edits
+    }
+
+    /// The edits after which the access file's `users` have only the `declared` old passwords. They
+    /// must follow those of [`Self::edits_to_declare`], because a new password ends the old one.
+    pub fn edits_to_declare_old_passwords(
+        &self,
+        users: &BTreeMap<UserName, User>,
+        declared: &BTreeMap<UserName, PasswordHash>,
+    ) -> Vec<Edit> {
+        let mut edits = Vec::new();
+        for (name, user) in users {
+            let hash = declared.get(name);
+            let stored = self.old_password(name).map(|old| &old.hash);
+            let is_replaced = self.user(name) != Some(user);
+            if hash != stored || (hash.is_some() && is_replaced) {
+                edits.push(Edit::SetOldPassword {
+                    name: name.clone(),
+                    hash: hash.cloned(),
+                });
+            }
         }
         edits
     }

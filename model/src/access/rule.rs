@@ -173,6 +173,39 @@ impl Rule {
             && (action == Action::Subscribe || self.retain.is_none() || self.retain == other.retain)
     }
 
+    /// Whether the rule can apply to a message for a subscription that is not shared.
+    pub(super) fn decides_deliveries(&self) -> bool {
+        self.action != Action::Publish && self.group.is_none()
+    }
+
+    pub(super) fn hash(&self, hasher: &mut RowHasher) {
+        hasher.write_bytes(&self.tags());
+        self.hash_conditions(hasher);
+    }
+
+    const fn tags(&self) -> [u8; 4] {
+        let topic = match self.topic {
+            RuleTopic::Any => 0,
+            RuleTopic::Filter(_) => 1,
+            RuleTopic::Literal(_) => 2,
+        };
+        [self.permission as u8, self.action as u8, self.qos.0, topic]
+    }
+
+    fn hash_conditions(&self, hasher: &mut RowHasher) {
+        hasher.write_str(self.topic.as_str().unwrap_or_default());
+        for matcher in [&self.user, &self.client] {
+            hasher.write_u64(matcher.tag());
+            hasher.write_str(matcher.text());
+        }
+        hasher.write_option(self.address.map(|cidr| u64::from(cidr.prefix_len)));
+        if let Some(cidr) = self.address {
+            hasher.write_address(cidr.address);
+        }
+        hasher.write_option(self.retain.map(u64::from));
+        hasher.write_str(self.group.as_deref().unwrap_or_default());
+    }
+
     /// The length of each variable-length field.
     pub fn text_lengths(&self) -> [usize; 4] {
         let topic = self.topic.as_str().unwrap_or_default();
@@ -193,28 +226,11 @@ impl StoredRule {
     }
 
     pub(super) fn hash(&self, hasher: &mut RowHasher) {
-        let rule = &self.rule;
-        let topic_tag = match rule.topic {
-            RuleTopic::Any => 0,
-            RuleTopic::Filter(_) => 1,
-            RuleTopic::Literal(_) => 2,
-        };
-        let permission = rule.permission as u8;
-        let action = rule.action as u8;
+        let [permission, action, qos, topic] = self.rule.tags();
         hasher.write_u64(self.id.get());
         hasher.write_bytes(&self.priority.to_le_bytes());
-        hasher.write_bytes(&[self.source as u8, permission, action, rule.qos.0, topic_tag]);
-        hasher.write_str(rule.topic.as_str().unwrap_or_default());
-        for matcher in [&rule.user, &rule.client] {
-            hasher.write_u64(matcher.tag());
-            hasher.write_str(matcher.text());
-        }
-        hasher.write_option(rule.address.map(|cidr| u64::from(cidr.prefix_len)));
-        if let Some(cidr) = rule.address {
-            hasher.write_address(cidr.address);
-        }
-        hasher.write_option(rule.retain.map(u64::from));
-        hasher.write_str(rule.group.as_deref().unwrap_or_default());
+        hasher.write_bytes(&[self.source as u8, permission, action, qos, topic]);
+        self.rule.hash_conditions(hasher);
     }
 }
 

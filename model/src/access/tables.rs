@@ -118,6 +118,15 @@ impl Policy {
             PolicyChange::RuleRemoved(id) => self.remove_rule(id),
             PolicyChange::DefaultDenied => self.settings.denies_by_default = true,
             PolicyChange::FileDigestSet(digest) => self.settings.file_digest = Some(digest),
+            PolicyChange::RuleUpdated(stored) => {
+                // A draft may have removed the rule.
+                if self.rules.contains(&stored.id) {
+                    self.insert_rule(Arc::new(stored));
+                }
+            }
+            PolicyChange::OldPasswordSet(name, old) => self.set_old_password(name, old),
+            PolicyChange::Revoked(revision, rule) => self.revocations.record(revision, *rule),
+            PolicyChange::RevocationsDated(revision) => self.revocations.date(revision),
         }
     }
 }

@@ -29,6 +29,14 @@ pub struct TopicTemplate {
     has_placeholders: bool,
 }
 
+/// The topics that match all of some filters, and none of some others. By default, every topic. The
+/// filters are those of rules, with their placeholders substituted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TopicSet {
+    pub all_of: Vec<String>,
+    pub none_of: Vec<String>,
+}
+
 /// How the topics of a rule relate to those of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
@@ -44,6 +52,17 @@ pub(super) enum Relation {
 pub(super) struct Placeholders<'a> {
     pub(super) username: Option<&'a str>,
     pub(super) client_id: &'a str,
+}
+
+impl TopicSet {
+    /// Exact if `request` is a topic. For a filter, it can be true although no topic is in both.
+    pub fn intersects(&self, request: &str) -> bool {
+        let relate = |filter: &String| relation(filter.as_bytes(), request.as_bytes());
+        let mut required = self.all_of.iter().map(relate);
+        let mut excluded = self.none_of.iter().map(relate);
+        required.all(|found| found != Relation::Disjoint)
+            && excluded.all(|found| found != Relation::Covers)
+    }
 }
 
 impl RuleTopic {

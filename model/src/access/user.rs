@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::ids::Timestamp;
 use crate::limits::MAX_USER_NAME_BYTES;
 use crate::text::Text;
 use crate::validated_text::validated_text;
@@ -89,4 +90,13 @@ pub struct User {
     /// A superuser is exempt from ACL rules.
     pub is_superuser: bool,
     pub source: ManagedBy,
+}
+
+/// A user's previous password, which is accepted besides the current one.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct OldPassword {
+    pub hash: PasswordHash,
+    /// The first entry from this cluster time on removes it. `NEVER` if the access file declares
+    /// it.
+    pub until: Timestamp,
 }

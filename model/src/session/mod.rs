@@ -13,12 +13,13 @@
 //! non-persistent sessions. `cursors` is the compact encoding of a session's cursors, and `replay`
 //! is its progress through the retained messages of new subscriptions. `reactor_cursor` lets
 //! many connected sessions share one cursor. A logged `group` has cursors too, and a `reader_id`
-//! identifies either a session or a group.
+//! identifies either a session or a group. A `hold` keeps messages that a cursor has passed.
 
 pub mod client_id;
 pub(crate) mod cursors;
 pub mod event;
 pub(crate) mod group;
+pub mod hold;
 pub mod owner;
 pub mod publish_id;
 pub(crate) mod reactor_cursor;
@@ -36,6 +37,7 @@ use crate::retained::QoS;
 use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+use crate::session::hold::Hold;
 pub use crate::session::reactor_cursor::ReactorCursor;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey};
@@ -192,6 +194,7 @@ pub(crate) struct PersistentSession {
     /// While set, the session has also consumed everything before that reactor's cursor.
     pub follows: Option<ReactorId>,
     pub streams: Vec<StreamCursor>,
+    pub holds: Vec<Hold>,
     /// See `SessionGrant::is_rolled_back`.
     pub is_rolled_back: bool,
 }
@@ -342,7 +345,8 @@ impl PersistentSession {
         });
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
         let streams = self.streams.len() * STREAM_CURSOR_BYTES;
-        Self::min_size(client) + user + self.cursors.bytes() + replay + streams
+        let holds = hold::total_bytes(&self.holds);
+        Self::min_size(client) + user + self.cursors.bytes() + replay + streams + holds
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
@@ -370,6 +374,19 @@ impl PersistentSession {
 
     pub(crate) fn has_expired(&self, time: Timestamp) -> bool {
         self.expires.is_some_and(|expires| expires <= time)
+    }
+
+    /// Takes the holds of a checkpoint that is about to be merged. They cannot bring back what a
+    /// quota has dropped, of which the owner does not know.
+    pub(crate) fn replace_holds(&mut self, mut holds: Vec<Hold>) {
+        for new in &mut holds {
+            let cursor = self.cursors.next(new.shard);
+            new.start = new
+                .start
+                .max(hold::first_owed(&self.holds, new.shard, cursor));
+        }
+        holds.retain(|new| !new.is_empty());
+        self.holds = holds;
     }
 
     /// Merges a checkpoint that the owner committed at `time`.

@@ -8,7 +8,7 @@ use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
-use crate::access::command::AccessCommand;
+use crate::access::command::{AccessCommand, Edit};
 use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
 use crate::cluster::alarm::LogAlarm;
@@ -30,6 +30,7 @@ use crate::object::{CatalogCommand, Options};
 use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
+use crate::session::hold::Hold;
 use crate::session::reader_id::ReaderId;
 use crate::session::will::{Will, WillId};
 use crate::session::{ReactorCursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
@@ -291,7 +292,7 @@ pub enum Command {
         epoch: Epoch,
         filter: TopicFilter,
     },
-    /// Saves the cursors and in-flight state of a persistent session.
+    /// Saves the cursors and in-flight state of a persistent session that has no holds.
     CommitCursors {
         client: ClientId,
         epoch: Epoch,
@@ -382,6 +383,14 @@ pub enum Command {
     RecordAlarms {
         periods: Vec<AlarmPeriod>,
     },
+    /// Like `CommitCursors`, for a session from which messages are withheld.
+    CommitCursorsWithHolds {
+        client: ClientId,
+        #[rkyv(with = AsBox)]
+        checkpoint: SessionCheckpoint,
+        epoch: Epoch,
+        holds: Vec<Hold>,
+    },
     /// Gives a persistent session to another principal, and has its client disconnected.
     TransferSession {
         client: ClientId,
@@ -403,9 +412,16 @@ pub struct SealedConfig {
 impl Command {
     /// The cluster version from which this command may be proposed. An older release could not even
     /// decode the entry. `None` if every supported version has the command.
-    pub const fn required_version(&self) -> Option<u16> {
+    pub fn required_version(&self) -> Option<u16> {
         match self {
-            Self::ConfigureSealed(_) | Self::TransferSession { .. } => Some(4),
+            Self::Access(command) => command
+                .edits()
+                .iter()
+                .filter_map(Edit::required_version)
+                .max(),
+            Self::CommitCursorsWithHolds { .. }
+            | Self::TransferSession { .. }
+            | Self::ConfigureSealed(_) => Some(4),
             _ => None,
         }
     }
@@ -415,6 +431,7 @@ impl Command {
         matches!(
             self,
             Self::CommitCursors { .. }
+                | Self::CommitCursorsWithHolds { .. }
                 | Self::CommitReactorCursor { .. }
                 | Self::CommitReportedCursors { .. }
                 | Self::AdvanceCursors { .. }

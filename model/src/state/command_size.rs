@@ -14,7 +14,7 @@ use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
 use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::client_id::ClientId;
-use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
+use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest, hold};
 use crate::state::command::Command;
 
 /// Allowance for the alignment padding and the pointer of each value that is stored outside the
@@ -126,6 +126,15 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursors {
             client, checkpoint, ..
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
+        Command::CommitCursorsWithHolds {
+            client,
+            checkpoint,
+            holds,
+            ..
+        } => {
+            let checkpoint = size_of::<SessionCheckpoint>() + checkpoint.bytes();
+            client.as_str().len() + checkpoint + hold::total_bytes(holds)
+        }
         Command::SuspendLease(suspension) => {
             size_of_val(&**suspension) + size_of_val(suspension.witnesses.as_slice())
         }

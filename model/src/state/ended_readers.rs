@@ -10,6 +10,7 @@ use imbl::Vector;
 
 use crate::ids::{Revision, Timestamp};
 use crate::session::cursors::CompactCursors;
+use crate::session::hold::{self, Hold};
 use crate::session::reader_id::ReaderId;
 use crate::state::ReadPosition;
 use crate::topic::filter::TopicFilter;
@@ -34,6 +35,7 @@ pub struct EndedReader {
     /// The reader was owed no message that was published after this time.
     pub owed_until: Timestamp,
     pub(super) cursors: CompactCursors,
+    pub(super) holds: Vec<Hold>,
     /// The reader's filters, each with the revision at which it subscribed.
     pub(super) filters: Box<[(TopicFilter, Revision)]>,
 }
@@ -50,13 +52,17 @@ impl EndedReader {
     pub fn positions(&self, shard: u8) -> impl Iterator<Item = (TopicFilter, ReadPosition)> {
         let next = self.cursors.next(shard);
         let filters = self.filters.iter().cloned();
-        filters.map(move |(filter, since)| (filter, ReadPosition { next, since }))
+        filters.flat_map(move |(filter, since)| {
+            let positions = ReadPosition::new(next, since).with_held(&self.holds, shard, &filter);
+            positions.map(move |position| (filter.clone(), position))
+        })
     }
 
     fn bytes(&self) -> usize {
         let filters = self.filters.iter().map(|(filter, _)| filter.as_str());
         let texts = filters.chain([self.reader.name()]);
-        texts.map(|text| OVERHEAD_BYTES + text.len()).sum()
+        let texts = texts.map(|text| OVERHEAD_BYTES + text.len());
+        texts.sum::<usize>() + hold::total_bytes(&self.holds)
     }
 }
 
@@ -99,6 +105,7 @@ mod tests {
                 deleted_at: Timestamp::new(time_ms),
                 owed_until: Timestamp::new(0),
                 cursors: CompactCursors::default(),
+                holds: Vec::new(),
                 filters: Box::default(),
             });
         }

@@ -46,6 +46,7 @@ pub mod view;
 use std::collections::BTreeSet;
 
 use crate::access::UserName;
+use crate::access::command::{AccessChange, PolicyChange};
 use crate::admin::{AuditEntry, Operator};
 use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::authority::CertificateAuthority;
@@ -86,7 +87,7 @@ pub(crate) use snapshot::writer::{PendingChunks, row_batches};
 
 /// How long an expired retained message stays in the state before it is removed.
 pub const RETAINED_EXPIRY_GRACE_MS: u64 = 60_000;
-/// The maximum number of expired retained messages that one entry removes.
+/// The maximum number of expired retained messages, or of old passwords, that one entry removes.
 const MAX_EXPIRED_PER_ENTRY: usize = 1_000;
 /// The same limit in topic bytes, since each removal is streamed to the replicants.
 const MAX_EXPIRED_BYTES_PER_ENTRY: usize = 1024 * 1024;
@@ -215,6 +216,7 @@ impl ClusterState {
             waiting_nodes: Vec::new(),
         };
         self.remove_expired_retained(&mut applied.changes);
+        self.remove_expired_passwords(&mut applied.changes);
         for request in &batch.requests {
             let outcome = self.apply_request(request, &mut applied);
             applied.outcomes.push(outcome);
@@ -288,6 +290,17 @@ impl ClusterState {
         let expired: Vec<_> = expired.cloned().collect();
         for topic in expired {
             let change = Change::RetainedCleared { topic };
+            self.view.apply_change(&change);
+            changes.push(change);
+        }
+    }
+
+    fn remove_expired_passwords(&mut self, changes: &mut Vec<Change>) {
+        let expired = self.view.policy().expired_passwords(self.progress.time);
+        let expired: Vec<_> = expired.take(MAX_EXPIRED_PER_ENTRY).cloned().collect();
+        for name in expired {
+            let removal = PolicyChange::OldPasswordSet(name, None);
+            let change = Change::Access(Box::new(AccessChange::Live(removal)));
             self.view.apply_change(&change);
             changes.push(change);
         }
@@ -459,6 +472,11 @@ impl ClusterState {
     /// delays and session expiry start only then, and entries release some at a time.
     pub fn has_orphans(&self) -> bool {
         self.core.has_orphans()
+    }
+
+    /// Whether old passwords are past their grace period. Every entry removes some.
+    pub fn has_expired_passwords(&self, now: Timestamp) -> bool {
+        self.view.policy().expired_passwords(now).next().is_some()
     }
 
     /// Whether dropped sessions remain to be deleted. Every entry deletes some.

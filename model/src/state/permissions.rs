@@ -32,6 +32,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Subscribe { .. }
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
+        | Command::CommitCursorsWithHolds { .. }
         | Command::CommitReactorCursor { .. }
         | Command::LeaveSession { .. } => true,
         // Membership, credentials, users, rules, sessions, bans, settings and maintenance.

@@ -14,6 +14,7 @@ use crate::limits::MAX_CORES;
 use crate::object::CatalogRejection;
 use crate::quota::Exceeded;
 use crate::session::SessionGrant;
+use crate::session::hold::Hold;
 use crate::session::will::PreviousWill;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
@@ -86,6 +87,8 @@ pub enum Reply {
     RuleAdded {
         id: RuleId,
     },
+    /// Like `SessionClaimed`, for a session from which messages are withheld.
+    SessionClaimedWithHolds(#[rkyv(with = AsBox)] SessionGrant, Vec<Hold>),
 }
 
 impl Reply {

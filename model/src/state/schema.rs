@@ -19,6 +19,7 @@ use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
 use crate::object::Options;
 use crate::session::group::LoggedGroup;
+use crate::session::hold;
 use crate::session::will::{TakenWill, Will, WillId};
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
@@ -160,7 +161,7 @@ impl Schema for Requests {
                     hasher.write_u64(epoch.revision().get());
                     hasher.write_u64(will.epoch.revision().get());
                 }
-                Reply::SessionClaimed(grant) => {
+                Reply::SessionClaimed(grant) | Reply::SessionClaimedWithHolds(grant, _) => {
                     hasher.write_u64(4);
                     hasher.write_u64(grant.session.get());
                 }
@@ -181,6 +182,7 @@ impl Schema for Requests {
         let payload_sizes = applied.replies.replies.iter().map(|reply| match reply {
             Reply::ClaimedWithPreviousWill { will, .. } => will.will.bytes(),
             Reply::SessionClaimed(grant) => grant.size(),
+            Reply::SessionClaimedWithHolds(grant, holds) => grant.size() + hold::total_bytes(holds),
             _ => 0,
         });
         64 + 64 * applied.replies.replies.len() + payload_sizes.sum::<usize>()

@@ -12,6 +12,7 @@ use crate::access::UserName;
 use crate::ids::{Digest, Offset, Revision, SessionId};
 use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
+use crate::session::hold::{self, Hold};
 use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
@@ -28,19 +29,54 @@ use crate::topic::filter::TopicFilter;
 /// How many clients `most_lagging` examines.
 const MAX_RANKED_CLIENTS: usize = 250_000;
 
-/// Where one subscription reads a shard of the message log.
+/// Where one subscription reads a shard of the message log. If messages are withheld from it, it
+/// has a second, *held* position, which ends before the first begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPosition {
     /// The first offset that the session or group has not consumed.
     pub next: Offset,
-    /// The revision at which the subscription was made.
+    /// `Offset::MAX`, unless the position is held.
+    pub end: Offset,
+    /// The revision at which the subscription was made. Zero if the position is held.
     pub since: Revision,
 }
 
 impl ReadPosition {
+    pub const fn new(next: Offset, since: Revision) -> Self {
+        Self {
+            next,
+            end: Offset::MAX,
+            since,
+        }
+    }
+
+    pub fn is_held(self) -> bool {
+        self.end != Offset::MAX
+    }
+
+    /// This position of a subscription to `filter`, and its held one, if any. That spans all holds
+    /// in the shard, so that it is the same for each subscription of the session.
+    pub(super) fn with_held(
+        self,
+        holds: &[Hold],
+        shard: u8,
+        filter: &TopicFilter,
+    ) -> impl Iterator<Item = Self> + use<> {
+        let in_shard = || holds.iter().filter(|hold| hold.shard == shard);
+        let is_affected = in_shard()
+            .any(|hold| self.since <= hold.revision && hold.topics.intersects(filter.as_str()));
+        let end = in_shard().map(|hold| hold.end).max();
+        let held = end.filter(|_| is_affected).map(|end| Self {
+            next: hold::first_owed(holds, shard, self.next),
+            end: end.min(self.next),
+            since: Revision::default(),
+        });
+        iter::once(self).chain(held)
+    }
+
     /// Whether the reader has yet to consume a matching message with this offset and revision.
     pub fn needs(self, offset: Offset, view_revision: Revision) -> bool {
-        self.next <= offset && self.since <= view_revision
+        (self.next..self.end).contains(&offset) && self.since <= view_revision
     }
 }
 
@@ -286,20 +322,19 @@ impl SessionsSnapshot {
         let groups = groups.take_while(move |(read, _)| *read == plain);
         let groups = groups.filter_map(move |(_, shared)| {
             let group = self.groups.get(shared)?;
-            let position = ReadPosition {
-                next: group.cursors.next(shard),
-                since: group.since,
-            };
+            let position = ReadPosition::new(group.cursors.next(shard), group.since);
             Some((ReaderId::Group(shared.clone()), position))
         });
         let sessions = self.clients.readers(filter);
+        let filter = filter.clone();
         let sessions = sessions.filter_map(move |(client, since)| {
-            let next = self
-                .reactor_cursors
-                .position(&self.session(&client)?, shard);
-            Some((ReaderId::Session(client), ReadPosition { next, since }))
+            let session = self.session(&client)?;
+            let next = self.reactor_cursors.position(&session, shard);
+            let positions =
+                ReadPosition::new(next, since).with_held(&session.holds, shard, &filter);
+            Some(positions.map(move |position| (ReaderId::Session(client.clone()), position)))
         });
-        groups.chain(sessions)
+        groups.chain(sessions.flatten())
     }
 
     /// The filters that a session or group reads from the log, with its positions in `shard`.
@@ -315,16 +350,17 @@ impl SessionsSnapshot {
                 };
                 let next = self.reactor_cursors.position(&session, shard);
                 let logged = self.clients.logged_filters(client);
-                Box::new(logged.map(move |(filter, since)| (filter, ReadPosition { next, since })))
+                Box::new(logged.flat_map(move |(filter, since)| {
+                    let positions =
+                        ReadPosition::new(next, since).with_held(&session.holds, shard, &filter);
+                    positions.map(move |position| (filter.clone(), position))
+                }))
             }
             ReaderId::Group(filter) => {
                 let Some(group) = self.groups.get(filter) else {
                     return Box::new(iter::empty());
                 };
-                let position = ReadPosition {
-                    next: group.cursors.next(shard),
-                    since: group.since,
-                };
+                let position = ReadPosition::new(group.cursors.next(shard), group.since);
                 Box::new(iter::once((filter.unshared(), position)))
             }
         }
@@ -348,7 +384,8 @@ impl SessionsSnapshot {
 
     fn session_lag(&self, session: &PersistentSession, shard_ranges: &[Range<Offset>]) -> u64 {
         lag(shard_ranges, |shard| {
-            self.reactor_cursors.position(session, shard)
+            let cursor = self.reactor_cursors.position(session, shard);
+            hold::first_owed(&session.holds, shard, cursor)
         })
     }
 }

@@ -81,6 +81,30 @@ impl LogProgress {
             && self.maybe_committed.is_empty()
     }
 
+    /// Like `is_empty`, but ignores the replay of retained messages.
+    pub(super) fn is_settled(&self) -> bool {
+        // The replay's positions sort last.
+        let firsts = [
+            self.outstanding.first(),
+            self.received.first(),
+            self.unconfirmed.first(),
+            self.maybe_committed.keys().next(),
+        ];
+        let mut firsts = firsts.into_iter().flatten();
+        firsts.all(|first| first.shard == LogPosition::REPLAY_SHARD)
+    }
+
+    /// Whether a QoS 2 message is listed that the session has yet to read.
+    pub(super) fn lists_unread(&self, end_offsets: &[Offset]) -> bool {
+        self.received
+            .iter()
+            .chain(&self.unconfirmed)
+            .any(|position| {
+                let end = end_offsets.get(usize::from(position.shard));
+                end.is_some_and(|end| position.offset >= *end)
+            })
+    }
+
     pub(super) fn require_release(&mut self, position: LogPosition) {
         assert!(
             !self.is_unconfirmed(position),

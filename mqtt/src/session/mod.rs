@@ -289,6 +289,35 @@ impl Session {
         }
     }
 
+    /// If the client may no longer receive an unsent log message, removes all of those that are
+    /// unsent. Returns the first in each shard, from which the caller must deliver them again.
+    pub fn defer_if_denied(&mut self, is_denied: impl Fn(&str) -> bool) -> Vec<LogPosition> {
+        let outbound = self.outbound.as_mut();
+        outbound.map_or_else(Vec::new, |outbound| outbound.defer_if_denied(is_denied))
+    }
+
+    /// Whether the log message is queued, in flight or known to have been received.
+    pub fn has_log_message(&self, position: LogPosition) -> bool {
+        self.log_progress()
+            .is_some_and(|progress| progress.contains(position) || progress.is_superseded(position))
+    }
+
+    /// Whether no log message is unfinished or listed in a checkpoint, so that the session can go
+    /// back to earlier offsets without a conflict of packet IDs.
+    pub fn is_log_settled(&self) -> bool {
+        self.log_progress().is_none_or(LogProgress::is_settled)
+    }
+
+    /// Whether the session can settle only by reading beyond `end_offsets`.
+    pub fn must_read_beyond(&self, end_offsets: &[Offset]) -> bool {
+        self.log_progress()
+            .is_some_and(|progress| progress.lists_unread(end_offsets))
+    }
+
+    fn log_progress(&self) -> Option<&LogProgress> {
+        self.outbound.as_deref().map(Outbound::log_progress)
+    }
+
     /// Removes the unsent messages on topics that the client may no longer receive. Returns their
     /// number, and the ones that another member of a shared subscription must get. Follow with
     /// [`Input::Writable`].

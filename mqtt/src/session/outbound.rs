@@ -339,6 +339,40 @@ impl Outbound {
         self.defer(&deferred)
     }
 
+    /// If a log message on a denied topic has not been sent on this connection, removes all that
+    /// have not, so that they are read again in order. Returns the same as `defer_queued`.
+    pub(super) fn defer_if_denied(&mut self, is_denied: impl Fn(&str) -> bool) -> Vec<LogPosition> {
+        let is_logged = |outbound: &OutboundMessage| {
+            let position = outbound.log_position();
+            outbound.message.is_some()
+                && position.is_some_and(|position| position.shard != LogPosition::REPLAY_SHARD)
+        };
+        let retransmissions = self.inflight.unsent().map(|entry| &entry.outbound);
+        let has_denied = retransmissions
+            .chain(self.queue.reliable())
+            .any(|outbound| {
+                let message = outbound.message.as_ref();
+                is_logged(outbound) && message.is_some_and(|message| is_denied(message.topic()))
+            });
+        if !has_denied {
+            return Vec::new();
+        }
+        let unsent = self
+            .inflight
+            .unsent()
+            .filter(|entry| is_logged(&entry.outbound));
+        let ids: Vec<PacketId> = unsent.map(|entry| entry.packet_id).collect();
+        let mut deferred = self.queue.take_unless(|queued| !is_logged(queued));
+        for id in ids {
+            deferred.extend(self.inflight.remove(id).map(|entry| entry.outbound));
+        }
+        self.defer(&deferred)
+    }
+
+    pub(super) const fn log_progress(&self) -> &LogProgress {
+        &self.log_progress
+    }
+
     /// The bytes that `defer_inflight` would free.
     pub(super) fn deferrable_bytes(&self) -> usize {
         let messages = self.inflight.unconfirmed();

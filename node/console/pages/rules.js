@@ -11,6 +11,7 @@ import { h, patch } from '../lib/dom.js';
 import {
   QOS_OPTIONS,
   addButton,
+  button,
   field,
   fieldRow,
   form,
@@ -40,6 +41,9 @@ import { toast } from '../lib/toast.js';
  * @typedef {Pick<Api.NewRule, 'permission' | 'action' | 'topic' | 'anonymous'>} RuleValues
  */
 
+/** @type {Condition[]} */
+const CONDITIONS = ['user', 'client', 'address', 'qos', 'group'];
+const QOS_LIST = '[012](,[012])*';
 /** @type {Choice<Api.Permission>[]} */
 const PERMISSIONS = [
   ['allow', 'Allow'],
@@ -85,13 +89,20 @@ export function rulesPage(signal) {
           column('Applies to', ruleConditions),
           countColumn('Priority', (rule) => rule.priority),
           column('Managed by', sourceLabel),
-          actionsColumn((rule) =>
-            removeButton('Remove', () => removeRule(rule), managedByFile(rule)),
-          ),
+          actionsColumn(ruleActions),
         ],
       }),
     ],
   };
+}
+
+/** @param {Api.RuleInfo} rule */
+function ruleActions(rule) {
+  const blocked = managedByFile(rule);
+  return [
+    button('Edit', () => editRule(rule), { kind: 'quiet', admin: true, blocked }),
+    removeButton('Remove', () => removeRule(rule), blocked),
+  ];
 }
 
 /** @param {Api.Permission} permission */
@@ -171,6 +182,68 @@ function addRule() {
   });
 }
 
+/**
+ * Sends only what has changed, which keeps the conditions that the form cannot show.
+ *
+ * @param {Api.RuleInfo} rule
+ */
+function editRule(rule) {
+  const before = { ...rule, qos: rule.qos?.join(',') };
+  /**
+   * @param {Condition} name
+   * @param {string} label
+   * @param {Maybe<string>} [unset] What applies while the field is empty.
+   */
+  const condition = (name, label, unset) =>
+    field(name, label, { value: before[name], placeholder: unset ?? 'Any' });
+  formDialog({
+    title: `Edit rule ${rule.id}`,
+    text: 'The change takes one step, so a right that stays is never interrupted.',
+    fields: [
+      fieldRow(
+        field('permission', 'Permission', { options: PERMISSIONS, value: rule.permission }),
+        field('action', 'Action', { options: ACTIONS, value: rule.action }),
+      ),
+      field('topic', 'Topic filter', { value: rule.topic, required: Boolean(rule.topic) }),
+      fieldRow(
+        condition('user', 'User', rule.anonymous ? 'Anonymous' : rule.user_regex),
+        condition('client', 'Client ID', rule.client_regex),
+      ),
+      fieldRow(
+        condition('address', 'Address range'),
+        field('qos', 'QoS', { value: before.qos, placeholder: 'Any, or 0,1', pattern: QOS_LIST }),
+      ),
+      fieldRow(
+        condition('group', 'Shared group'),
+        field('priority', 'Priority', { type: 'number', required: true, value: rule.priority }),
+      ),
+    ],
+    action: 'Save',
+    /** @param {Omit<RuleValues, 'anonymous'> & Record<Condition | 'priority', string>} values */
+    submit(values) {
+      /** @param {Condition | 'topic'} name */
+      const changed = (name) => (values[name] !== before[name] && values[name]) || null;
+      return api.patch(`acl/${segment(rule.id)}`, {
+        permission: values.permission,
+        action: values.action,
+        topic: changed('topic'),
+        user: changed('user'),
+        client: changed('client'),
+        address: changed('address'),
+        qos: changed('qos')?.split(',').map(Number) ?? null,
+        group: changed('group'),
+        clear: CONDITIONS.filter((name) => before[name] && !values[name]),
+        priority: Number(values.priority),
+      });
+    },
+    done({ shadowed_by: earlier }) {
+      if (earlier)
+        toast('Rule updated', `It has no effect: rule ${earlier.id} decides first.`, 'warn');
+      else toast('Rule updated');
+    },
+  });
+}
+
 /** @param {Api.RuleInfo} rule */
 function removeRule(rule) {
   confirmDialog({
@@ -178,7 +251,7 @@ function removeRule(rule) {
     text: [
       `Remove rule ${rule.id} (${rule.permission} ${rule.action} `,
       ruleTopic(rule),
-      ')? This also affects connected clients.',
+      ')? This also affects connected clients. To change the rule, edit it instead.',
     ],
     action: 'Remove',
     submit: () => api.delete(`acl/${segment(rule.id)}`),

@@ -3,9 +3,21 @@ import { badge, mono, untrusted } from '../lib/components.js';
 import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { addButton, button, field, newPasswordField, removeButton } from '../lib/form.js';
+import { NONE, dateTime } from '../lib/format.js';
 import { api } from '../lib/session.js';
 import { actionsColumn, column, endpoint, list, paged, searchField } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
+
+/** @import { Choice } from '../lib/form.js' */
+
+/** @type {Choice[]} */
+const GRACE_SECONDS = [
+  ['', 'None'],
+  ['3600', '1 hour'],
+  ['86400', '1 day'],
+  ['604800', '7 days'],
+  ['2592000', '30 days'],
+];
 
 /** @param {AbortSignal} signal */
 export function usersPage(signal) {
@@ -23,11 +35,18 @@ export function usersPage(signal) {
           user.superuser ? badge('Superuser', 'warn') : 'By the rules',
         ),
         column('Password hash', (user) => mono(user.scheme)),
+        column('Old password', oldPassword),
         column('Managed by', sourceLabel),
         actionsColumn(userActions),
       ],
     }),
   };
+}
+
+/** @param {Api.UserInfo} user */
+function oldPassword({ old_password: exists, old_password_until: until }) {
+  if (!exists) return NONE;
+  return until ? `Until ${dateTime(until)}` : 'While in the access file';
 }
 
 /** @param {Api.UserInfo} user */
@@ -40,6 +59,7 @@ function userActions(user) {
       options,
     ),
     button('Change password', () => changePassword(user), options),
+    user.old_password && button('End old password', () => dropOldPassword(user), options),
     removeButton('Remove', () => removeUser(user), options.blocked),
   ];
 }
@@ -65,11 +85,33 @@ function addUser() {
 function changePassword({ id }) {
   formDialog({
     title: 'Change password',
-    text: ['Clients that connected as ', h('strong', untrusted(id)), ' are disconnected.'],
-    fields: newPasswordField('New password'),
+    text: [
+      'Clients that connected as ',
+      h('strong', untrusted(id)),
+      ' are disconnected when their password ends.',
+    ],
+    fields: [
+      newPasswordField('New password'),
+      field('grace', 'Grace period', {
+        options: GRACE_SECONDS,
+        hint: 'The current password stays valid for this long. Any older one ends now.',
+      }),
+    ],
     action: 'Change password',
-    submit: ({ password }) => api.post('users/update', { name: id, password }),
+    submit: ({ password, grace }) =>
+      api.post('users/update', { name: id, password, keep_old_seconds: Number(grace) || null }),
     done: 'Password changed',
+  });
+}
+
+/** @param {Api.UserInfo} user */
+function dropOldPassword({ id }) {
+  confirmDialog({
+    title: 'End old password',
+    text: ['Clients of ', h('strong', untrusted(id)), ' that still use it are disconnected.'],
+    action: 'End old password',
+    submit: () => api.post('users/update', { name: id, drop_old_password: true }),
+    done: 'Old password ended',
   });
 }
 

@@ -8,17 +8,17 @@ use axum::http::StatusCode;
 use quorate_admin::api::{
     AclCheck, AclCheckResult, AclDecision, AclReason, Applied, CheckedAction, Code, ImportFormat,
     NewRule, Permission, Problem, RuleCreated, RuleFilter, RuleImport, RuleInfo, RulePage,
-    RulesImported,
+    RuleUpdate, RuleUpdated, RulesImported,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
-use quorate_model::access::command::Edit;
+use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{
     Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId, RuleQuery,
     StoredRule, UserName,
 };
 use quorate_model::ids::Timestamp;
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use utoipa_axum::routes;
@@ -28,7 +28,8 @@ use super::caller::Caller;
 use super::import::{Draft, invalid_file};
 use super::local_node::{HandlerState, Router};
 use super::messaging::publish::delivered_topic;
-use super::rule_info::{parse_qos, parse_rule, rule_info};
+use super::problems::from_rejection;
+use super::rule_info::{parse_qos, parse_rule, rule_info, updated_rule};
 
 /// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
 const UNNAMED_CLIENT: &str = "\0";
@@ -36,7 +37,7 @@ const UNNAMED_CLIENT: &str = "\0";
 pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_rules, add_rule))
-        .routes(routes!(remove_rule))
+        .routes(routes!(update_rule, remove_rule))
         .routes(routes!(import_rules))
         .routes(routes!(check_acl))
 }
@@ -117,13 +118,16 @@ async fn add_rule(
     caller: Caller,
     JsonBody(request): JsonBody<NewRule>,
 ) -> Result<(StatusCode, Json<RuleCreated>), Problem> {
-    let rule = parse_rule(&request)?;
+    let NewRule {
+        first, priority, ..
+    } = request;
+    let rule = parse_rule(request)?;
     let policy = current_policy(&node).await?;
     let first_rule = !policy.settings().denies_by_default;
-    let group = request.group.as_deref();
+    let group = rule.group.as_deref();
     let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
     let (new, shadowed_by) = blocking(move || {
-        let priority = choose_priority(&request, &policy)?;
+        let priority = choose_priority(first, priority, &policy)?;
         let shadowing = policy.shadowing_rule(&rule, priority);
         let new = StoredRule {
             id: RuleId::default(),
@@ -153,15 +157,73 @@ async fn add_rule(
     Ok((StatusCode::CREATED, Json(created)))
 }
 
-fn choose_priority(request: &NewRule, policy: &Policy) -> Result<i32, Problem> {
-    match (request.first, request.priority) {
+fn choose_priority(is_first: bool, priority: i32, policy: &Policy) -> Result<i32, Problem> {
+    match (is_first, priority) {
         (false, priority) => Ok(priority),
         (true, 0) => policy.first_priority().ok_or_else(|| {
             Problem::new(Code::Conflict, "a rule has the lowest possible priority")
-                .with_hint("add that rule again with a higher priority, and remove the original")
+                .with_hint("give that rule a higher priority with `quorate acl update`")
         }),
         (true, _) => Err(Problem::usage("`first` and `priority` exclude each other")),
     }
+}
+
+/// Change an ACL rule in one step. It keeps its ID.
+#[utoipa::path(
+    patch,
+    path = "/api/v1/acl/{id}",
+    tag = "access",
+    params(("id" = u64, Path, description = "Rule ID")),
+    request_body = RuleUpdate,
+    responses((status = OK, body = RuleUpdated), Problem)
+)]
+async fn update_rule(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(id): PathParam<u64>,
+    JsonBody(request): JsonBody<RuleUpdate>,
+) -> Result<Json<RuleUpdated>, Problem> {
+    if request == RuleUpdate::default() {
+        let problem = Problem::usage("there is nothing to change");
+        return Err(problem.with_hint("give the parts of the rule that are to change"));
+    }
+    let id = RuleId::new(id);
+    let policy = current_policy(&node).await?;
+    let missing = || from_rejection(&Rejection::Access(AccessRejection::NoSuchRule(id)));
+    let old = policy.rule(id).ok_or_else(missing)?.clone();
+    let mut new = StoredRule {
+        rule: updated_rule(old.rule.clone(), &request)?,
+        ..old
+    };
+    let group = new.rule.group.as_deref();
+    let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
+    let (new, shadowed_by) = blocking(move || {
+        if request.first || request.priority.is_some() {
+            new.priority = choose_priority(request.first, request.priority.unwrap_or(0), &policy)?;
+        }
+        let shadowing = policy.shadowing_rule_of(id, &new.rule, new.priority);
+        Ok((new, shadowing.and_then(|id| policy.rule(id)).map(rule_info)))
+    })
+    .await?;
+    let rule = rule_info(&new);
+    let target = format!(
+        "{id}: {rule} (priority {}), was {}",
+        new.priority,
+        rule_info(&old)
+    );
+    let edit = Edit::UpdateRule {
+        expected: Box::new(old),
+        rule: Box::new(new.rule),
+        priority: new.priority,
+    };
+    let (_, unconfirmed) = apply(&node, &caller, "acl.update", target, edit).await?;
+    Ok(Json(RuleUpdated {
+        id: id.get(),
+        rule,
+        protects_group,
+        shadowed_by,
+        unconfirmed,
+    }))
 }
 
 /// Remove an ACL rule. Existing subscriptions stop receiving what it allowed.

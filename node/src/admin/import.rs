@@ -17,7 +17,9 @@ use quorate_auth::password;
 use quorate_model::access::command::{
     AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
 };
-use quorate_model::access::{ManagedBy, Policy, Rule, RuleId, StoredRule, User, UserName};
+use quorate_model::access::{
+    ManagedBy, PasswordHash, Policy, Rule, RuleId, StoredRule, User, UserName,
+};
 use quorate_model::ids::{ClusterId, Revision};
 use quorate_model::limits::MAX_STAGED_EDITS;
 use quorate_model::state::ClusterState;
@@ -204,12 +206,14 @@ pub(crate) async fn apply_access_file(
     file: AccessFile,
 ) -> Result<bool, Problem> {
     let users = hash_users(file.users, Some(cluster)).await?;
+    let old = hash_users(file.old_passwords, Some(cluster)).await?;
     let rules = file.rules;
     let may_discard = file.discard_messages;
     let target = format!("users: {}, rules: {}", users.len(), rules.len());
-    let (digest, users, rules) = blocking(move || {
+    let (digest, users, old, rules) = blocking(move || {
         let users = BTreeMap::from_iter(users);
-        Ok((digest(&users, &rules, may_discard)?, users, rules))
+        let old = BTreeMap::from_iter(old.into_iter().map(|(name, user)| (name, user.password)));
+        Ok((digest(&users, &old, &rules, may_discard)?, users, old, rules))
     })
     .await?;
     if current_policy(node).await?.settings().file_digest == Some(digest) {
@@ -220,7 +224,13 @@ pub(crate) async fn apply_access_file(
     if policy.settings().file_digest == Some(digest) {
         return Ok(false);
     }
-    let mut edits = blocking(move || Ok(policy.edits_to_declare(users, rules))).await?;
+    let mut edits = blocking(move || {
+        let old_passwords = policy.edits_to_declare_old_passwords(&users, &old);
+        let mut edits = policy.edits_to_declare(users, rules);
+        edits.extend(old_passwords);
+        Ok(edits)
+    })
+    .await?;
     let mut caller = Caller::local(node.config.node.name.as_str());
     caller.may_discard = may_discard;
     spare_backlogs(node, &caller, &mut edits).await?;
@@ -288,6 +298,7 @@ async fn spare_backlogs(
 /// cleartext passwords cheaply.
 fn digest(
     users: &BTreeMap<UserName, User>,
+    old_passwords: &BTreeMap<UserName, PasswordHash>,
     rules: &[(i32, Rule)],
     may_discard: bool,
 ) -> Result<[u8; 32], Problem> {
@@ -314,6 +325,10 @@ fn digest(
     if may_discard {
         add(b"discard_messages");
     }
+    for (name, hash) in old_passwords {
+        add(name.as_str().as_bytes());
+        add(hash.reveal().as_bytes());
+    }
     let mut digest = [0; 32];
     digest.copy_from_slice(context.finish().as_ref());
     Ok(digest)
@@ -321,8 +336,6 @@ fn digest(
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::access::PasswordHash;
-
     use super::*;
 
     #[test]

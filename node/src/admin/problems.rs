@@ -265,6 +265,7 @@ fn from_access_rejection(rejection: &AccessRejection) -> Problem {
         ),
         AccessRejection::NoSuchUser(_) => (Code::NotFound, "list the users: quorate user list"),
         AccessRejection::ReservedName(_) => (Code::Usage, "choose another name"),
+        AccessRejection::RuleChanged(_) => (Code::TryAgain, "check it with `quorate acl list`"),
         AccessRejection::NoSuchRule(_) => (Code::NotFound, "list the rules: quorate acl list"),
         AccessRejection::DeclaredUser(_) | AccessRejection::DeclaredRule(_) => (
             Code::Conflict,

@@ -1,6 +1,6 @@
 //! Converts ACL rules between the API's types and the cluster state's.
 
-use quorate_admin::api::{self, NewRule, Problem, RuleInfo};
+use quorate_admin::api::{self, NewRule, Problem, RuleCondition, RuleInfo, RuleUpdate};
 use quorate_model::access::{
     Action, Cidr, NameMatcher, Permission, QosSet, Rule, RuleError, RuleTopic, StoredRule,
 };
@@ -46,25 +46,56 @@ pub(super) fn rule_info(stored: &StoredRule) -> RuleInfo {
     }
 }
 
-pub(super) fn parse_rule(request: &NewRule) -> Result<Rule, Problem> {
+pub(super) fn parse_rule(request: NewRule) -> Result<Rule, Problem> {
+    let update = RuleUpdate {
+        permission: Some(request.permission),
+        action: Some(request.action),
+        topic: Some(request.topic),
+        user: request.user,
+        anonymous: request.anonymous,
+        client: request.client,
+        address: request.address,
+        qos: request.qos,
+        retain: request.retain,
+        group: request.group,
+        ..RuleUpdate::default()
+    };
+    let blank = Rule::new(Permission::Deny, Action::All, RuleTopic::Any);
+    updated_rule(blank, &update)
+}
+
+pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule, Problem> {
     let invalid =
         |field: &str, error: RuleError| Problem::usage(format!("invalid {field}: {error}"));
-    let permission = match request.permission {
-        api::Permission::Allow => Permission::Allow,
-        api::Permission::Deny => Permission::Deny,
+    for condition in &request.clear {
+        match condition {
+            RuleCondition::User => rule.user = NameMatcher::Any,
+            RuleCondition::Client => rule.client = NameMatcher::Any,
+            RuleCondition::Address => rule.address = None,
+            RuleCondition::Qos => rule.qos = QosSet::ALL,
+            RuleCondition::Retain => rule.retain = None,
+            RuleCondition::Group => rule.group = None,
+        }
+    }
+    rule.permission = match request.permission {
+        Some(api::Permission::Allow) => Permission::Allow,
+        Some(api::Permission::Deny) => Permission::Deny,
+        None => rule.permission,
     };
-    let action = match request.action {
-        api::Action::Publish => Action::Publish,
-        api::Action::Subscribe => Action::Subscribe,
-        api::Action::All => Action::All,
+    rule.action = match request.action {
+        Some(api::Action::Publish) => Action::Publish,
+        Some(api::Action::Subscribe) => Action::Subscribe,
+        Some(api::Action::All) => Action::All,
+        None => rule.action,
     };
-    let topic = RuleTopic::filter(&request.topic).map_err(|error| invalid("topic", error))?;
-    let mut rule = Rule::new(permission, action, topic);
+    if let Some(topic) = &request.topic {
+        rule.topic = RuleTopic::filter(topic).map_err(|error| invalid("topic", error))?;
+    }
     rule.user = match (&request.user, request.anonymous) {
         (Some(_), true) => return Err(Problem::usage("`user` and `anonymous` exclude each other")),
         (Some(user), false) => NameMatcher::exact(user).map_err(|error| invalid("user", error))?,
         (None, true) => NameMatcher::Absent,
-        (None, false) => NameMatcher::Any,
+        (None, false) => rule.user,
     };
     if let Some(client) = &request.client {
         rule.client = NameMatcher::exact(client).map_err(|error| invalid("client", error))?;
@@ -80,13 +111,14 @@ pub(super) fn parse_rule(request: &NewRule) -> Result<Rule, Problem> {
         let levels = levels.iter().copied().map(parse_qos);
         rule.qos = levels.collect::<Result<QosSet, Problem>>()?;
     }
-    if request.retain.is_some() && action == Action::Subscribe {
+    if request.retain.is_some() && rule.action == Action::Subscribe {
         let problem = Problem::usage("`retain` applies only to publishing");
         return Err(problem.with_hint("omit it, or use the action `publish`"));
     }
-    rule.retain = request.retain;
-    if let Some(group) = &request.group {
-        rule.set_group(group)
+    rule.retain = request.retain.or(rule.retain);
+    // A group that stays must suit the new action too.
+    if let Some(group) = request.group.clone().or(rule.group.take()) {
+        rule.set_group(&group)
             .map_err(|error| invalid("group", error))?;
     }
     Ok(rule)

@@ -4,14 +4,16 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Applied, DiscardOptions, ImportFormat, NewUser, Problem, UserCreated, UserImport, UserInfo,
+    Applied, DiscardOptions, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport, UserInfo,
     UserPage, UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
 use quorate_auth::password;
-use quorate_model::access::command::Edit;
+use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{ManagedBy, Policy, User, UserName};
+use quorate_model::ids::Timestamp;
+use quorate_model::state::reply::Rejection;
 use serde::Deserialize;
 use utoipa_axum::routes;
 
@@ -19,8 +21,11 @@ use super::access::{apply, blocking, confirm, current_policy, hash, local_policy
 use super::caller::Caller;
 use super::discard;
 use super::import::{Draft, hash_users, invalid_file};
-use super::local_node::{HandlerState, Router};
+use super::local_node::{HandlerState, LocalNode, Router};
+use super::problems::from_rejection;
 use super::search::Search;
+
+const MAX_KEEP_OLD_SECONDS: u64 = 366 * 24 * 60 * 60;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -44,13 +49,20 @@ async fn list_users(
 ) -> Result<Json<UserPage>, Problem> {
     let from = page.from.as_deref().map(parse_name).transpose()?;
     let policy = local_policy(&node)?;
-    let to_info = |(name, user): (&UserName, &User)| UserInfo {
-        id: name.to_string(),
-        superuser: user.is_superuser,
-        scheme: password::scheme(&user.password).to_owned(),
-        source: source_info(user.source),
-    };
+    let clock_offset = node.cluster.clock_offset();
     blocking(move || {
+        let to_info = |(name, user): (&UserName, &User)| {
+            let until = policy.old_password(name).map(|old| old.until);
+            let expiry = until.filter(|until| *until != Timestamp::NEVER);
+            UserInfo {
+                id: name.to_string(),
+                superuser: user.is_superuser,
+                scheme: password::scheme(&user.password).to_owned(),
+                source: source_info(user.source),
+                old_password: until.is_some(),
+                old_password_until: expiry.map(|until| clock_offset.format(until)),
+            }
+        };
         let (users, total) = policy.search_users(&search, from.as_ref(), page.limit as usize + 1);
         let mut users: Vec<UserInfo> = users.into_iter().map(to_info).collect();
         let next = page.truncate(&mut users, |user| user.id.clone());
@@ -108,7 +120,66 @@ async fn update_user(
     JsonBody(request): JsonBody<UserUpdate>,
 ) -> Result<Json<Applied>, Problem> {
     let name = parse_name(&request.name)?;
-    let target = match (request.password.is_some(), request.superuser) {
+    let UserUpdate {
+        password,
+        superuser,
+        keep_old_seconds,
+        drop_old_password,
+        ..
+    } = request;
+    let (target, edit) = match (password, superuser, keep_old_seconds, drop_old_password) {
+        (password, superuser, None, false) => plain_update(name, password, superuser).await?,
+        (Some(password), None, Some(seconds), false) => {
+            let target = format!("{name} (password, old one kept for {seconds}s)");
+            (target, rotation(&node, name, password, seconds).await?)
+        }
+        (None, None, None, true) => {
+            let target = format!("{name} (old password dropped)");
+            (target, Edit::SetOldPassword { name, hash: None })
+        }
+        _ => {
+            let hint = "give `keep_old_seconds` with only `password`, or `drop_old_password` alone";
+            return Err(Problem::usage("these fields do not go together").with_hint(hint));
+        }
+    };
+    let (_, unconfirmed) = apply(&node, &caller, "user.update", target, edit).await?;
+    Ok(Json(Applied { unconfirmed }))
+}
+
+async fn rotation(
+    node: &LocalNode,
+    name: UserName,
+    secret: Secret,
+    seconds: u64,
+) -> Result<Edit, Problem> {
+    if !(1..=MAX_KEEP_OLD_SECONDS).contains(&seconds) {
+        return Err(Problem::usage(
+            "an old password can be kept for 1 second to 366 days",
+        ));
+    }
+    let policy = current_policy(node).await?;
+    let Some(current) = policy.user(&name).map(|user| user.password.clone()) else {
+        return Err(from_rejection(&Rejection::Access(
+            AccessRejection::NoSuchUser(name),
+        )));
+    };
+    let hashing = blocking(move || {
+        password::hash_like(&current, secret.expose().as_bytes()).map_err(Problem::usage)
+    });
+    Ok(Edit::RotatePassword {
+        name,
+        password: hashing.await?,
+        keep_ms: seconds * 1_000,
+    })
+}
+
+/// Returns the target for the audit log, and the edit.
+async fn plain_update(
+    name: UserName,
+    password: Option<Secret>,
+    is_superuser: Option<bool>,
+) -> Result<(String, Edit), Problem> {
+    let target = match (password.is_some(), is_superuser) {
         (true, Some(flag)) => format!("{name} (password, superuser={flag})"),
         (true, None) => format!("{name} (password)"),
         (false, Some(flag)) => format!("{name} (superuser={flag})"),
@@ -117,17 +188,16 @@ async fn update_user(
             return Err(problem.with_hint("give `password`, `superuser` or both"));
         }
     };
-    let password = match request.password {
+    let password = match password {
         Some(password) => Some(hash(password).await?),
         None => None,
     };
     let edit = Edit::UpdateUser {
         name,
         password,
-        is_superuser: request.superuser,
+        is_superuser,
     };
-    let (_, unconfirmed) = apply(&node, &caller, "user.update", target, edit).await?;
-    Ok(Json(Applied { unconfirmed }))
+    Ok((target, edit))
 }
 
 #[derive(Deserialize)]

@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{
-    AclCheck, AclDecision, AclReason, Action, CheckedAction, NewRule, Permission, RuleFilter,
-    RuleImport, RuleInfo,
+    AclCheck, AclDecision, AclReason, Action, CheckedAction, NewRule, Permission, RuleCondition,
+    RuleFilter, RuleImport, RuleInfo, RuleUpdate,
 };
 
 use super::access::{ImportArgs, count, note_unconfirmed};
@@ -17,6 +17,8 @@ use crate::terminal::{Failure, Output, Table, one_line};
 pub(super) enum AclCommand {
     /// Add a rule; from the first one on, whatever no rule allows is denied
     Add(AddArgs),
+    /// Change a rule in one step; whatever is not given stays as it is
+    Update(UpdateArgs),
     /// List rules in the order in which they are checked
     List {
         /// Show only the rules that name this user
@@ -31,7 +33,7 @@ pub(super) enum AclCommand {
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Remove a rule; existing subscriptions stop receiving what it allowed
+    /// Remove a rule; subscribers miss what it allowed from now on, so edit with `update`
     Remove {
         /// Rule ID, as shown by `quorate acl list`
         id: u64,
@@ -64,6 +66,54 @@ pub(super) struct AddArgs {
     /// Topic filter; may contain ${username} and ${clientid}
     #[arg(long, value_name = "FILTER")]
     topic: String,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+    /// Rules with a lower priority are checked first
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        allow_negative_numbers = true
+    )]
+    priority: i32,
+    /// Check the rule before all existing ones
+    #[arg(long, conflicts_with = "priority")]
+    first: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UpdateArgs {
+    /// Rule ID, as shown by `quorate acl list`
+    id: u64,
+    /// Whether the rule allows or denies
+    permission: Option<PermissionArg>,
+    /// Requests to which the rule applies
+    #[arg(long)]
+    action: Option<ActionArg>,
+    /// Topic filter; may contain ${username} and ${clientid}
+    #[arg(long, value_name = "FILTER")]
+    topic: Option<String>,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+    /// Remove these conditions, such as address,qos; `user` includes --anonymous
+    #[arg(long, value_name = "CONDITIONS", value_delimiter = ',')]
+    clear: Vec<ConditionArg>,
+    /// Rules with a lower priority are checked first
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    priority: Option<i32>,
+    /// Check the rule before all others
+    #[arg(long, conflicts_with = "priority")]
+    first: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+struct ConditionArgs {
     /// Apply only to this user
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -86,20 +136,6 @@ pub(super) struct AddArgs {
     /// Apply only to retained publishes or, with `false`, only to the others
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     retain: Option<bool>,
-    /// Rules with a lower priority are checked first
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 0,
-        allow_negative_numbers = true
-    )]
-    priority: i32,
-    /// Check the rule before all existing ones
-    #[arg(long, conflicts_with = "priority")]
-    first: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -155,6 +191,48 @@ enum CheckedActionArg {
     Subscribe,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ConditionArg {
+    User,
+    Client,
+    Address,
+    Qos,
+    Retain,
+    Group,
+}
+
+impl From<PermissionArg> for Permission {
+    fn from(arg: PermissionArg) -> Self {
+        match arg {
+            PermissionArg::Allow => Self::Allow,
+            PermissionArg::Deny => Self::Deny,
+        }
+    }
+}
+
+impl From<ActionArg> for Action {
+    fn from(arg: ActionArg) -> Self {
+        match arg {
+            ActionArg::Publish => Self::Publish,
+            ActionArg::Subscribe => Self::Subscribe,
+            ActionArg::All => Self::All,
+        }
+    }
+}
+
+impl From<ConditionArg> for RuleCondition {
+    fn from(arg: ConditionArg) -> Self {
+        match arg {
+            ConditionArg::User => Self::User,
+            ConditionArg::Client => Self::Client,
+            ConditionArg::Address => Self::Address,
+            ConditionArg::Qos => Self::Qos,
+            ConditionArg::Retain => Self::Retain,
+            ConditionArg::Group => Self::Group,
+        }
+    }
+}
+
 pub(super) async fn run(
     admin: AdminClient,
     command: AclCommand,
@@ -162,6 +240,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     match command {
         AclCommand::Add(args) => add(&admin, args, output).await,
+        AclCommand::Update(args) => update(&admin, args, output).await,
         AclCommand::List {
             user,
             client,
@@ -220,28 +299,17 @@ pub(super) async fn run(
 }
 
 async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), Failure> {
-    let has_percent_placeholder = args
-        .topic
-        .split('/')
-        .any(|level| matches!(level, "%u" | "%c"));
     let rule = NewRule {
-        permission: match args.permission {
-            PermissionArg::Allow => Permission::Allow,
-            PermissionArg::Deny => Permission::Deny,
-        },
-        action: match args.action {
-            ActionArg::Publish => Action::Publish,
-            ActionArg::Subscribe => Action::Subscribe,
-            ActionArg::All => Action::All,
-        },
+        permission: args.permission.into(),
+        action: args.action.into(),
         topic: args.topic,
-        user: args.user,
-        anonymous: args.anonymous,
-        client: args.client,
-        address: args.address,
-        qos: args.qos,
-        retain: args.retain,
-        group: args.group,
+        user: args.conditions.user,
+        anonymous: args.conditions.anonymous,
+        client: args.conditions.client,
+        address: args.conditions.address,
+        qos: args.conditions.qos,
+        retain: args.conditions.retain,
+        group: args.conditions.group,
         priority: args.priority,
         first: args.first,
     };
@@ -253,23 +321,60 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
         output.line(&format!("added rule {id}"))?;
     }
     note_first_rule(created.first_rule, output);
-    if created.protects_group {
+    note_protected_group(created.protects_group, output);
+    warn_of_mistakes(id, &rule.topic, created.shadowed_by.as_ref(), output);
+    note_unconfirmed(&created.unconfirmed, output);
+    Ok(())
+}
+
+async fn update(admin: &AdminClient, args: UpdateArgs, output: &Output) -> Result<(), Failure> {
+    let request = RuleUpdate {
+        permission: args.permission.map(Permission::from),
+        action: args.action.map(Action::from),
+        topic: args.topic,
+        user: args.conditions.user,
+        anonymous: args.conditions.anonymous,
+        client: args.conditions.client,
+        address: args.conditions.address,
+        qos: args.conditions.qos,
+        retain: args.conditions.retain,
+        group: args.conditions.group,
+        clear: args.clear.into_iter().map(RuleCondition::from).collect(),
+        priority: args.priority,
+        first: args.first,
+    };
+    let updated = with_spinner(APPLYING, admin.update_rule(args.id, &request), output).await?;
+    if args.json {
+        output.json(&updated)?;
+    } else {
+        output.line(&format!("updated {}", one_line(&describe(&updated.rule))))?;
+    }
+    note_protected_group(updated.protects_group, output);
+    let topic = request.topic.unwrap_or_default();
+    warn_of_mistakes(args.id, &topic, updated.shadowed_by.as_ref(), output);
+    note_unconfirmed(&updated.unconfirmed, output);
+    Ok(())
+}
+
+fn note_protected_group(is_first: bool, output: &Output) {
+    if is_first {
         output.note("only clients that a rule naming this group allows may now be its members");
     }
-    if has_percent_placeholder {
+}
+
+fn warn_of_mistakes(id: u64, topic: &str, shadowed_by: Option<&RuleInfo>, output: &Output) {
+    if topic.split('/').any(|level| matches!(level, "%u" | "%c")) {
         output.warning("%u and %c are not placeholders; use ${username} and ${clientid}");
     }
-    if let Some(earlier) = &created.shadowed_by {
+    if let Some(earlier) = shadowed_by {
         let earlier = describe(earlier);
         output.warning(&format!(
             "rule {id} never matches, because it comes after {earlier}"
         ));
         output.hint(&format!(
-            "run `quorate acl remove {id}` and, to override that rule, add it again with --first"
+            "to override that rule, run `quorate acl update {id} --first`"
         ));
     }
-    note_unconfirmed(&created.unconfirmed, output);
-    Ok(())
 }
 
 async fn check(admin: &AdminClient, args: CheckArgs, output: &Output) -> Result<(), Failure> {

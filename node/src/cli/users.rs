@@ -8,7 +8,8 @@ use super::access::{ImportArgs, count, note_unconfirmed};
 use super::page::PageArgs;
 use super::progress::{APPLYING, with_spinner};
 use super::prompt::{Consent, read_password};
-use crate::terminal::{Failure, Output, Table, one_line};
+use super::ttl::Ttl;
+use crate::terminal::{Cell, Failure, Output, Table, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
@@ -26,21 +27,29 @@ pub(super) enum UserCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Change a user's password, and disconnect its clients
+    /// Change a user's password, and disconnect its clients unless the old one is kept
     Passwd {
         /// MQTT user name
         name: String,
         /// Read the password from stdin instead of prompting for it
         #[arg(long)]
         password_stdin: bool,
+        /// Keep the current password valid for this long, such as 24h or 7d; it replaces any older
+        /// one
+        #[arg(long, value_name = "DURATION")]
+        keep_old: Option<Ttl>,
     },
-    /// Make a user a superuser, or an ordinary user again
+    /// Make a user a superuser or an ordinary user, or end its old password
     Set {
         /// MQTT user name
         name: String,
         /// Whether the user is exempt from ACL rules
-        #[arg(long, required = true, value_name = "BOOL", action = ArgAction::Set)]
-        superuser: bool,
+        #[arg(long, value_name = "BOOL", action = ArgAction::Set)]
+        #[arg(required_unless_present = "drop_old_password")]
+        superuser: Option<bool>,
+        /// End the grace period of `passwd --keep-old` now
+        #[arg(long, conflicts_with = "superuser")]
+        drop_old_password: bool,
     },
     /// List users, without their password hashes
     List {
@@ -106,25 +115,36 @@ pub(super) async fn run(
         UserCommand::Passwd {
             name,
             password_stdin,
+            keep_old,
         } => {
             let done = format!("changed the password of {name}");
             let request = UserUpdate {
                 name,
                 password: Some(read_password(password_stdin)?),
-                superuser: None,
+                keep_old_seconds: keep_old.map(|period| period.seconds),
+                ..UserUpdate::default()
             };
-            update(&client, &request, &done, output).await
+            update(&client, &request, &done, output).await?;
+            if keep_old.is_some() {
+                output.note("the previous password works until the time in `quorate user list`");
+            }
+            Ok(())
         }
-        UserCommand::Set { name, superuser } => {
-            let done = if superuser {
-                format!("{name} is a superuser")
-            } else {
-                format!("{name} is not a superuser")
+        UserCommand::Set {
+            name,
+            superuser,
+            drop_old_password,
+        } => {
+            let done = match superuser {
+                Some(true) => format!("{name} is a superuser"),
+                Some(false) => format!("{name} is not a superuser"),
+                None => format!("{name} has only its current password"),
             };
             let request = UserUpdate {
                 name,
-                password: None,
-                superuser: Some(superuser),
+                superuser,
+                drop_old_password,
+                ..UserUpdate::default()
             };
             update(&client, &request, &done, output).await
         }
@@ -201,4 +221,8 @@ fn table(users: &[UserInfo]) -> Table<'_, UserInfo> {
         )
         .left("HASH", |user| &user.scheme)
         .left("SOURCE", |user| user.source.as_str())
+        .left("OLD PASSWORD UNTIL", |user| {
+            let until = user.old_password_until.as_deref();
+            Cell::optional(until.or(user.old_password.then_some("removed from the file")))
+        })
 }

@@ -14,7 +14,14 @@ use super::{
     ImportError, ImportedSecret, ImportedUser, UserList, qos_level, rule_topic, without_bom,
 };
 
-const USER_KEYS: &[&str] = &["name", "password_hash", "password", "superuser"];
+const USER_KEYS: &[&str] = &[
+    "name",
+    "password_hash",
+    "password",
+    "old_password_hash",
+    "old_password",
+    "superuser",
+];
 const RULE_KEYS: &[&str] = &[
     "permission",
     "action",
@@ -35,6 +42,8 @@ const RULE_KEYS: &[&str] = &[
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessFile {
     pub users: Vec<ImportedUser>,
+    /// Those of `users` that also have an old password, with that as their secret.
+    pub old_passwords: Vec<ImportedUser>,
     /// Each rule with its priority, in the order of the file.
     pub rules: Vec<(i32, Rule)>,
     /// Whether a user that the file lacks is removed even if messages wait for its sessions.
@@ -70,9 +79,10 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
         .transpose()?;
 
     let mut list = UserList::default();
+    let mut old_passwords = UserList::default();
     let mut rules = Vec::new();
     for table in root.get("user").into_iter().flat_map(Field::items) {
-        add_user(table, &mut list)?;
+        add_user(table, &mut list, &mut old_passwords)?;
     }
     let mut budget = Budget::for_input(text);
     for table in root.get("rule").into_iter().flat_map(Field::items) {
@@ -95,28 +105,41 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
     }
     Ok(AccessFile {
         users: list.users,
+        old_passwords: old_passwords.users,
         rules,
         discard_messages: discard_messages.unwrap_or(false),
     })
 }
 
-fn add_user(table: Field<'_>, list: &mut UserList) -> Result<(), ImportError> {
+fn add_user(
+    table: Field<'_>,
+    list: &mut UserList,
+    old_passwords: &mut UserList,
+) -> Result<(), ImportError> {
     table.check_keys(USER_KEYS)?;
     let name = table.require("name")?;
     let secret = match (table.get("password_hash"), table.get("password")) {
         (Some(hash), None) => hash.parse(ImportedSecret::hash)?,
-        (None, Some(password)) => password.parse(|text| {
-            if text.starts_with("file://") {
-                // Taken literally, this would be a guessable password.
-                Err("a password cannot be read from a file; use `password_hash`".to_owned())
-            } else {
-                ImportedSecret::cleartext(text)
-            }
-        })?,
+        (None, Some(password)) => password.parse(cleartext)?,
         _ => return Err(table.error("set exactly one of `password_hash` and `password`")),
     };
     let is_superuser = table.get("superuser").map_or(Ok(false), Field::boolean)?;
-    name.parse(|name| list.add(name, secret, is_superuser))
+    name.parse(|name| list.add(name, secret, is_superuser))?;
+    table.check_exclusive(&["old_password_hash", "old_password"])?;
+    let old = match (table.get("old_password_hash"), table.get("old_password")) {
+        (Some(hash), _) => hash.parse(ImportedSecret::hash)?,
+        (None, Some(password)) => password.parse(cleartext)?,
+        (None, None) => return Ok(()),
+    };
+    name.parse(|name| old_passwords.add(name, old, is_superuser))
+}
+
+fn cleartext(text: &str) -> Result<ImportedSecret, String> {
+    if text.starts_with("file://") {
+        // Taken literally, this would be a guessable password.
+        return Err("a password cannot be read from a file; use `password_hash`".to_owned());
+    }
+    ImportedSecret::cleartext(text)
 }
 
 /// Reads everything but the topics.

@@ -63,6 +63,16 @@ pub fn locked() -> PasswordHash {
     PasswordHash::new("!")
 }
 
+/// Like [`hash`], but with the salt and cost of `previous` if that is native. SCRAM sends both
+/// before it knows the client's password, so it can accept two passwords only if they share them.
+pub fn hash_like(previous: &PasswordHash, password: &[u8]) -> Result<PasswordHash, PasswordError> {
+    let Some(previous) = scram_keys(previous) else {
+        return hash(password);
+    };
+    check(password)?;
+    Ok(ScramKeys::derive(password, &previous.salt, previous.iterations).encode())
+}
+
 /// Validates an encoded hash, including its cost: any client can make a node compute it.
 pub fn parse(text: &str) -> Result<PasswordHash, HashError> {
     Hash::parse(text).map(|_| PasswordHash::new(text))
@@ -71,6 +81,13 @@ pub fn parse(text: &str) -> Result<PasswordHash, HashError> {
 /// Whether `password` matches. An invalid hash matches nothing. This can block for seconds.
 pub fn verify(hash: &PasswordHash, password: &[u8]) -> bool {
     check(password).is_ok() && Hash::parse(hash.reveal()).is_ok_and(|hash| hash.verify(password))
+}
+
+pub(crate) fn find_match<'a>(
+    hashes: &'a [PasswordHash],
+    password: &[u8],
+) -> Option<&'a PasswordHash> {
+    hashes.iter().find(|hash| verify(hash, password))
 }
 
 /// The name of the hash's algorithm, for display.

@@ -47,9 +47,9 @@ pub enum Step {
 
 /// An exchange that has sent server-first and waits for client-final.
 pub struct Exchange {
-    /// `None` if `keys` is a decoy.
-    user: Option<Principal>,
-    keys: ScramKeys,
+    /// The keys of the user's passwords, each with the principal that it proves. A decoy has none.
+    /// The client has been sent the salt of the first.
+    candidates: Vec<(ScramKeys, Option<Principal>)>,
     gs2_header: Box<str>,
     /// The combined nonce: the client's part, then the server's.
     nonce: Box<str>,
@@ -67,21 +67,24 @@ pub fn begin(data: &[u8], nonce: &str, cluster: ClusterId, policy: &Policy) -> S
     let name = client_first.user;
     // Always derived, so that known and unknown users take equally long.
     let decoy = ScramKeys::decoy(cluster, &name);
-    let hash = policy.user(&name).map(|user| user.password.clone());
-    let (user, keys) = match (hash.as_ref().and_then(password::scram_keys), hash) {
-        (Some(keys), Some(hash)) => {
-            let method = Method::Password(hash);
-            (Some(Principal { name, method }), keys)
-        }
-        _ => (None, decoy),
-    };
+    let mut candidates = Vec::new();
+    for hash in policy.passwords(&name) {
+        let user = Principal {
+            name: name.clone(),
+            method: Method::Password(hash.clone()),
+        };
+        candidates.extend(password::scram_keys(hash).map(|keys| (keys, Some(user))));
+    }
+    if candidates.is_empty() {
+        candidates.push((decoy, None));
+    }
+    let (keys, _) = &candidates[0];
     let nonce = format!("{}{nonce}", client_first.nonce);
     let salt = BASE64.encode(&keys.salt);
     let server_first = format!("r={nonce},s={salt},i={}", keys.iterations);
     Step::Challenge {
         next: Box::new(Exchange {
-            user,
-            keys,
+            candidates,
             gs2_header: client_first.gs2_header.into(),
             nonce: nonce.into(),
             auth_message: format!("{},{server_first},", client_first.bare),
@@ -107,15 +110,16 @@ impl Exchange {
         }
         self.auth_message.push_str(client_final.without_proof);
         let message = self.auth_message.as_bytes();
-        let is_valid = self.keys.verify_proof(&client_final.proof, message);
-        let signature = self.keys.server_signature(message);
-        match self.user.filter(|_| is_valid) {
-            Some(user) => Step::Granted {
-                data: format!("v={}", BASE64.encode(&signature)).into_bytes(),
-                user,
-            },
-            None => Step::Refused(Refusal::WrongProof),
+        for (keys, user) in self.candidates {
+            if keys.verify_proof(&client_final.proof, message)
+                && let Some(user) = user
+            {
+                let signature = keys.server_signature(message);
+                let data = format!("v={}", BASE64.encode(&signature)).into_bytes();
+                return Step::Granted { data, user };
+            }
         }
+        Step::Refused(Refusal::WrongProof)
     }
 }
 

@@ -4,7 +4,9 @@
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
-use quorate_model::access::PasswordHash;
+use quorate_model::access::command::PolicyChange;
+use quorate_model::access::{OldPassword, PasswordHash, UserName};
+use quorate_model::ids::Timestamp;
 use quorate_test_support::scram::ScramClient;
 
 use super::*;
@@ -76,6 +78,35 @@ fn matches_rfc_7677_example() {
     assert_eq!(user.name.as_str(), "user");
     let server_final = "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
     assert_eq!(str::from_utf8(&data), Ok(server_final));
+}
+
+#[test]
+fn one_challenge_serves_the_old_and_the_new_password() {
+    let old = password::hash(b"old").unwrap();
+    let new = password::hash_like(&old, b"new").unwrap();
+    let mut policy = policy_with(&[("user", new.clone())]);
+    let kept = OldPassword {
+        hash: old.clone(),
+        until: Timestamp::NEVER,
+    };
+    policy.apply(PolicyChange::OldPasswordSet(
+        UserName::new("user").unwrap(),
+        Some(kept),
+    ));
+    for (text, hash) in [("old", old), ("new", new)] {
+        let mut client = ScramClient::new("user", text, CLIENT_NONCE);
+        let (data, next) = expect_challenge(begin(
+            &client.client_first(),
+            SERVER_NONCE,
+            CLUSTER,
+            &policy,
+        ));
+        let Step::Granted { data, user } = next.advance(&client.client_final(&data)) else {
+            panic!("the {text} password was refused");
+        };
+        assert!(client.verify_server_final(&data));
+        assert_eq!(user.method, Method::Password(hash));
+    }
 }
 
 #[test]

@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{Epoch, Origin, Revision};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::hold::Hold;
 use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
@@ -69,6 +70,7 @@ struct ClaimGrant {
     previous_will: Option<PreviousWill>,
     /// Present if the session is persistent.
     session_grant: Option<SessionGrant>,
+    holds: Vec<Hold>,
 }
 
 impl ClaimGrant {
@@ -372,10 +374,15 @@ impl ClaimHandler<'_> {
         self.waiting.admission.on_claim_answered(self.turn.now());
         // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.connections.take_pending_connect(key);
+        let mut holds = Vec::new();
         let (epoch, previous_will, session_grant) = match reply {
             Some(Reply::Claimed { epoch }) => (epoch, None, None),
             Some(Reply::ClaimedWithPreviousWill { epoch, will }) => (epoch, Some(will), None),
             Some(Reply::SessionClaimed(mut grant)) => (grant.epoch, grant.will.take(), Some(grant)),
+            Some(Reply::SessionClaimedWithHolds(mut grant, stored)) => {
+                holds = stored;
+                (grant.epoch, grant.will.take(), Some(grant))
+            }
             Some(Reply::HandoverPending { holder }) => {
                 self.await_handover(key, pending?, holder, revision);
                 return None;
@@ -390,6 +397,7 @@ impl ClaimHandler<'_> {
             epoch,
             previous_will,
             session_grant,
+            holds,
         };
         let Some(pending) = pending else {
             self.on_unused_grant(client, &grant);
@@ -707,6 +715,7 @@ impl ClaimHandler<'_> {
             epoch,
             previous_will,
             session_grant,
+            holds,
         } = grant;
         let PendingConnect {
             params,
@@ -766,7 +775,7 @@ impl ClaimHandler<'_> {
         entry.access.set_expires(expires);
         presence::on_connected(entry, clean_start, self.shared, self.turn);
         if let Some(session_grant) = session_grant {
-            self.restore_session(session, session_grant);
+            self.restore_session(session, session_grant, holds);
         }
         let addr = self.turn.addr(session);
         let entry = &mut self.sessions[session];
@@ -800,7 +809,7 @@ impl ClaimHandler<'_> {
 
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
     /// nothing if the session is already persistent on this node.
-    fn restore_session(&mut self, session: SessionKey, grant: SessionGrant) {
+    fn restore_session(&mut self, session: SessionKey, grant: SessionGrant, holds: Vec<Hold>) {
         self.log_reader.open(self.shared);
         let shard_count = self.shared.log.shards().len();
         let entry = &mut self.sessions[session];
@@ -820,8 +829,10 @@ impl ClaimHandler<'_> {
         for position in &unconfirmed {
             entry.session.restore_unconfirmed(*position);
         }
-        let persistent =
+        let mut persistent =
             PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
+        let has_holds = !holds.is_empty();
+        persistent.restore_holds(holds);
         entry.persistent = Some(Box::new(persistent));
         // The session's log positions have been reset, so cancel any read of older messages.
         self.log_reader.cancel_catch_up(session);
@@ -829,6 +840,11 @@ impl ClaimHandler<'_> {
         entry.restore_replays(grant.replays, &grant.subscriptions);
         for subscription in grant.subscriptions {
             subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
+        }
+        if has_holds {
+            // An unrestricted client gets no review that would release them.
+            self.turn
+                .emit(Effect::ReleaseWithheld(self.sessions.handle(session)));
         }
         if !unconfirmed.is_empty() {
             // A checkpoint schedules the PUBREL of any unconfirmed message that cannot be resent.

@@ -515,6 +515,7 @@ impl HandshakeHandler<'_> {
                 (ReasonCode::ContinueAuthentication, data)
             }
             Step::Granted { data, user } if entry.access.user() == Some(&user.name) => {
+                entry.access.set_principal(user);
                 (ReasonCode::Success, data)
             }
             Step::Granted { .. } => {

@@ -357,6 +357,26 @@ impl DeliveryHandler<'_> {
         target: &mut Target,
         stamp: Option<LogStamp>,
     ) -> DeliveryOutcome {
+        // A client that is being disconnected gets no message: its session queues or defers it.
+        authorization::refresh(
+            target.session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+        self.deliver_refreshed(message, target, stamp)
+    }
+
+    /// Continues `deliver_to_session`, for a caller that has just refreshed the permissions itself
+    /// and relies on their staying the same.
+    #[inline]
+    pub(crate) fn deliver_refreshed(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: &mut Target,
+        stamp: Option<LogStamp>,
+    ) -> DeliveryOutcome {
         let persistent = self.sessions[target.session].persistent.as_ref();
         // Another node may already have sent the message to this client, or to another member of
         // its group.
@@ -372,14 +392,6 @@ impl DeliveryHandler<'_> {
                     .is_some_and(|lease| lease.is_redelivery());
         let qos = message.meta.qos.min(target.qos);
         let session = target.session;
-        // A client that is being disconnected gets no message: its session queues or defers it.
-        authorization::refresh(
-            session,
-            self.sessions,
-            self.connections,
-            self.shared,
-            self.turn,
-        );
         let entry = &mut self.sessions[session];
         if !entry
             .access

@@ -8,7 +8,9 @@ use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::MessageRef;
-use quorate_mqtt::session::{AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, Session};
+use quorate_mqtt::session::{
+    AckLedger, DeliveryLease, DeliveryOutcome, DeliverySource, DropReason, Session,
+};
 
 use crate::messaging::delivery::DeliveryHandler;
 use crate::shared::Shared;
@@ -75,6 +77,12 @@ impl Outlet {
         let outcome = handler.deliver_to_session(message, &mut target, None);
         if let Some(lease) = target.source.take_lease().and_then(Arc::into_inner) {
             lease.cancel();
+        }
+        if outcome == DeliveryOutcome::Dropped(DropReason::NotAuthorized)
+            && handler.sessions[self.session.key].access.awaits_review()
+        {
+            // The review may disconnect the client, which must not skip or fail the message first.
+            return DeliveryOutcome::Dropped(DropReason::Offline);
         }
         outcome
     }

@@ -153,10 +153,16 @@ impl CheckpointHandler<'_> {
             let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
-            let cursors = entry
+            let mut cursors = entry
                 .session
                 .cursor_offsets(persistent.next_offsets(dispatched));
+            // The reactor's cursor can commit ahead of the checkpoint that has a new hold.
+            let has_uncommitted_holds = persistent.has_uncommitted_holds();
+            if has_uncommitted_holds {
+                persistent.open_withheld().lower_to_holds(&mut cursors);
+            }
             let follows = persistent.is_tailing()
+                && !has_uncommitted_holds
                 && cursors
                     .iter()
                     .zip(&previous)
@@ -170,6 +176,9 @@ impl CheckpointHandler<'_> {
                 for (offset, next) in offsets.iter_mut().zip(cursors) {
                     *offset = next.min(*offset);
                 }
+            }
+            if self.sessions[session.key].is_release_due() {
+                self.turn.emit(Effect::ReleaseWithheld(session));
             }
             if has_unacked || may_follow && !follows {
                 self.checkpoints
@@ -242,10 +251,23 @@ pub(super) fn checkpoint(
         is_awaited: entry.session.has_announced_in(checkpoint_seq),
     };
     if let Some(checkpoint) = persistent.next_checkpoint(progress, turn.reactor()) {
-        let command = Command::CommitCursors {
-            client: entry.session.client_id().clone(),
-            epoch: entry.epoch,
-            checkpoint,
+        let client = entry.session.client_id().clone();
+        let epoch = entry.epoch;
+        let command = match persistent
+            .withheld()
+            .map(|withheld| withheld.checkpointed())
+        {
+            None | Some([]) => Command::CommitCursors {
+                client,
+                epoch,
+                checkpoint,
+            },
+            Some(holds) => Command::CommitCursorsWithHolds {
+                client,
+                checkpoint,
+                epoch,
+                holds: holds.to_vec(),
+            },
         };
         let continuation = Continuation::Checkpoint {
             session,

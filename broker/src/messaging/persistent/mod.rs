@@ -2,6 +2,7 @@
 //!
 //! - `append` writes published messages to the log.
 //! - `read` delivers them to connected sessions.
+//! - `withholding` keeps back those to which a session has lost its right.
 //! - `checkpoint` commits each session's progress to the cluster state.
 //! - `groups` delivers stored messages to shared subscriptions.
 //! - `echoes` tracks messages that a session publishes to itself.
@@ -13,6 +14,7 @@ mod echoes;
 mod groups;
 mod read;
 mod record;
+mod withholding;
 
 pub(crate) use append::{Append, AppendHandler, AppendSource, Appender, fits_into_log};
 pub(crate) use checkpoint::{CheckpointHandler, Checkpoints};

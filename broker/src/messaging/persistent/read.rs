@@ -12,24 +12,28 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::{CatchUpBatch, FetchedMessage, MessageId, ReadDepth};
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::MessageRef;
-use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
+use quorate_mqtt::session::{DeliveryOutcome, Input, LogPosition};
 
 use super::checkpoint::{self, Checkpoints};
 use super::echoes::{EchoPaths, Echoes};
 use super::record::{self, LoggedMessage};
+use super::withholding::{self, Disposition};
 use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, MergedReads, TailBatch};
 use crate::internode::proposals::Continuation;
+use crate::messaging::authorization;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
-use crate::state::session::{Reading, Sessions, Target};
+use crate::state::session::{Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 
@@ -476,9 +480,50 @@ impl ReadHandler<'_> {
         self.shared.log.finish_tail_batch(shard);
     }
 
-    /// Returns false if the session has deferred the message because its queue is full. The caller
+    /// Returns false if the session has deferred the message, as when its queue is full. The caller
     /// must then pause it, and arrange for the message to be read again.
-    fn deliver_logged(&mut self, logged: &LoggedMessage<'_>, mut target: Target) -> bool {
+    fn deliver_logged(&mut self, logged: &LoggedMessage<'_>, target: Target) -> bool {
+        let session = target.session;
+        // A session that defers or withholds a message must stop following the reactor's cursor.
+        self.checkpoints.schedule(session, self.sessions, self.turn);
+        authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+        let entry = &mut self.sessions[session];
+        let dispatched = &self.log_reader.dispatched;
+        match withholding::dispose(logged, &target, entry, dispatched, self.shared) {
+            Disposition::Deliver => self.pass_on(logged, target),
+            Disposition::Skip => true,
+            Disposition::Withheld => {
+                self.on_withheld(session, logged);
+                true
+            }
+            Disposition::Defer => false,
+        }
+    }
+
+    fn on_withheld(&mut self, session: SessionKey, logged: &LoggedMessage<'_>) {
+        self.shared.metrics.withheld.fetch_add(1, Ordering::Relaxed);
+        let entry = &mut self.sessions[session];
+        if self.shared.tracer.is_active() {
+            let subject = Subject::message(Some(entry.session.client_id()), &logged.message);
+            let detail = || "withheld until the client may receive it again".to_owned();
+            self.shared
+                .tracer
+                .record(TraceKind::Queued, subject, detail);
+        }
+        // The client may hold the packet ID of a QoS 2 message, which later messages need.
+        entry.session.release_unsent(logged.stamp.position);
+        self.sessions
+            .notify(session, Input::Writable, self.connections, self.turn);
+    }
+
+    /// Returns the same as `deliver_logged`.
+    fn pass_on(&mut self, logged: &LoggedMessage<'_>, mut target: Target) -> bool {
         let session = target.session;
         let stored_at = || StoredAt::Log(logged.id());
         let copy = self.delivery.copies().share(&logged.message, stored_at);
@@ -487,11 +532,77 @@ impl ReadHandler<'_> {
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });
-        let outcome = delivery.deliver_to_session(message, &mut target, Some(logged.stamp));
+        let outcome = delivery.deliver_refreshed(message, &mut target, Some(logged.stamp));
         delivery.count_dropped(session, outcome);
-        // A session that has deferred a message must stop following the reactor's cursor.
-        self.checkpoints.schedule(session, self.sessions, self.turn);
         outcome != DeliveryOutcome::Deferred
+    }
+
+    /// Precedes the review of a session whose permissions have changed. If they deny an unsent
+    /// message from the log, goes back to the first unsent one, and returns true.
+    pub(crate) fn defer_denied(&mut self, handle: SessionHandle) -> bool {
+        let Some(SessionEntry {
+            session,
+            access,
+            persistent: Some(persistent),
+            connection: Some(_),
+            ..
+        }) = self.sessions.resolve_mut(handle)
+        else {
+            return false;
+        };
+        let client = session.client_id().clone();
+        let inflight = session.inflight_messages();
+        let deferred =
+            session.defer_if_denied(|topic| access.denies_at_every_qos(&client, topic, None));
+        if deferred.is_empty() {
+            return false;
+        }
+        if session.inflight_messages() < inflight {
+            let now = self.shared.control.cluster_time();
+            persistent.assume_sent(&self.log_reader.dispatched, now);
+        }
+        self.log_reader.rewind(handle.key, &deferred, self.sessions);
+        self.checkpoints
+            .schedule(handle.key, self.sessions, self.turn);
+        true
+    }
+
+    /// Follows the review, with the result of [`Self::defer_denied`].
+    pub(crate) fn on_reviewed(&mut self, handle: SessionHandle, has_deferred: bool) {
+        let entry = self.sessions.resolve(handle);
+        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_ref()) else {
+            return;
+        };
+        // The previous permissions may have been the reason for a pause.
+        if has_deferred || persistent.reading() == Reading::Paused {
+            self.log_reader
+                .resume(handle.key, self.sessions, self.shared);
+            self.sessions
+                .notify(handle.key, Input::Writable, self.connections, self.turn);
+        }
+        self.release_withheld(handle);
+    }
+
+    /// If a release is due, goes back to the withheld messages. Until the session has settled, each
+    /// periodic checkpoint calls this again.
+    pub(crate) fn release_withheld(&mut self, handle: SessionHandle) {
+        let session = handle.key;
+        if !self
+            .sessions
+            .resolve(handle)
+            .is_some_and(SessionEntry::is_release_due)
+        {
+            return;
+        }
+        self.checkpoints.schedule(session, self.sessions, self.turn);
+        if !self.sessions[session].session.is_log_settled() {
+            return;
+        }
+        self.log_reader.rewind(session, &[], self.sessions);
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            persistent.release_holds(&self.log_reader.dispatched);
+        }
+        self.log_reader.resume(session, self.sessions, self.shared);
     }
 
     /// Handles the response to a catch-up read, which is `None` if the read has failed. The last

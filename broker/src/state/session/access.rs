@@ -1,9 +1,12 @@
 //! Who a session's client is, and what the policy allows it.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::mem;
 
-use quorate_model::access::{Coverage, Permissions, Policy, UserName, is_reserved};
+use quorate_model::access::{
+    Coverage, Permissions, Policy, Principal, Ruling, UserName, is_reserved,
+};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
@@ -33,6 +36,10 @@ pub(crate) struct SessionAccess {
 #[derive(Debug)]
 struct Restrictions {
     permissions: Permissions,
+    /// Of `permissions`. Few sessions need it.
+    fingerprint: OnceCell<u64>,
+    /// The permissions have changed, and the session's review has yet to run.
+    awaits_review: bool,
     /// The permissions belong to an earlier connection.
     is_outdated: bool,
     /// Subscriptions that are kept out of the router until they are allowed again.
@@ -60,6 +67,12 @@ impl SessionAccess {
         if let Some(restrictions) = &mut self.restrictions {
             restrictions.is_outdated = true;
         }
+    }
+
+    /// Adopts the credentials of a re-authentication, which may outlast those of the CONNECT.
+    pub(crate) fn set_principal(&mut self, principal: Principal) {
+        self.identity.principal = Some(Box::new(principal));
+        self.policy_version = 0;
     }
 
     pub(crate) const fn identity(&self) -> &Identity {
@@ -92,6 +105,8 @@ impl SessionAccess {
             None => {
                 self.restrictions = Some(Box::new(Restrictions {
                     permissions,
+                    fingerprint: OnceCell::new(),
+                    awaits_review: true,
                     is_outdated: false,
                     suspended: BTreeMap::new(),
                     last_allowed: (String::new(), QoS::AtMostOnce, false),
@@ -103,6 +118,8 @@ impl SessionAccess {
                     return false;
                 }
                 current.permissions = permissions;
+                current.fingerprint = OnceCell::new();
+                current.awaits_review = true;
                 current.last_allowed.0.clear();
             }
         }
@@ -111,8 +128,53 @@ impl SessionAccess {
     }
 
     /// Records whether the client may receive everything that its subscriptions match.
-    pub(crate) const fn on_reviewed(&mut self, may_receive_all: bool) {
+    pub(crate) fn on_reviewed(&mut self, may_receive_all: bool) {
         self.checks_deliveries = !may_receive_all;
+        if let Some(restrictions) = &mut self.restrictions {
+            restrictions.awaits_review = false;
+        }
+    }
+
+    pub(crate) fn awaits_review(&self) -> bool {
+        let restrictions = self.restrictions.as_ref();
+        restrictions.is_some_and(|restrictions| restrictions.awaits_review)
+    }
+
+    /// See [`Permissions::fingerprint`].
+    pub(crate) fn fingerprint(&self, id: &ClientId) -> u64 {
+        self.restrictions.as_ref().map_or(0, |restrictions| {
+            let compute = || {
+                restrictions
+                    .permissions
+                    .fingerprint(self.identity.client(id))
+            };
+            *restrictions.fingerprint.get_or_init(compute)
+        })
+    }
+
+    pub(crate) fn ruling(&self, id: &ClientId, topic: &str, qos: QoS) -> Ruling {
+        match &self.restrictions {
+            Some(restrictions) => {
+                restrictions
+                    .permissions
+                    .ruling(self.identity.client(id), topic, qos)
+            }
+            None => Ruling {
+                filter: None,
+                qos: None,
+            },
+        }
+    }
+
+    /// Whether a queued message is denied. It does not record the QoS of its subscription.
+    pub(crate) fn denies_at_every_qos(
+        &self,
+        id: &ClientId,
+        topic: &str,
+        group: Option<&str>,
+    ) -> bool {
+        let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
+        levels.all(|qos| self.coverage(id, topic, group, qos) != Coverage::All)
     }
 
     #[inline]

@@ -101,8 +101,12 @@ impl CheckpointState {
         }
     }
 
+    pub(super) fn is_committed(&self) -> bool {
+        self.status == Status::Committed
+    }
+
     /// Whether no checkpoint is in flight or due.
     pub(super) fn is_settled(&self) -> bool {
-        self.status == Status::Committed && !self.is_scheduled
+        self.is_committed() && !self.is_scheduled
     }
 }

@@ -15,6 +15,7 @@ mod replay_window;
 mod retained_cursor;
 mod target;
 mod traffic;
+mod withheld;
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -54,6 +55,7 @@ pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 pub(crate) use traffic::ClientTraffic;
 use traffic::MeteredOutbox;
+pub(crate) use withheld::Decided;
 
 use crate::internode::proposals::Continuation;
 use crate::state::connection::{Connections, Identity, NullOutbox, PauseReason};
@@ -176,6 +178,16 @@ impl SessionEntry {
     pub(crate) fn take_deferred_commands(&mut self) -> Vec<(Command, Continuation)> {
         let persistent = self.persistent.as_deref_mut();
         persistent.map_or_else(Vec::new, PersistentSession::take_deferred_commands)
+    }
+
+    /// Whether the connected client's permissions have changed since messages were withheld.
+    pub(crate) fn is_release_due(&self) -> bool {
+        let persistent = self.persistent.as_deref();
+        let Some(withheld) = persistent.and_then(PersistentSession::withheld) else {
+            return false;
+        };
+        self.connection.is_some()
+            && withheld.is_release_due(self.access.fingerprint(self.session.client_id()))
     }
 
     /// Whether retained messages have yet to be sent or, in a persistent session, acknowledged.

@@ -15,6 +15,7 @@ use std::mem;
 use quorate_model::ids::{ObjectId, Offset, SessionId, Timestamp};
 use quorate_model::message_log::MessageId;
 use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::session::hold::Hold;
 use quorate_model::session::replay::ReplayCheckpoint;
 use quorate_model::session::{Cursor, SessionCheckpoint, StreamCursor};
 use quorate_model::state::command::Command;
@@ -25,6 +26,7 @@ use quorate_mqtt::session::LogPosition;
 use super::checkpoint_state::CheckpointState;
 use super::read_state::{ReadState, Reading};
 use super::replay_window::ReplayWindow;
+use super::withheld::Withheld;
 use crate::internode::proposals::Continuation;
 use crate::util::content_hash;
 use crate::util::ids::ReactorNumber;
@@ -61,6 +63,8 @@ pub(crate) struct PersistentSession {
     streams: Vec<StreamCursor>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     replay: Option<Box<ReplayWindow>>,
+    /// Present while messages are withheld, or are being read again.
+    withheld: Option<Box<Withheld>>,
     checkpoints: CheckpointState,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
@@ -114,6 +118,7 @@ impl PersistentSession {
             unreleased: BTreeSet::new(),
             streams: checkpoint.streams.clone(),
             replay: None,
+            withheld: None,
             checkpoints: CheckpointState::new(checkpoint),
             deferred_commands: Vec::new(),
         }
@@ -152,6 +157,9 @@ impl PersistentSession {
             let deferred = deferred.find(|position| usize::from(position.shard) == shard);
             let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
             self.read_states[shard] = ReadState::catching_up(next);
+            if let Some(withheld) = &mut self.withheld {
+                withheld.rewind(shard as u8, next);
+            }
         }
         if let Some(window) = &mut self.replay {
             window.rewind(deferred);
@@ -283,6 +291,48 @@ impl PersistentSession {
             .collect()
     }
 
+    // Withheld messages.
+
+    pub(crate) fn withheld(&self) -> Option<&Withheld> {
+        self.withheld.as_deref()
+    }
+
+    pub(crate) fn open_withheld(&mut self) -> &mut Withheld {
+        let shards = self.read_states.len();
+        let empty = || Box::new(Withheld::new(Vec::new(), vec![Offset::default(); shards]));
+        self.withheld.get_or_insert_with(empty)
+    }
+
+    /// Adds the holds of the checkpoint from which the session has just been created.
+    pub(crate) fn restore_holds(&mut self, holds: Vec<Hold>) {
+        if holds.is_empty() {
+            return;
+        }
+        let cursors = self.lagging_positions().into_iter().map(|id| id.offset);
+        self.withheld = Some(Box::new(Withheld::new(holds, cursors.collect())));
+        self.seek_to_released();
+    }
+
+    /// Goes back to the first withheld message. The client must have finished all that was read.
+    pub(crate) fn release_holds(&mut self, dispatched: &[Offset]) {
+        let read_offsets = self.next_offsets(dispatched);
+        self.open_withheld().release(&read_offsets);
+        self.seek_to_released();
+    }
+
+    fn seek_to_released(&mut self) {
+        assert_eq!(self.reading, Reading::Stopped, "a read may be in flight");
+        let offsets = self.open_withheld().read_offsets();
+        self.read_states = offsets.into_iter().map(ReadState::catching_up).collect();
+    }
+
+    /// Whether the cluster may lack a hold, so that only a checkpoint may move the session's
+    /// cursor.
+    pub(crate) fn has_uncommitted_holds(&self) -> bool {
+        self.withheld()
+            .is_some_and(|withheld| !withheld.is_checkpointed() || !self.checkpoints.is_committed())
+    }
+
     // The client's QoS 2 publishes.
 
     pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId, shard: u8) {
@@ -390,6 +440,14 @@ impl PersistentSession {
         mut progress: Progress,
         reactor: ReactorNumber,
     ) -> Option<SessionCheckpoint> {
+        let mut have_holds_changed = false;
+        if let Some(withheld) = &mut self.withheld {
+            let is_finished = withheld.is_finished(&progress.cursors);
+            have_holds_changed = withheld.checkpoint(&mut progress.cursors);
+            if is_finished {
+                self.withheld = None;
+            }
+        }
         self.carry_over_sent_offsets(&mut progress.cursors);
         let follows = self.checkpoints.keeps_up() && self.is_tailing();
         let checkpoint = SessionCheckpoint {
@@ -398,7 +456,8 @@ impl PersistentSession {
             follows: follows.then_some(reactor.0),
             streams: self.streams.clone(),
         };
-        let mut is_needed = progress.is_awaited || self.checkpoints.has_changed(&checkpoint);
+        let mut is_needed =
+            progress.is_awaited || have_holds_changed || self.checkpoints.has_changed(&checkpoint);
         if let Some(window) = &mut self.replay {
             is_needed |= window.on_checkpoint_built(progress.seq);
         }

@@ -33,6 +33,8 @@ pub(crate) enum Effect {
     Claim(ConnectionKey),
     /// The session's queue has room again for messages from the log.
     ResumeLogReads(SessionHandle),
+    /// Read the session's withheld messages again, if it has finished its others.
+    ReleaseWithheld(SessionHandle),
     /// Checkpoint the persistent session at the end of the turn.
     Checkpoint(SessionHandle),
     /// Includes a session that has just gone offline in the next periodic checkpoint, and queues it

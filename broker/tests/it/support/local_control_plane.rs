@@ -148,7 +148,7 @@ impl LocalControlPlane {
         let member_up = Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: candidate.addresses.clone(),
-            max_version: 1,
+            max_version: quorate_model::version::NEWEST,
             memory_limit: None,
             version: candidate.version.clone(),
         };
@@ -300,7 +300,7 @@ impl LocalControlPlane {
         let member_up = Command::MemberUp {
             incarnation: Incarnation::new(2),
             addresses: Vec::new(),
-            max_version: 1,
+            max_version: quorate_model::version::NEWEST,
             memory_limit: None,
             version: String::new(),
         };
@@ -368,7 +368,7 @@ fn founder() -> Member {
         // A dummy public key.
         key: [1; 32],
         addresses: vec!["127.0.0.1:4370".to_owned()],
-        max_version: 1,
+        max_version: quorate_model::version::NEWEST,
         memory_limit: None,
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),

@@ -152,7 +152,9 @@ impl Extent {
         let mut selected = Vec::new();
         for Match { list, position } in matches {
             let unread = self.slice(list, postings, position.next).iter();
-            selected.extend(unread.filter(|posting| posting.view_revision >= position.since));
+            selected.extend(
+                unread.filter(|posting| position.needs(posting.offset, posting.view_revision)),
+            );
         }
         selected.sort_by_key(|posting: &Posting| posting.offset);
         selected
@@ -181,10 +183,20 @@ impl Extent {
         } else {
             Coverage::NeedsPostings
         };
-        by_revision.min(self.coverage_from(list, position.next))
+        let by_end = if list.totals.first.max(position.next) >= position.end {
+            Coverage::Nothing
+        } else if list.totals.last < position.end {
+            Coverage::Everything
+        } else {
+            Coverage::NeedsPostings
+        };
+        by_revision
+            .min(by_end)
+            .min(self.coverage_from(list, position.next))
     }
 
-    /// The lists that may have unconsumed messages for `subscriptions`, each once.
+    /// The lists that may have unconsumed messages for `subscriptions`. No message is in two
+    /// matches.
     pub(crate) fn matches(&self, subscriptions: &Subscriptions) -> Vec<Match<'_>> {
         let mut found = Vec::new();
         for (key, position) in &subscriptions.0 {
@@ -195,8 +207,8 @@ impl Extent {
             }
         }
         // The subscriptions share a cursor, so the oldest needs all that the others need.
-        found.sort_unstable_by_key(|(index, position)| (*index, position.since));
-        found.dedup_by_key(|(index, _)| *index);
+        found.sort_unstable_by_key(|(index, position)| (*index, position.end, position.since));
+        found.dedup_by_key(|(index, position)| (*index, position.end));
         let to_match = |(index, position): (usize, ReadPosition)| Match {
             list: &self.block.lists[index],
             position,
@@ -217,19 +229,21 @@ impl Subscriptions {
         self.0.len()
     }
 
-    /// The cursor, or `Offset::MAX` if there are no subscriptions.
+    /// The lowest position, or `Offset::MAX` if there are no subscriptions.
     pub(crate) fn next(&self) -> Offset {
         let first = self.0.first();
         first.map_or(Offset::MAX, |(_, position)| position.next)
     }
 }
 
-/// All positions must have the same cursor.
+/// All positions must have the same cursor, and all held ones the same range.
 impl FromIterator<(TopicFilter, ReadPosition)> for Subscriptions {
     fn from_iter<I: IntoIterator<Item = (TopicFilter, ReadPosition)>>(positions: I) -> Self {
         let positions = positions.into_iter();
         let keyed = positions.map(|(filter, position)| (FilterKey::new(filter), position));
-        Self(keyed.collect())
+        let mut keyed: Vec<_> = keyed.collect();
+        keyed.sort_by_key(|(_, position)| position.next);
+        Self(keyed)
     }
 }
 

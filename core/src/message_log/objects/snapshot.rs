@@ -172,7 +172,7 @@ impl ObjectSnapshot {
 
 fn subscription(id: ObjectId, next: Offset) -> Subscriptions {
     let since = Revision::default();
-    Subscriptions::from_iter([(id.key(), ReadPosition { next, since })])
+    Subscriptions::from_iter([(id.key(), ReadPosition::new(next, since))])
 }
 
 const fn amount(size: BacklogSize) -> Amount {

@@ -34,6 +34,8 @@ struct FilterSubscribers<'a> {
     /// A subscriber is omitted if another one needs all the messages that it needs, so revisions
     /// decrease as offsets increase.
     positions: BTreeMap<Offset, Revision>,
+    /// The union of their held positions, as disjoint ranges by their start.
+    held: BTreeMap<Offset, Offset>,
     /// The other subscribers. They are examined only while none is known to need a message.
     unexamined: Option<SubscriberIter<'a>>,
 }
@@ -63,7 +65,7 @@ impl<'a> Liveness<'a> {
         self.is_any_needed(filters, offset..=offset, revision)
     }
 
-    /// A session or group that needs a message would also need any with a later offset and revision.
+    /// A cursor that needs a message would also need any with a later offset and revision.
     fn is_any_needed(
         &mut self,
         filters: &FilterSet,
@@ -78,9 +80,10 @@ impl<'a> Liveness<'a> {
             let subscribers = self.filters.entry(filter.clone());
             let subscribers = subscribers.or_insert_with(|| FilterSubscribers {
                 positions: BTreeMap::new(),
+                held: BTreeMap::new(),
                 unexamined: Some(Box::new(self.sessions.readers(filter, self.shard))),
             });
-            subscribers.need(last, revision)
+            subscribers.need(first, last, revision)
         })
     }
 
@@ -149,15 +152,28 @@ impl<'a> Liveness<'a> {
         let stored = extent.coverage_from(list, Offset::default());
         let in_period = stored.min(period.coverage(&bounds));
         let filters = &list.filters;
+        let first = list.totals.first;
+        let last = list.totals.last;
         if in_period == Coverage::Nothing
-            || !self.is_needed(filters, list.totals.last, bounds.max_revision)
+            || !self.is_any_needed(filters, first..=last, bounds.max_revision)
         {
             Coverage::Nothing
-        } else if self.is_needed(filters, list.totals.first, bounds.min_revision) {
+        } else if self.is_needed(filters, first, bounds.min_revision) && !self.is_partly_held(list)
+        {
             in_period
         } else {
             Coverage::NeedsPostings
         }
+    }
+
+    /// Whether the examined held positions include the list's first message, but end within it.
+    fn is_partly_held(&self, list: &PostingList) -> bool {
+        let examined = list
+            .filters
+            .iter()
+            .filter_map(|filter| self.filters.get(filter));
+        let mut ends = examined.map(|subscribers| subscribers.held_until(list.totals.first));
+        ends.any(|end| list.totals.first < end && end <= list.totals.last)
     }
 }
 
@@ -203,13 +219,17 @@ fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
 }
 
 impl FilterSubscribers<'_> {
-    fn need(&mut self, offset: Offset, revision: Revision) -> bool {
-        while !self.covers(offset, revision) {
+    fn need(&mut self, first: Offset, last: Offset, revision: Revision) -> bool {
+        while !self.covers(last, revision) && self.held_until(last) <= first {
             let Some((_, position)) = self.unexamined.as_mut().and_then(Iterator::next) else {
                 self.unexamined = None;
                 return false;
             };
-            self.add(position);
+            if position.is_held() {
+                self.add_held(position.next, position.end);
+            } else {
+                self.add(position);
+            }
         }
         true
     }
@@ -219,7 +239,24 @@ impl FilterSubscribers<'_> {
         nearest.is_some_and(|(_, since)| *since <= revision)
     }
 
-    fn add(&mut self, ReadPosition { next, since }: ReadPosition) {
+    /// The end of the last held range that starts at or before `offset`, or else zero.
+    fn held_until(&self, offset: Offset) -> Offset {
+        let nearest = self.held.range(..=offset).next_back();
+        nearest.map_or_else(Offset::default, |(_, end)| *end)
+    }
+
+    fn add_held(&mut self, mut start: Offset, mut end: Offset) {
+        while let Some((&other_start, &other_end)) = self.held.range(..=end).next_back()
+            && other_end >= start
+        {
+            self.held.remove(&other_start);
+            start = start.min(other_start);
+            end = end.max(other_end);
+        }
+        self.held.insert(start, end);
+    }
+
+    fn add(&mut self, ReadPosition { next, since, .. }: ReadPosition) {
         if self.covers(next, since) {
             return;
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use quorate_model::Target;
-use quorate_model::access::UserName;
+use quorate_model::access::{TopicSet, UserName};
 use quorate_model::ids::{
     Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
@@ -22,8 +22,9 @@ use quorate_model::message_log::{
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::hold::Hold;
 use quorate_model::session::reader_id::ReaderId;
-use quorate_model::session::{Cursor, SessionRequest};
+use quorate_model::session::{Cursor, SessionCheckpoint, SessionRequest};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
@@ -752,4 +753,44 @@ fn consumer_is_not_charged_for_addressees() {
     world.publish(["t"], None);
     let survey = world.survey();
     assert!(survey.live_bytes < 1_000, "{survey:?}");
+}
+
+#[test]
+fn hold_keeps_its_range_and_nothing_that_follows() {
+    let mut world = World::new();
+    world.subscribe("a1", "t/+");
+    world.subscribe("a1", "u");
+    world.publish(["t/1", "t/1", "u", "t/2", "t/1", "t/1"], None);
+    let cursor = Cursor {
+        next: Offset::new(5),
+        ..Cursor::default()
+    };
+    let hold = Hold {
+        shard: 0,
+        start: Offset::new(1),
+        end: Offset::new(4),
+        topics: TopicSet {
+            all_of: vec!["t/#".into()],
+            none_of: Vec::new(),
+        },
+        revision: world.cluster.revision(),
+        denied_by: Some(1),
+    };
+    world.commit(Command::CommitCursorsWithHolds {
+        client: client("a1"),
+        checkpoint: SessionCheckpoint {
+            cursors: vec![cursor],
+            ..SessionCheckpoint::default()
+        },
+        epoch: world.epochs[&client("a1")],
+        holds: vec![hold],
+    });
+    for (next, needed) in [(0, vec![1, 3, 5]), (2, vec![3, 5]), (4, vec![5])] {
+        world.consume("a1", Offset::new(next));
+        world.check();
+        assert_eq!(
+            world.needed(),
+            Vec::from_iter(needed.into_iter().map(Offset::new))
+        );
+    }
 }

@@ -88,10 +88,7 @@ impl Source for ShardSource<'_> {
         let Ok(index) = self.shard.index() else {
             return from;
         };
-        let position = ReadPosition {
-            next: from,
-            since: Revision::default(),
-        };
+        let position = ReadPosition::new(from, Revision::default());
         let filters = groups.iter().map(|group| (group.unshared(), position));
         index.first_match(&filters.collect(), from)
     }

@@ -4,7 +4,11 @@ use crate::access::command::{
     AccessChange, AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, Import, ImportId,
     PolicyChange,
 };
-use crate::access::{ManagedBy, PasswordHash, Policy, RuleId, StoredRule, User, UserName};
+use crate::access::revocations::UNDATED;
+use crate::access::{
+    ManagedBy, OldPassword, PasswordHash, Policy, Rule, RuleId, StoredRule, User, UserName,
+};
+use crate::ids::{Revision, Timestamp};
 use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
     MAX_USERS,
@@ -27,6 +31,9 @@ pub(super) fn execute(
                 PolicyChange::RuleAdded(stored) => Reply::RuleAdded { id: stored.id },
                 _ => Reply::Done,
             };
+            for implied in implied_changes(tx, &tables.policy, edit, &change, tx.revision) {
+                emit(tx, AccessChange::Live(implied));
+            }
             emit(tx, AccessChange::Live(change));
             return Ok(reply);
         }
@@ -52,6 +59,10 @@ pub(super) fn execute(
         }
         AccessCommand::CommitImport { id } => {
             draft(tx, *id)?;
+            if records_revocations(tx) {
+                let dated = PolicyChange::RevocationsDated(tx.revision);
+                emit(tx, AccessChange::Staged(dated));
+            }
             emit(tx, AccessChange::ImportCommitted);
         }
         AccessCommand::AbortImport { id } => {
@@ -105,7 +116,75 @@ fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), A
     for edit in edits {
         let (source, draft) = draft(tx, id)?;
         let change = check(draft, edit, source, tx.view.tables.access.last_rule_id)?;
+        for implied in implied_changes(tx, draft, edit, &change, UNDATED) {
+            emit(tx, AccessChange::Staged(implied));
+        }
         emit(tx, AccessChange::Staged(change));
+    }
+    Ok(())
+}
+
+fn records_revocations(tx: &Transaction<'_>) -> bool {
+    tx.view.cluster_version() >= 4
+}
+
+/// The changes that precede `change`, which `edit` makes to `policy` with effect from `revision`.
+fn implied_changes(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    edit: &Edit,
+    change: &PolicyChange,
+    revision: Revision,
+) -> Vec<PolicyChange> {
+    let mut implied = Vec::from_iter(old_password_change(policy, edit, tx.time));
+    if records_revocations(tx) {
+        for rule in policy.revoked_by(change) {
+            implied.push(PolicyChange::Revoked(revision, Box::new(rule)));
+        }
+    }
+    implied
+}
+
+/// Any other way to set a password than a rotation ends the old one, as does the user's removal.
+fn old_password_change(policy: &Policy, edit: &Edit, now: Timestamp) -> Option<PolicyChange> {
+    match edit {
+        Edit::RotatePassword {
+            name,
+            password,
+            keep_ms,
+        } => {
+            let hash = policy.passwords(name).find(|hash| *hash != password)?;
+            let old = OldPassword {
+                hash: hash.clone(),
+                until: now.plus_millis(*keep_ms),
+            };
+            Some(PolicyChange::OldPasswordSet(name.clone(), Some(old)))
+        }
+        Edit::AddUser { name, .. }
+        | Edit::UpdateUser {
+            name,
+            password: Some(_),
+            ..
+        }
+        | Edit::RemoveUser { name } => {
+            let old = policy.old_password(name);
+            old.map(|_| PolicyChange::OldPasswordSet(name.clone(), None))
+        }
+        _ => None,
+    }
+}
+
+fn check_hash(hash: &PasswordHash) -> Result<(), AccessRejection> {
+    if hash.reveal().len() > MAX_PASSWORD_HASH_BYTES {
+        return Err(AccessRejection::HashTooLong);
+    }
+    Ok(())
+}
+
+fn check_lengths(rule: &Rule) -> Result<(), AccessRejection> {
+    let lengths = rule.text_lengths();
+    if lengths.iter().any(|len| *len > MAX_RULE_TEXT_BYTES) {
+        return Err(AccessRejection::RuleTooLong);
     }
     Ok(())
 }
@@ -124,10 +203,13 @@ fn check(
         Some(_) => Err(AccessRejection::DeclaredUser(name.clone())),
         None => Err(AccessRejection::NoSuchUser(name.clone())),
     };
+    let existing_rule = |id: RuleId| match policy.rule(id) {
+        Some(stored) if may_change(stored.source) => Ok(stored),
+        Some(_) => Err(AccessRejection::DeclaredRule(id)),
+        None => Err(AccessRejection::NoSuchRule(id)),
+    };
     let set_user = |name: &UserName, password: &PasswordHash, is_superuser| {
-        if password.reveal().len() > MAX_PASSWORD_HASH_BYTES {
-            return Err(AccessRejection::HashTooLong);
-        }
+        check_hash(password)?;
         let user = User {
             password: password.clone(),
             is_superuser,
@@ -164,17 +246,21 @@ fn check(
             let password = password.as_ref().unwrap_or(&user.password);
             set_user(name, password, is_superuser.unwrap_or(user.is_superuser))
         }
+        Edit::RotatePassword { name, password, .. } => {
+            set_user(name, password, existing_user(name)?.is_superuser)
+        }
+        Edit::SetOldPassword { name, hash } => {
+            existing_user(name)?;
+            hash.iter().try_for_each(check_hash)?;
+            let until = Timestamp::NEVER;
+            let old = hash.clone().map(|hash| OldPassword { hash, until });
+            Ok(PolicyChange::OldPasswordSet(name.clone(), old))
+        }
         Edit::RemoveUser { name } => {
             existing_user(name).map(|_| PolicyChange::UserRemoved(name.clone()))
         }
         Edit::AddRule { rule, priority } => {
-            if rule
-                .text_lengths()
-                .iter()
-                .any(|len| *len > MAX_RULE_TEXT_BYTES)
-            {
-                return Err(AccessRejection::RuleTooLong);
-            }
+            check_lengths(rule)?;
             if policy.rule_count() >= MAX_RULES {
                 return Err(AccessRejection::TooManyRules);
             }
@@ -188,11 +274,29 @@ fn check(
                 rule: rule.clone(),
             }))
         }
-        Edit::RemoveRule { id } => match policy.rule(*id) {
-            Some(stored) if may_change(stored.source) => Ok(PolicyChange::RuleRemoved(*id)),
-            Some(_) => Err(AccessRejection::DeclaredRule(*id)),
-            None => Err(AccessRejection::NoSuchRule(*id)),
-        },
+        Edit::UpdateRule {
+            expected,
+            rule,
+            priority,
+        } => {
+            let stored = existing_rule(expected.id)?;
+            if *stored != **expected {
+                return Err(AccessRejection::RuleChanged(stored.id));
+            }
+            check_lengths(rule)?;
+            if !Policy::is_same_scope(rule, &stored.rule)
+                && policy.rules_in_scope_of(rule) >= MAX_RULES_PER_SCOPE
+            {
+                return Err(AccessRejection::TooManyRulesInScope);
+            }
+            Ok(PolicyChange::RuleUpdated(StoredRule {
+                id: stored.id,
+                priority: *priority,
+                source,
+                rule: Rule::clone(rule),
+            }))
+        }
+        Edit::RemoveRule { id } => existing_rule(*id).map(|_| PolicyChange::RuleRemoved(*id)),
         Edit::DenyByDefault => Ok(PolicyChange::DefaultDenied),
         Edit::SetFileDigest(digest) => Ok(PolicyChange::FileDigestSet(*digest)),
     }

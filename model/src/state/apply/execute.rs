@@ -157,7 +157,15 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             epoch,
             checkpoint,
         } => tx.with_client(client, |tx, client| {
-            sessions::commit_cursors(tx, client, *epoch, checkpoint)
+            sessions::commit_cursors(tx, client, *epoch, checkpoint, &[])
+        }),
+        Command::CommitCursorsWithHolds {
+            client,
+            checkpoint,
+            epoch,
+            holds,
+        } => tx.with_client(client, |tx, client| {
+            sessions::commit_cursors(tx, client, *epoch, checkpoint, holds)
         }),
         Command::LeaveSession {
             client,

@@ -162,6 +162,7 @@ fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
             deleted_at: tx.time,
             owed_until: tx.time,
             cursors: group.cursors,
+            holds: Vec::new(),
             filters: Box::new([(filter.unshared(), group.since)]),
         });
     }

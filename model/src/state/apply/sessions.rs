@@ -21,6 +21,7 @@ use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
 use crate::session::cursors::CompactCursors;
+use crate::session::hold::{self, Hold};
 use crate::session::reactor_cursor::{ReactorCursor, ReactorId};
 use crate::session::reader_id::ReaderId;
 use crate::session::replay::ReplayKey;
@@ -93,7 +94,12 @@ pub(super) fn claim_session(
     if !origin_has_session {
         hand_over_subscriptions(tx, &mut grant, subscriptions);
     }
-    Ok(Reply::SessionClaimed(grant))
+    Ok(match &client.session {
+        Some(session) if !session.holds.is_empty() => {
+            Reply::SessionClaimedWithHolds(grant, session.holds.clone())
+        }
+        _ => Reply::SessionClaimed(grant),
+    })
 }
 
 /// Makes the sender the owner of the client's session, which is created if there is none.
@@ -182,6 +188,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         replay: None,
         follows: None,
         streams: Vec::new(),
+        holds: Vec::new(),
         is_rolled_back: false,
     }
 }
@@ -346,10 +353,12 @@ pub(super) fn commit_cursors(
     client: &mut Client,
     epoch: Epoch,
     checkpoint: &SessionCheckpoint,
+    holds: &[Hold],
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
     let session = client.session.as_mut().ok_or(Rejection::NoSuchClient)?;
     tx.core.rows.reactor_cursors.detach(session);
+    session.replace_holds(holds.to_vec());
     session.apply_checkpoint(checkpoint, tx.time);
     if session.expires.is_none() {
         let origin = tx.origin;
@@ -486,7 +495,8 @@ pub(super) fn advance_cursors(
                 let Some(session) = &mut client.session else {
                     return;
                 };
-                let has_moved = session.cursors.skip_to(shard, *next);
+                let was_held = hold::skip_to(&mut session.holds, shard, *next);
+                let has_moved = session.cursors.skip_to(shard, *next) || was_held;
                 // A new epoch invalidates the owner's copy of an offline session. The owner cannot
                 // have this epoch already: a claim in this entry would have connected the session.
                 if has_moved && drops_messages && session.expires.is_some() {
@@ -575,6 +585,7 @@ fn record_lost_backlog(tx: &mut Transaction<'_>, client: &Client) {
         deleted_at: tx.time,
         owed_until: expires.min(tx.time),
         cursors: session.cursors.clone(),
+        holds: session.holds.clone(),
         filters: tx.core.client_table().logged_filters(&client.id).collect(),
     };
     if !ended.filters.is_empty() {

@@ -13,7 +13,7 @@
 use std::net::IpAddr;
 use std::slice;
 
-use crate::access::{UserName, WillAuthor};
+use crate::access::{TopicSet, UserName, WillAuthor};
 use crate::ids::{
     Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, SessionId, StreamOffset,
     Timestamp,
@@ -24,6 +24,7 @@ use crate::retained::replaced::RetainedId;
 use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+use crate::session::hold::Hold;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage};
@@ -234,6 +235,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         replay,
         follows,
         streams,
+        holds,
         is_rolled_back,
     } = session;
     out.flags([
@@ -242,6 +244,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         follows.is_some(),
         *is_rolled_back,
         !streams.is_empty(),
+        !holds.is_empty(),
     ]);
     out.varint(epoch.revision().get());
     out.varint(user_since.get());
@@ -261,6 +264,53 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
     if !streams.is_empty() {
         write_streams(out, streams);
     }
+    if !holds.is_empty() {
+        write_holds(out, holds);
+    }
+}
+
+fn write_holds(out: &mut Writer, holds: &[Hold]) {
+    out.varint(holds.len() as u64);
+    for hold in holds {
+        out.flags([hold.denied_by.is_some()]);
+        out.byte(hold.shard);
+        out.varint(hold.start.get());
+        out.varint(hold.end.get());
+        for filters in [&hold.topics.all_of, &hold.topics.none_of] {
+            out.varint(filters.len() as u64);
+            for filter in filters {
+                out.bytes(filter.as_bytes());
+            }
+        }
+        out.varint(hold.revision.get());
+        if let Some(fingerprint) = hold.denied_by {
+            out.fixed(fingerprint);
+        }
+    }
+}
+
+fn read_holds(input: &mut Reader<'_>) -> Option<Vec<Hold>> {
+    let mut holds = Vec::new();
+    for _ in 0..input.varint()? {
+        let [is_denied] = input.flags()?;
+        holds.push(Hold {
+            shard: input.byte()?,
+            start: Offset::new(input.varint()?),
+            end: Offset::new(input.varint()?),
+            topics: TopicSet {
+                all_of: read_texts(input)?,
+                none_of: read_texts(input)?,
+            },
+            revision: read_revision(input)?,
+            denied_by: input.optional(is_denied, Reader::fixed)?,
+        });
+    }
+    Some(holds)
+}
+
+fn read_texts(input: &mut Reader<'_>) -> Option<Vec<String>> {
+    let texts = (0..input.varint()?).map(|_| input.text().map(str::to_owned));
+    texts.collect()
 }
 
 fn write_streams(out: &mut Writer, streams: &[StreamCursor]) {
@@ -287,7 +337,14 @@ fn read_streams(input: &mut Reader<'_>) -> Option<Vec<StreamCursor>> {
 }
 
 fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<PersistentSession> {
-    let [expires, has_replay, follows, is_rolled_back, has_streams] = input.flags()?;
+    let [
+        expires,
+        has_replay,
+        follows,
+        is_rolled_back,
+        has_streams,
+        has_holds,
+    ] = input.flags()?;
     Some(PersistentSession {
         id: summary.session?,
         user: decode_user(summary.session_user)?,
@@ -307,6 +364,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         streams: input
             .optional(has_streams, read_streams)?
             .unwrap_or_default(),
+        holds: input.optional(has_holds, read_holds)?.unwrap_or_default(),
         is_rolled_back,
     })
 }

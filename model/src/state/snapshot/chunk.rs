@@ -9,7 +9,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessHeader;
-use crate::access::{StoredRule, User, UserName};
+use crate::access::{OldPassword, Rule, StoredRule, User, UserName};
 use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
@@ -99,6 +99,14 @@ pub(in crate::state) enum Chunk {
     Connectors(Vec<(ObjectId, ConnectorState)>),
     AlarmHistory(Vec<AlarmPeriod>),
     ConfigSecrets(Vec<((), Options)>),
+    Revocations {
+        is_draft: bool,
+        rows: Vec<((Revision, u64), Rule)>,
+    },
+    OldPasswords {
+        is_draft: bool,
+        rows: Vec<(UserName, OldPassword)>,
+    },
 }
 
 /// The parts of the state that are not tables.

@@ -165,6 +165,16 @@ impl Restorer {
                 rows.into_iter()
                     .for_each(|rule| policy.insert_rule(rule.into()));
             }
+            Chunk::Revocations { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                policy.revocations.extend(rows);
+            }
+            Chunk::OldPasswords { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                for (name, old) in rows {
+                    policy.set_old_password(name, Some(old));
+                }
+            }
             Chunk::Hints(rows) => self.view.hints.extend(rows),
             Chunk::Objects(rows) => self.view.catalog.restore(rows),
             Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),

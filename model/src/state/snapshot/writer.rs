@@ -172,7 +172,11 @@ fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk>
         let rows = rows.collect();
         Chunk::Rules { is_draft, rows }
     });
-    users.chain(rules)
+    let revocations =
+        row_batches(&policy.revocations).map(move |rows| Chunk::Revocations { is_draft, rows });
+    let old_passwords =
+        row_batches(&policy.old_passwords).map(move |rows| Chunk::OldPasswords { is_draft, rows });
+    users.chain(rules).chain(revocations).chain(old_passwords)
 }
 
 /// The rows that `table` holds now, one chunk's worth at a time.

@@ -4,9 +4,10 @@ use super::*;
 use crate::access::command::{
     AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
 };
+use crate::access::revocations::MAX_REVOCATIONS;
 use crate::access::{
-    Action, ManagedBy, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId, RuleTopic,
-    UserName,
+    Action, Client, ManagedBy, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId,
+    RuleTopic, UserName,
 };
 use crate::session::will::WillId;
 
@@ -108,6 +109,109 @@ impl TestCluster {
             self.accepts(command);
         }
     }
+}
+
+fn cluster_at(version: u16) -> TestCluster {
+    let mut founder = member(candidate(1, Roles::Core));
+    founder.max_version = version;
+    let mut cluster = TestCluster::unformed();
+    cluster.accepts(form(vec![founder]));
+    cluster
+}
+
+/// Whether an anonymous client may have lost its right to a message that was routed at `revision`.
+fn is_revoked_after(cluster: &TestCluster, revision: Revision) -> bool {
+    let client = Client {
+        principal: None,
+        id: "c",
+        address: [127, 0, 0, 1].into(),
+    };
+    cluster
+        .policy()
+        .is_revoked_after(revision, client, "t", QoS::AtLeastOnce)
+}
+
+#[test]
+fn revocation_dates_from_its_commit_and_outlasts_the_limit() {
+    for version in [3, 4] {
+        let mut cluster = cluster_at(version);
+        cluster.adds_rule(1);
+        cluster.accepts(begin(1, ManagedBy::Api));
+        cluster.accepts(stage(1, vec![remove_rule(1)]));
+        cluster.snapshot_round_trip();
+        let staged = cluster.state.revision();
+        assert!(!is_revoked_after(&cluster, staged));
+        cluster.accepts(commit(1));
+        assert_eq!(is_revoked_after(&cluster, staged), version == 4);
+        assert!(!is_revoked_after(&cluster, cluster.state.revision()));
+
+        let for_others = (2..).take(MAX_REVOCATIONS).flat_map(|id| {
+            [
+                add_rule_for(NameMatcher::exact("ann").unwrap()),
+                remove_rule(id),
+            ]
+        });
+        cluster.imports(ManagedBy::Api, for_others.collect());
+        assert!(cluster.policy().revocations.len() <= MAX_REVOCATIONS);
+        assert_eq!(is_revoked_after(&cluster, staged), version == 4);
+    }
+}
+
+#[test]
+fn rule_update_keeps_the_id_and_detects_a_concurrent_change() {
+    let mut cluster = cluster_at(4);
+    cluster.adds_rule(1);
+    cluster.adds_rule(2);
+    let id = RuleId::new(1);
+    let update = edit(Edit::UpdateRule {
+        expected: Box::new(cluster.policy().rule(id).unwrap().clone()),
+        rule: Box::new(Rule::new(Permission::Deny, Action::All, RuleTopic::Any)),
+        priority: 0,
+    });
+    assert_eq!(update.required_version(), Some(4));
+    let before = cluster.state.revision();
+    cluster.accepts(update.clone());
+    assert!(is_revoked_after(&cluster, before));
+    cluster.refuses(update, AccessRejection::RuleChanged(id));
+    cluster.adds_rule(3);
+    assert_eq!(contents(cluster.policy()), "1 2 3");
+}
+
+#[test]
+fn old_password_ends_with_its_period_or_the_next_change() {
+    let passwords = |cluster: &TestCluster| {
+        let hashes = cluster.policy().passwords(&name("ann"));
+        Vec::from_iter(hashes.map(PasswordHash::reveal)).join(" ")
+    };
+    let rotate = |hash: &str| {
+        edit(Edit::RotatePassword {
+            name: name("ann"),
+            password: PasswordHash::new(hash),
+            keep_ms: 60_000,
+        })
+    };
+    let mut cluster = cluster_at(4);
+    cluster.accepts(edit(set_user("ann", "a", false)));
+    for (command, expected) in [
+        (rotate("b"), "b a"),
+        (rotate("b"), "b a"),
+        (edit(promote("ann")), "b a"),
+        (rotate("c"), "c b"),
+        (edit(set_user("ann", "d", true)), "d"),
+        (rotate("e"), "e d"),
+        (edit(remove_user("ann")), ""),
+        (edit(set_user("ann", "f", false)), "f"),
+        (rotate("g"), "g f"),
+    ] {
+        cluster.accepts(command);
+        assert_eq!(passwords(&cluster), expected);
+    }
+    cluster.time += 60_000;
+    let restored = cluster.snapshot_round_trip();
+    assert!(restored.has_expired_passwords(Timestamp::new(cluster.time)));
+    let changes = cluster.effects(1, Command::Barrier).changes;
+    assert!(changes.iter().any(Change::affects_access));
+    assert_eq!(passwords(&cluster), "g");
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //! its reactor (broker thread), and a quota may advance a session's cursor.
 
 use super::*;
+use crate::access::TopicSet;
+use crate::session::hold::Hold;
 
 fn position(cluster: &TestCluster, name: &str) -> u64 {
     let sessions = cluster.state.sessions_snapshot();
@@ -195,4 +197,46 @@ fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
     assert_eq!(reconnect("offline"), (false, 2, 0));
     assert_eq!(reconnect("online"), (true, 0, 0));
     assert_eq!(reconnect("inflight"), (false, 2, 1));
+}
+
+#[test]
+fn holds_move_with_the_session_and_do_not_undo_a_quota() {
+    let mut cluster = TestCluster::formed();
+    let epoch = subscriber(&mut cluster, "a");
+    let mut hold = Hold {
+        shard: 0,
+        start: Offset::new(20),
+        end: Offset::new(30),
+        topics: TopicSet {
+            all_of: vec!["t/#".into()],
+            none_of: vec!["t/open".into()],
+        },
+        revision: cluster.state.revision(),
+        denied_by: Some(7),
+    };
+    let commit = Command::CommitCursorsWithHolds {
+        client: client("a"),
+        checkpoint: SessionCheckpoint {
+            cursors: vec![cursor(0, 40, &[])],
+            ..SessionCheckpoint::default()
+        },
+        epoch,
+        holds: vec![hold.clone()],
+    };
+    assert_eq!(commit.required_version(), Some(4));
+    cluster.accepts(commit.clone());
+    hold.start = Offset::new(25);
+    cluster.accepts(Command::AdvanceCursors {
+        shard: 0,
+        readers: vec![(session_reader("a"), hold.start)],
+        drops_messages: true,
+    });
+    cluster.accepts(commit);
+    cluster.snapshot_round_trip();
+    let reply = cluster.run(claim_session("a", session(Some(epoch), 60)));
+    let Reply::SessionClaimedWithHolds(grant, holds) = reply else {
+        panic!("{reply:?}");
+    };
+    assert_eq!(grant.checkpoint.cursors[0].next, Offset::new(40));
+    assert_eq!(holds, [hold]);
 }

@@ -150,6 +150,68 @@ pub struct RuleFilter {
     pub group: Option<String>,
 }
 
+/// Request to change an ACL rule. Omitted fields stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuleUpdate {
+    /// Whether the rule allows or denies.
+    pub permission: Option<Permission>,
+    /// The requests to which the rule applies.
+    pub action: Option<Action>,
+    /// Topic filter, which may contain `${username}` and `${clientid}`.
+    pub topic: Option<String>,
+    /// User name.
+    pub user: Option<String>,
+    /// Whether to restrict the rule to anonymous clients. Excludes `user`.
+    #[serde(default)]
+    pub anonymous: bool,
+    /// Client ID.
+    pub client: Option<String>,
+    /// Client address, or a range such as `10.0.0.0/8`.
+    pub address: Option<String>,
+    /// QoS levels of the PUBLISH or SUBSCRIBE.
+    pub qos: Option<Vec<u8>>,
+    /// RETAIN flag of the PUBLISH.
+    pub retain: Option<bool>,
+    /// Group of the shared subscription.
+    pub group: Option<String>,
+    /// Conditions to remove, before those above are set.
+    #[serde(default)]
+    pub clear: Vec<RuleCondition>,
+    /// Rules with a lower priority are checked first.
+    pub priority: Option<i32>,
+    /// Whether to check the rule before all others. Excludes `priority`.
+    #[serde(default)]
+    pub first: bool,
+}
+
+/// A condition of an ACL rule. `user` includes `anonymous`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RuleCondition {
+    User,
+    Client,
+    Address,
+    Qos,
+    Retain,
+    Group,
+}
+
+/// A changed ACL rule, which holds on every serving node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleUpdated {
+    /// Rule ID, which is unchanged.
+    pub id: u64,
+    /// The rule as it is now.
+    pub rule: RuleInfo,
+    /// Whether it is the first rule to name its group, which only such rules now let a client join.
+    pub protects_group: bool,
+    /// An earlier rule that decides the same requests, so that this one never matches.
+    pub shadowed_by: Option<RuleInfo>,
+    /// Nodes that are suspended or down, and get the change when they return.
+    pub unconfirmed: Vec<String>,
+}
+
 /// Request to add an ACL rule. An omitted condition always holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

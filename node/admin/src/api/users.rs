@@ -30,6 +30,11 @@ pub struct UserInfo {
     pub scheme: String,
     /// What manages the user.
     pub source: AccessSource,
+    /// Whether an old password is accepted too.
+    #[serde(default)]
+    pub old_password: bool,
+    /// When that ends, in RFC 3339; null if there is none, or the access file declares it.
+    pub old_password_until: Option<String>,
 }
 
 /// Request to add an MQTT user.
@@ -58,16 +63,23 @@ pub struct UserCreated {
 }
 
 /// Request to change an MQTT user. Omitted fields stay as they are.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserUpdate {
     /// User name.
     pub name: String,
-    /// New password. Clients that logged in with the old one are disconnected.
+    /// New password. Clients that logged in with the old one are disconnected, unless it is kept.
     #[schema(value_type = Option<String>)]
     pub password: Option<Secret>,
     /// Whether the user is exempt from ACL rules.
     pub superuser: Option<bool>,
+    /// For how long the current password stays valid beside `password`: 1 second to 366 days. It
+    /// replaces any older one. Excludes `superuser`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_old_seconds: Option<u64>,
+    /// Whether to end the old password now. Excludes all other changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_old_password: bool,
 }
 
 /// How to read a file of users.

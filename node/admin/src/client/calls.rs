@@ -56,6 +56,16 @@ impl AdminClient {
         self.post("/api/v1/acl", rule).await
     }
 
+    pub async fn update_rule(
+        &self,
+        id: u64,
+        update: &RuleUpdate,
+    ) -> Result<RuleUpdated, ClientError> {
+        let body = serde_json::to_vec(update).map_err(|error| self.invalid_response(error))?;
+        let path = format!("/api/v1/acl/{id}");
+        self.call(Method::PATCH, &path, body, WRITE_TIMEOUT).await
+    }
+
     pub async fn remove_rule(&self, id: u64) -> Result<Applied, ClientError> {
         self.delete(&format!("/api/v1/acl/{id}")).await
     }

@@ -462,6 +462,11 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
         "Total messages that a stream removed before a reader on this node got to them.",
         broker.missed_in_streams.load(Relaxed),
     );
+    scrape.counter(
+        "quorate_messages_withheld_total",
+        "Total times that a stored message was kept for a session that had lost its right to it.",
+        broker.withheld.load(Relaxed),
+    );
     scrape.gauge(
         "quorate_subscriptions",
         "Number of subscriptions of the sessions on this node.",

@@ -9,7 +9,7 @@ use quorate_mqtt::reason::ReasonCode;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use serde_json::json;
 
-use super::users_and_rules::{add_user, can_log_in, listed_ids, login, may_publish};
+use super::users_and_rules::{add_user, can_log_in, cli_json, listed_ids, login, may_publish};
 use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_refused};
 use crate::support::cluster::Cluster;
 use crate::support::command::run;
@@ -89,6 +89,14 @@ fn changes_to_the_file_are_applied() {
 
     let mut bob = login(address, "bob", "bob");
     let changed = user("bob", "changed");
+    let both = format!("{changed}old_password = \"secret\"\n");
+    publish(&path, &[both, alice.clone(), allow("a"), allow("b")]);
+    wait_until("bob has two passwords", || {
+        let users = cli_json(&node, "user list --search bob");
+        let has_old = users["users"][0]["old_password"] == true;
+        has_old.then_some(()).ok_or_else(|| users.to_string())
+    });
+    assert!(may_publish(&mut bob, "a") && can_log_in(address, "bob", "secret"));
     publish(&path, &[changed, alice.clone(), allow("a"), allow("c")]);
     bob.expect_disconnect(ReasonCode::NotAuthorized);
     assert!(can_log_in(address, "bob", "changed"));

@@ -117,6 +117,14 @@ fn changes_hold_on_every_replicant_and_survive_a_restart() {
         assert!(clients.iter_mut().all(|client| !may_publish(client, "t")));
     }
 
+    let rule = cli_json(core, "acl add allow --user eve --action publish --topic u");
+    let update = |flags: &str| cli_json(core, &format!("acl update {} {flags}", rule["id"]));
+    assert_eq!(update("--topic t")["rule"]["user"], "eve");
+    update("--clear user");
+    assert!(clients.iter_mut().all(|client| may_publish(client, "t")));
+    update("deny");
+    assert!(clients.iter_mut().all(|client| !may_publish(client, "t")));
+
     core.cli("user set alice --superuser true").expect_success();
     assert!(clients.iter_mut().all(|client| may_publish(client, "t")));
     core.cli("user remove alice --yes").expect_success();
@@ -127,6 +135,17 @@ fn changes_hold_on_every_replicant_and_survive_a_restart() {
 
     add_user(core, "bob");
     let mut bob = login(addresses[0], "bob", "bob");
+    let rotate = |period: &str| {
+        let line = format!("user passwd bob --password-stdin --keep-old {period}");
+        cli_with_input(core, &words(&line), "interim").expect_success();
+    };
+    rotate("1h");
+    assert!(may_publish(&mut bob, "bob/a") && can_log_in(addresses[1], "bob", PASSWORD));
+    let renewed = connect_with(addresses[1], &credentials("renewed", "bob", "interim"));
+    rotate("1s");
+    bob.expect_disconnect(ReasonCode::NotAuthorized);
+    let mut bob = renewed;
+    assert!(may_publish(&mut bob, "bob/a"));
     cli_with_input(core, &words("user passwd bob --password-stdin"), "new\n").expect_success();
     bob.expect_disconnect(ReasonCode::NotAuthorized);
     assert_eq!(

@@ -199,7 +199,8 @@ impl Client {
             Reply::Done | Reply::Subscribed { .. } | Reply::RuleAdded { .. } => Response::Done,
             Reply::Claimed { epoch }
             | Reply::ClaimedWithPreviousWill { epoch, .. }
-            | Reply::SessionClaimed(SessionGrant { epoch, .. }) => {
+            | Reply::SessionClaimed(SessionGrant { epoch, .. })
+            | Reply::SessionClaimedWithHolds(SessionGrant { epoch, .. }, _) => {
                 Response::Claimed(epoch.revision().get())
             }
             Reply::Rejected(Rejection::ClaimLost { current }) => {
