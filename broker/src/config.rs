@@ -149,7 +149,7 @@ mod tests {
     fn limits_follow_the_mqtt_section() {
         let config = BrokerConfig {
             mqtt: MqttConfig {
-                max_inflight: NonZeroU16::MIN,
+                max_inflight: Some(NonZeroU16::MIN),
                 keepalive_multiplier: 2.0,
                 session_expiry_max: "1h".parse().unwrap(),
                 session_expiry_v3: "1m".parse().unwrap(),
@@ -162,7 +162,7 @@ mod tests {
             ..BrokerConfig::default()
         };
         let limits = Limits {
-            max_inflight: NonZeroU16::MIN,
+            max_inflight: Some(NonZeroU16::MIN),
             keep_alive_percent: 200,
             session_expiry_max_s: 3_600,
             session_expiry_v3_s: 60,

@@ -56,3 +56,4 @@ pub use value::listener_id::{ListenerId, ListenerKind, ListenerName, ListenerNam
 pub use value::log_filter::{LogFilter, LogFilterError};
 pub use value::secret::{REDACTED, Secret};
 pub use value::server_url::{ServerUrl, ServerUrlError};
+pub use value::user_limit::UserLimit;

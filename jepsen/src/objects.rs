@@ -8,7 +8,7 @@ use quorate_admin::api::{
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_checkers::objects::{
-    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, QueueDump,
+    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, PREFETCH, QueueDump,
 };
 
 use crate::client::payload;
@@ -36,6 +36,7 @@ pub(crate) async fn create(
         }
         Kind::Queue { is_ordered } => {
             settings.ordered = Some(is_ordered);
+            settings.prefetch = Some(PREFETCH);
             settings.ack_timeout = Some(format!("{ACK_TIMEOUT_MS}ms"));
             settings.max_attempts = Some(MAX_ATTEMPTS);
             settings.backoff = Some(format!("{BACKOFF_MS}ms"));

@@ -6,15 +6,15 @@ use quorate_model::retained::QoS;
 use quorate_model::text::has_discouraged_characters;
 
 use crate::packet::PublishProperties;
-use crate::packet_id::PacketId;
 
 /// The configured limits. Sizes and counts apply to each client separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum size of a packet received from a client.
     pub max_packet_bytes: u32,
-    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to a client.
-    pub max_inflight: NonZeroU16,
+    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to a client. `None` leaves it to
+    /// the client's Receive Maximum.
+    pub max_inflight: Option<NonZeroU16>,
     /// Number of QoS 2 messages that do not count towards `max_inflight`, because the client has
     /// received them and the broker holds their PUBREL until a checkpoint commits.
     pub max_held_pubrels: u16,
@@ -57,12 +57,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The most messages that may be in flight to a client, for which packet IDs must suffice.
-    pub(crate) fn send_window(&self) -> NonZeroU16 {
-        let spare_ids = PacketId::SEQUENTIAL_COUNT.saturating_sub(self.max_inflight.get());
-        (self.max_inflight).saturating_add(self.max_held_pubrels.min(spare_ids))
-    }
-
     /// Whether `topic` has more than `max_topic_levels` levels. Topics that are too short to exceed
     /// the limit are not scanned.
     pub fn has_too_many_levels(&self, topic: &str) -> bool {
@@ -97,7 +91,7 @@ impl Default for Limits {
         }
         Self {
             max_packet_bytes: 1024 * 1024,
-            max_inflight: non_zero(32),
+            max_inflight: None,
             max_held_pubrels: 256,
             max_inflight_bytes: 4 * 1024 * 1024,
             receive_maximum: non_zero(1024),

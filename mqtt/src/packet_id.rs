@@ -50,11 +50,6 @@ impl PacketId {
         Self::new(MAX_SEQUENTIAL_ID + 1 + LOG_ID_COUNT + index as u16).unwrap_or(Self::FIRST)
     }
 
-    /// Whether the ID is in the sequentially allocated range.
-    pub const fn is_sequential(self) -> bool {
-        self.get() <= MAX_SEQUENTIAL_ID
-    }
-
     /// Returns the next sequential ID, wrapping around to 1.
     #[must_use]
     pub fn next(self) -> Self {
@@ -63,39 +58,11 @@ impl PacketId {
             id => Self::new(id + 1).unwrap_or(Self::FIRST),
         }
     }
-
-    /// Number of calls to [`next`](Self::next) that lead from `self` to `other`. Both IDs must be
-    /// sequential.
-    pub fn distance(self, other: Self) -> u16 {
-        match other.get().checked_sub(self.get()) {
-            Some(distance) => distance,
-            // Wrap around, skipping the invalid ID 0.
-            None => MAX_SEQUENTIAL_ID - (self.get() - other.get()),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn distance_counts_calls_to_next() {
-        let id = |id| PacketId::new(id).unwrap_or(PacketId::FIRST);
-        for (from, to, steps) in [
-            (1, 1, 0),
-            (1, 2, 1),
-            (32_767, 1, 1),
-            (32_762, 3, 8),
-            (1, 32_767, 32_766),
-            (2, 1, 32_766),
-        ] {
-            assert_eq!(id(from).distance(id(to)), steps, "from {from} to {to}");
-            let mut current = id(from);
-            (0..steps).for_each(|_| current = current.next());
-            assert_eq!(current, id(to));
-        }
-    }
 
     #[test]
     fn consecutive_log_and_replay_offsets_get_distinct_ids() {
@@ -112,7 +79,7 @@ mod tests {
             }
             let log_ids = usize::from(ids_per_shard) * usize::from(shard_count);
             assert_eq!(ids.len(), 256 + log_ids);
-            assert!(!ids.iter().any(|id| id.is_sequential()));
+            assert!(ids.iter().all(|id| id.get() > MAX_SEQUENTIAL_ID));
         }
     }
 }

@@ -56,7 +56,7 @@ for (const [kind, title] of [
 
     const created = await cluster.get(`${kind}s/orders`);
     const defaults = await create(kind, 'defaults');
-    for (const key of ['max_bytes', 'max_age', 'overflow', 'delivery']) {
+    for (const key of ['max_bytes', 'max_age', 'overflow', 'original_topics', 'delivery']) {
       assert.deepEqual(created[key], defaults[key]);
     }
 

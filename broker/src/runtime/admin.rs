@@ -20,6 +20,7 @@ use quorate_model::session::report::SubscriptionSelector;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+use quorate_model::topic::reserved::object_topic;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{Message, MessageMeta};
@@ -633,6 +634,7 @@ impl Tables<'_> {
         let subscription = active.or_else(|| suspended.cloned())?;
         let group = filter.share_group();
         let qos = subscription.params.qos;
+        let topics = object_topic(filter.as_str()).unwrap_or(topics);
         let coverage = entry.access.coverage(client, topics, group, qos);
         Some(SubscriptionReport {
             client: client.clone(),

@@ -372,7 +372,7 @@ fn shared_message_skips_member_with_full_queue() {
         config.broker.threads = NonZeroU16::new(4);
         // Keep choosing the same member for as long as it stays connected.
         config.mqtt.shared_subscription_strategy = SharedStrategy::Sticky;
-        config.mqtt.max_inflight = NonZeroU16::MIN;
+        config.mqtt.max_inflight = Some(NonZeroU16::MIN);
         config.mqtt.max_queue_messages = 2;
     });
     // No member acknowledges anything.
@@ -414,7 +414,7 @@ fn backlog_of_a_departed_member_does_not_overflow_the_survivor() {
 fn group_that_loses_a_message_has_all_members_disconnected() {
     let broker = TestBroker::with_config(|config| {
         config.broker.threads = NonZeroU16::new(4);
-        config.mqtt.max_inflight = NonZeroU16::MIN;
+        config.mqtt.max_inflight = Some(NonZeroU16::MIN);
         config.mqtt.max_queue_messages = 1;
     });
     let members = ["a", "b", "c"]

@@ -10,6 +10,10 @@ use crate::support::{
     Client, TestBroker, message, open_client, persistent_connect, retained_message,
 };
 
+fn broker_with_window_of_32() -> TestBroker {
+    TestBroker::with_config(|config| config.listeners[0].common.max_inflight = 32.try_into().ok())
+}
+
 fn publish_many_retained(broker: &TestBroker, count: usize) {
     let mut publisher = broker.client(Version::V5, "publisher");
     for number in 0..count {
@@ -55,12 +59,12 @@ fn incremental_scan_delivers_all_retained_messages() {
 /// While the client's in-flight window is full, repeating a SUBSCRIBE queues no further replays.
 #[test]
 fn repeated_subscribe_queues_one_retained_replay() {
-    let broker = TestBroker::start();
+    let broker = broker_with_window_of_32();
     let retained = retained_message("retained", QoS::AtLeastOnce, b"retained");
     broker.publish(Version::V5, &retained);
     let mut client = broker.subscriber(Version::V3_1_1, "client", "t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
-    // One more than the default in-flight window of 32.
+    // One more than the in-flight window.
     for _ in 0..33 {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     }
@@ -87,7 +91,7 @@ fn repeated_subscribe_queues_one_retained_replay() {
 fn retained_replay_resumes_after_reconnect() {
     const RETAINED: usize = 100;
     for version in [Version::V3_1_1, Version::V5] {
-        let broker = TestBroker::start();
+        let broker = broker_with_window_of_32();
         publish_many_retained(&broker, RETAINED);
         let mut client = broker.connect(&persistent_connect(version, "client"));
         client.subscribe_to("many/+", QoS::AtLeastOnce);
@@ -107,12 +111,11 @@ fn retained_replay_resumes_after_reconnect() {
 #[test]
 fn retained_replay_resumes_from_the_checkpoint() {
     const RETAINED: usize = 100;
-    let broker = TestBroker::start();
+    let broker = broker_with_window_of_32();
     broker.control_plane.enable_message_log();
     publish_many_retained(&broker, RETAINED);
     let connect = persistent_connect(Version::V5, "client");
     let mut client = broker.subscriber_with(&connect, "many/+", QoS::AtLeastOnce);
-    // The default in-flight window.
     let unacknowledged: Vec<_> = (0..32).map(|_| client.receive()).collect();
     client.close_without_disconnect();
     broker.control_plane.wait_for_offline_session("client");

@@ -1,11 +1,12 @@
 //! The `[listeners.KIND.NAME]` sections. The kind decides which of these structs a section holds.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
 
 use super::auth::AuthMethod;
 use super::declare::{Declared, Key, section};
+use super::mqtt::MAX_INFLIGHT;
 use crate::diagnostics::Problem;
 use crate::value::byte_size::ByteSize;
 use crate::value::human_duration::HumanDuration;
@@ -79,6 +80,11 @@ section! {
         /// limit. Above the limit, reads pause.
         #[key(integer(1..=u32::MAX).or_off(), default = "off")]
         pub max_messages_rate: Option<NonZeroU32>,
+
+        /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client (1 to 32767),
+        /// or "auto" to follow mqtt.max_inflight.
+        #[key(integer(1..=MAX_INFLIGHT).or_auto(), default = "auto")]
+        pub max_inflight: Option<NonZeroU16>,
 
         /// Whether each connection starts with a PROXY protocol header (version 1 or 2). Enable
         /// this only if nothing but the proxy can reach the listener, because the header can claim

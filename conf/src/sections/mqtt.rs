@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use quorate_model::access::UserName;
 use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::Affinity;
 use quorate_model::topic::name::TopicName;
@@ -12,9 +13,10 @@ use crate::diagnostics::Problem;
 use crate::value::byte_size::ByteSize;
 use crate::value::human_duration::HumanDuration;
 use crate::value::syntax::{
-    Syntax, ValueType, boolean, duration, float, integer, keywords, one_of, size, string,
+    Syntax, ValueType, boolean, duration, float, integer, keywords, list, one_of, size, string,
     whole_seconds,
 };
+use crate::value::user_limit::UserLimit;
 
 /// The protocol's limit: a five-byte fixed header plus the largest Remaining Length.
 const MAX_PACKET_SIZE: u64 = 5 + 268_435_455;
@@ -26,7 +28,7 @@ const MAX_MEMORY_BYTES: u64 = 1 << 40;
 const MIN_CLIENT_ID_BYTES: u32 = 23;
 /// Each in-flight message needs a packet ID, and the upper half of the IDs is reserved for messages
 /// that persistent sessions read from replicated storage.
-const MAX_INFLIGHT: u32 = i16::MAX as u32;
+pub(super) const MAX_INFLIGHT: u32 = i16::MAX as u32;
 /// Maximum length of an MQTT UTF-8 string.
 const MAX_STRING_BYTES: usize = u16::MAX as usize;
 /// Keeps response topics (this prefix plus a client ID) at a reasonable length.
@@ -59,9 +61,19 @@ section! {
         pub max_offline_sessions: u32,
 
         /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client (1 to 32767).
-        /// An MQTT 5 client can lower it with its Receive Maximum.
-        #[key(integer(1..=MAX_INFLIGHT), default = 32, live = true)]
-        pub max_inflight: NonZeroU16,
+        /// An MQTT 5 client can lower it with its Receive Maximum. "auto" is that Receive Maximum,
+        /// up to 1024 at QoS 2. For a client without one, it is 1024, or 32 at QoS 2.
+        #[key(integer(1..=MAX_INFLIGHT).or_auto(), default = "auto", live = true)]
+        pub max_inflight: Option<NonZeroU16>,
+
+        /// Overrides `max_inflight`, and that of the listener, for the clients of these users. The
+        /// first matching `USER=NUMBER` applies. A name may end with `*`.
+        #[key(
+            list("limit", string(user_inflight)),
+            example = ["telegraf=5000", "sensor-*=8"],
+            live = true
+        )]
+        pub max_inflight_by_user: Vec<UserLimit>,
 
         /// Number of QoS 2 messages that a persistent session may have in flight beyond
         /// `max_inflight`, because the client has sent PUBREC and the broker holds the PUBREL until
@@ -70,8 +82,8 @@ section! {
         #[key(integer(0..=1024), default = 256, live = true)]
         pub max_held_pubrels: u16,
 
-        /// Maximum total size of the unacknowledged messages that are kept for retransmission to
-        /// one client. Further messages wait in its queue. One message may exceed it.
+        /// Maximum memory for tracking and retransmitting the unacknowledged messages sent to one
+        /// client. Further messages wait in its queue. One message may exceed it.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "4MB", live = true)]
         pub max_inflight_bytes: ByteSize,
 
@@ -276,4 +288,23 @@ fn server_reference(text: &str) -> Result<String, Problem> {
         .with_hint("list other servers, such as \"broker2.example.org:1883\""));
     }
     Ok(text.to_owned())
+}
+
+impl MqttConfig {
+    /// The limit for a client of `user`, on a listener whose own `max_inflight` is `of_listener`.
+    pub fn max_inflight_for(
+        &self,
+        user: Option<&UserName>,
+        of_listener: Option<NonZeroU16>,
+    ) -> Option<NonZeroU16> {
+        let mut entries = self.max_inflight_by_user.iter();
+        match user.and_then(|user| entries.find(|entry| entry.matches(user))) {
+            Some(entry) => Some(entry.limit),
+            None => of_listener.or(self.max_inflight),
+        }
+    }
+}
+
+fn user_inflight(text: &str) -> Result<UserLimit, Problem> {
+    UserLimit::parse(text, &(1..=MAX_INFLIGHT))
 }

@@ -34,7 +34,7 @@ fn cluster_values_win_and_update_derived_defaults() {
         ("mqtt.session_expiry_max", "1h"),
     ];
     let changed = with(&base, &values).unwrap();
-    assert_eq!(changed.config.mqtt.max_inflight.get(), 7);
+    assert_eq!(changed.config.mqtt.max_inflight.unwrap().get(), 7);
     assert_eq!(
         changed.origins.get("mqtt.max_inflight").to_string(),
         "cluster"

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use quorate_model::access::UserName;
 use quorate_model::retained::QoS;
 
 use super::fixture::fixture;
@@ -17,7 +18,7 @@ fn unset_keys_have_expected_defaults() {
         max_packet_size: size("1MB"),
         max_partial_packet_bytes: size("1GB"),
         max_sessions: None,
-        max_inflight: NonZeroU16::new(32).unwrap(),
+        max_inflight: None,
         max_held_pubrels: 256,
         max_inflight_bytes: size("4MB"),
         receive_maximum: NonZeroU16::new(1024).unwrap(),
@@ -54,11 +55,11 @@ fn unset_keys_have_expected_defaults() {
 fn numbers_and_booleans_accept_quoted_and_native_forms() {
     for spelling in ["7", "\"7\"", "0x7", "+7"] {
         let file = fixture().file(&format!("mqtt.max_inflight = {spelling}"));
-        assert_eq!(file.config().mqtt.max_inflight.get(), 7);
+        assert_eq!(file.config().mqtt.max_inflight.unwrap().get(), 7);
         let env = fixture().env("QUORATE_MQTT__MAX_INFLIGHT", spelling);
-        assert_eq!(env.config().mqtt.max_inflight.get(), 7);
+        assert_eq!(env.config().mqtt.max_inflight.unwrap().get(), 7);
         let flag = fixture().set(&format!("mqtt.max_inflight={spelling}"));
-        assert_eq!(flag.config().mqtt.max_inflight.get(), 7);
+        assert_eq!(flag.config().mqtt.max_inflight.unwrap().get(), 7);
     }
     for spelling in ["1_000_000", "\"1000000\"", "\"1000000B\""] {
         let file = fixture().file(&format!("mqtt.max_packet_size = {spelling}"));
@@ -81,7 +82,7 @@ fn values_within_their_range_are_accepted() {
     let strategies = "random,round_robin,sticky,local,hash_clientid,hash_topic";
     for (key, values) in [
         ("max_packet_size", "20B,268435460"),
-        ("max_inflight", "1,32767"),
+        ("max_inflight", "auto,1,32767"),
         ("receive_maximum", "1,65535"),
         ("max_topic_alias", "0,65535"),
         ("max_client_id_bytes", "23"),
@@ -109,10 +110,6 @@ fn values_outside_their_range_are_rejected() {
         assert_eq!(fixture.problems(), [expected]);
     };
     for (key, value, expected) in [
-        ("max_inflight", "0", "an integer from 1 to 32767"),
-        ("max_inflight", "32768", "an integer from 1 to 32767"),
-        ("max_inflight", "-1", "an integer from 1 to 32767"),
-        ("max_inflight", "1.5", "an integer from 1 to 32767"),
         ("receive_maximum", "0", "an integer from 1 to 65535"),
         ("max_topic_alias", "x", "an integer from 0 to 65535"),
         ("max_client_id_bytes", "22", "an integer from 23 to 65535"),
@@ -121,6 +118,15 @@ fn values_outside_their_range_are_rejected() {
         ("keepalive_multiplier", "nan", "a number from 1 to 10"),
     ] {
         assert_rejected(key, value, &format!("`{value}` is not {expected}"), None);
+    }
+    for value in ["0", "32768", "-1", "1.5"] {
+        let message = format!("`{value}` is not an integer from 1 to 32767");
+        assert_rejected(
+            "max_inflight",
+            value,
+            &message,
+            Some("`auto` is also accepted"),
+        );
     }
     let no_unit = "expected an integer with a unit of B, KB, MB or GB, such as `64KB` or `1MB`";
     for (value, message) in [
@@ -200,4 +206,19 @@ fn threads_accepts_auto_or_a_count() {
              `auto` uses one thread per CPU"
         ]
     );
+}
+
+#[test]
+fn inflight_limit_of_a_user_overrides_that_of_the_listener() {
+    let file = "[mqtt]\nmax_inflight = 4\nmax_inflight_by_user = ['ab=1', 'a*=2']";
+    let mqtt = fixture().file(file).config().mqtt;
+    for (user, listener, expected) in [("ab", 3, 1), ("abc", 3, 2), ("b", 3, 3), ("b", 0, 4)] {
+        let user = UserName::new(user).unwrap();
+        let limit = mqtt.max_inflight_for(Some(&user), NonZeroU16::new(listener));
+        assert_eq!(limit, NonZeroU16::new(expected));
+    }
+    for invalid in ["a", "=1", "a=0", "a=32768", "a*b=1"] {
+        let setting = format!("mqtt.max_inflight_by_user={invalid}");
+        assert!(fixture().set(&setting).load().is_err(), "{setting}");
+    }
 }

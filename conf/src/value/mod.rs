@@ -10,3 +10,4 @@ pub(crate) mod log_filter;
 pub(crate) mod secret;
 pub(crate) mod server_url;
 pub(crate) mod syntax;
+pub(crate) mod user_limit;

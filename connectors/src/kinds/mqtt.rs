@@ -10,6 +10,7 @@ use std::num::NonZeroU16;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_client::{Connection, Endpoint, Error, Message};
+use quorate_model::object::published_topic;
 use quorate_model::retained::QoS;
 use quorate_model::text::{self, has_discouraged_characters};
 use quorate_model::topic::filter::TopicFilter;
@@ -556,17 +557,19 @@ impl MqttSource<'_> {
     }
 
     fn convert(&self, message: &Message) -> Incoming {
-        let topic = replace_prefix(
-            &message.topic,
-            self.bridge.remote_prefix,
-            self.bridge.local_prefix,
-        );
         let mut parsed = Vec::new();
         let mut rebuilt = Vec::new();
         let mut properties = parse_properties(&message.properties, &mut parsed).unwrap_or_default();
+        // The subscription may be to a stream or queue of another cluster.
+        let remote_topic = published_topic(&message.topic, properties.user_properties.iter());
+        let topic = replace_prefix(
+            remote_topic,
+            self.bridge.remote_prefix,
+            self.bridge.local_prefix,
+        );
         if let Some(guard) = &self.guard {
             let existing = properties.user_properties;
-            let Some(trail) = guard.inbound(trail_of(existing), &message.topic, &topic) else {
+            let Some(trail) = guard.inbound(trail_of(existing), remote_topic, &topic) else {
                 return Incoming::Skipped;
             };
             properties.user_properties =

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_checkers::history::{Event, ReceivedMessage, Response};
-use quorate_checkers::objects::Source;
+use quorate_checkers::objects::{Source, published_topic};
 use rumqttc::v5::mqttbytes::v5::{
     Packet, PubAckReason, PubRecReason, Publish, SubscribeReasonCode, UnsubAckReason,
 };
@@ -90,8 +90,15 @@ pub(super) fn is_accepted(ack: &Packet) -> bool {
 
 /// `None` unless the message comes from a stream or queue.
 pub(super) fn source(publish: &Publish) -> Option<Source> {
-    let properties = publish.properties.as_ref()?.user_properties.iter();
-    Source::parse(properties.map(|(name, value)| (name.as_str(), value.as_str())))
+    Source::parse(user_properties(publish))
+}
+
+fn user_properties(publish: &Publish) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = publish
+        .properties
+        .iter()
+        .flat_map(|properties| &properties.user_properties);
+    pairs.map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
 impl RequestTracker {
@@ -256,7 +263,7 @@ impl RequestTracker {
         let message = ReceivedMessage {
             connection: self.connection_id,
             id: message_id.clone(),
-            topic: topic.clone(),
+            topic: published_topic(&topic, user_properties(publish)).to_owned(),
             qos: publish.qos as u8,
             retain: publish.retain,
             duplicate: publish.dup,

@@ -569,7 +569,7 @@ fn queue(builder: &mut ScriptBuilder<'_>) {
         .add_client("sub")
         .subscribe("due/#", 1)
         .is_persistent = true;
-    for filter in ["$queue/tasks", "$queue/steps"] {
+    for filter in ["$queue/tasks/#", "$queue/steps"] {
         for index in 0..builder.client_share(20, 2) {
             builder
                 .add_client("worker")

@@ -82,8 +82,8 @@ pub struct GroupReport {
     pub limit: u64,
     /// The same for the number of messages.
     pub max_messages: u32,
-    /// The number of connected members on the consumer's node. For a queue, that of the
-    /// reactor's members whose latest delivery has not failed.
+    /// The number of connected members on the consumer's node, or 0 if all are behind with their
+    /// acks. For a queue, that of the reactor's members whose latest delivery has not failed.
     pub members: u32,
     /// Messages that were delivered to a member or cannot be delivered to any.
     pub acked: Vec<Offset>,

@@ -1,12 +1,14 @@
 //! The name and settings of an object.
 
 use std::fmt;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES};
+use super::v3;
 use crate::digest::RowHasher;
 use crate::ids::{ObjectId, Timestamp};
 use crate::text::Text;
@@ -19,6 +21,8 @@ const MAX_TOPICS: usize = 64;
 const MAX_TOPIC_BYTES: usize = 4_096;
 const MIN_SIZE_LIMIT: u64 = 1_000;
 const MIN_ACK_TIMEOUT_MS: u64 = 100;
+/// With more, a job can wait for a slow consumer while another is idle.
+const DEFAULT_PREFETCH: NonZeroU16 = NonZeroU16::MIN;
 const SECOND_MS: u64 = 1_000;
 const DAY_MS: u64 = 24 * 3_600 * SECOND_MS;
 
@@ -82,10 +86,29 @@ pub enum Overflow {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Mode {
-    Stream,
-    Queue(DeliveryPolicy),
+    /// This and `QueueV3` lack the settings of cluster version 4. `v3` has their values.
+    StreamV3,
+    QueueV3(DeliveryPolicy),
     Sink(Box<ConnectorSpec>),
     Source(Box<ConnectorSpec>),
+    Stream {
+        has_original_topics: bool,
+    },
+    Queue(Box<QueueSpec>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct QueueSpec {
+    policy: DeliveryPolicy,
+    prefetch: NonZeroU16,
+    has_original_topics: bool,
+}
+
+/// Changes to what the subscribers of a stream or queue receive. `None` changes nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerSettings {
+    pub original_topics: Option<bool>,
+    pub prefetch: Option<NonZeroU16>,
 }
 
 /// How an object's messages are given to its consumers.
@@ -155,8 +178,14 @@ impl ObjectSpec {
     /// The default settings, with which only a stream loses messages.
     pub fn new(kind: ObjectKind, topics: Vec<TopicFilter>) -> Self {
         let mode = match kind {
-            ObjectKind::Stream => Mode::Stream,
-            ObjectKind::Queue => Mode::Queue(DeliveryPolicy::DEFAULT),
+            ObjectKind::Stream => Mode::Stream {
+                has_original_topics: false,
+            },
+            ObjectKind::Queue => Mode::Queue(Box::new(QueueSpec {
+                policy: DeliveryPolicy::DEFAULT,
+                prefetch: DEFAULT_PREFETCH,
+                has_original_topics: false,
+            })),
             ObjectKind::Sink => Mode::Sink(Box::new(ConnectorSpec {
                 alarm_age_ms: DeliveryPolicy::DEFAULT.alarm_age_ms,
                 ..ConnectorSpec::default()
@@ -179,8 +208,8 @@ impl ObjectSpec {
 
     pub const fn kind(&self) -> ObjectKind {
         match self.mode {
-            Mode::Stream => ObjectKind::Stream,
-            Mode::Queue(_) => ObjectKind::Queue,
+            Mode::Stream { .. } | Mode::StreamV3 => ObjectKind::Stream,
+            Mode::Queue(_) | Mode::QueueV3(_) => ObjectKind::Queue,
             Mode::Sink(_) => ObjectKind::Sink,
             Mode::Source(_) => ObjectKind::Source,
         }
@@ -188,31 +217,88 @@ impl ObjectSpec {
 
     /// `None` unless this is a queue.
     pub const fn policy(&self) -> Option<DeliveryPolicy> {
-        match self.mode {
-            Mode::Queue(policy) => Some(policy),
-            Mode::Stream | Mode::Sink(_) | Mode::Source(_) => None,
+        match &self.mode {
+            Mode::Queue(queue) => Some(queue.policy),
+            Mode::QueueV3(policy) => Some(*policy),
+            _ => None,
         }
+    }
+
+    pub const fn policy_mut(&mut self) -> Option<&mut DeliveryPolicy> {
+        match &mut self.mode {
+            Mode::Queue(queue) => Some(&mut queue.policy),
+            Mode::QueueV3(policy) => Some(policy),
+            _ => None,
+        }
+    }
+
+    /// How many unacknowledged messages each consumer gets. `None` unless this is a queue.
+    pub const fn prefetch(&self) -> Option<NonZeroU16> {
+        match &self.mode {
+            Mode::Queue(queue) => Some(queue.prefetch),
+            Mode::QueueV3(_) => Some(v3::PREFETCH),
+            _ => None,
+        }
+    }
+
+    /// Whether messages arrive on their original topics, even if those do not match the subscribed
+    /// filter. `None` unless this is a stream or queue.
+    pub const fn original_topics(&self) -> Option<bool> {
+        match &self.mode {
+            Mode::Stream {
+                has_original_topics,
+            } => Some(*has_original_topics),
+            Mode::Queue(queue) => Some(queue.has_original_topics),
+            Mode::StreamV3 | Mode::QueueV3(_) => Some(v3::HAS_ORIGINAL_TOPICS),
+            Mode::Sink(_) | Mode::Source(_) => None,
+        }
+    }
+
+    /// Overrides those of the given settings that this kind of object has. It keeps the format of
+    /// version 3 unless a value changes.
+    #[must_use]
+    pub fn with_consumer_settings(mut self, settings: ConsumerSettings) -> Self {
+        let Some(had_original_topics) = self.original_topics() else {
+            return self;
+        };
+        let has_original_topics = settings.original_topics.unwrap_or(had_original_topics);
+        let prefetch = self
+            .prefetch()
+            .map(|current| settings.prefetch.unwrap_or(current));
+        if has_original_topics == had_original_topics && prefetch == self.prefetch() {
+            return self;
+        }
+        self.mode = match self.policy().zip(prefetch) {
+            Some((policy, prefetch)) => Mode::Queue(Box::new(QueueSpec {
+                policy,
+                prefetch,
+                has_original_topics,
+            })),
+            None => Mode::Stream {
+                has_original_topics,
+            },
+        };
+        self
     }
 
     pub fn connector(&self) -> Option<&ConnectorSpec> {
         match &self.mode {
             Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
-            Mode::Stream | Mode::Queue(_) => None,
+            _ => None,
         }
     }
 
     pub fn connector_mut(&mut self) -> Option<&mut ConnectorSpec> {
         match &mut self.mode {
             Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
-            Mode::Stream | Mode::Queue(_) => None,
+            _ => None,
         }
     }
 
     pub fn alarm_age_ms(&self) -> Option<u64> {
         match &self.mode {
-            Mode::Queue(policy) => policy.alarm_age_ms,
             Mode::Sink(connector) => connector.alarm_age_ms,
-            Mode::Stream | Mode::Source(_) => None,
+            _ => self.policy()?.alarm_age_ms,
         }
     }
 
@@ -276,6 +362,10 @@ impl ObjectSpec {
             hasher.write_u64(policy.backoff_ms);
             hasher.write_u64(policy.max_backoff_ms);
             hasher.write_option(policy.alarm_age_ms);
+        }
+        if !self.is_v3() {
+            hasher.write_option(self.original_topics().map(u64::from));
+            hasher.write_option(self.prefetch().map(|prefetch| u64::from(prefetch.get())));
         }
     }
 }

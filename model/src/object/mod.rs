@@ -8,11 +8,13 @@
 //! - `connector`: the settings and secrets of sinks and sources.
 //! - `catalog`: the objects in the view, and the commands that change them.
 //! - `syntax`: the topics with which MQTT clients use them.
+//! - `v3`: the objects of cluster version 3.
 
 pub(crate) mod catalog;
 pub(crate) mod connector;
 mod definition;
 mod syntax;
+mod v3;
 
 pub use catalog::{
     Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
@@ -20,7 +22,10 @@ pub use catalog::{
 };
 pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
 pub use definition::{
-    DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind, ObjectName, ObjectSpec,
-    Overflow,
+    ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
+    ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
-pub use syntax::{DelayedTopic, ObjectFilter, StreamStart, SyntaxError};
+pub use syntax::{
+    DelayedTopic, DeliveryTopic, ORIGINAL_TOPIC_PROPERTY, ObjectFilter, StreamStart, SyntaxError,
+    published_topic, stored_filter, subscribed_filter,
+};

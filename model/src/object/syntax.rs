@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! SUBSCRIBE  $stream/NAME[@START][/FILTER]
-//! SUBSCRIBE  $queue/NAME
+//! SUBSCRIBE  $queue/NAME[/FILTER]
+//! SUBSCRIBE  $share/queue:NAME/FILTER
 //! PUBLISH    $delayed/SECONDS/TOPIC
 //! ```
 
+use std::borrow::Cow;
 use std::str::FromStr;
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -16,7 +18,14 @@ use time::format_description::well_known::Rfc3339;
 use super::definition::{InvalidName, ObjectKind, ObjectName};
 use crate::ids::{StreamOffset, Timestamp};
 use crate::topic::filter::TopicFilter;
-use crate::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX};
+use crate::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX, object_topic};
+
+/// The user property with the topic to which a message of a stream or queue was published.
+pub const ORIGINAL_TOPIC_PROPERTY: &str = "original-topic";
+
+const SHARED_QUEUE_PREFIX: &str = "$share/queue:";
+/// Follows the name in the result of [`stored_filter`].
+const SHARE_MARK: &str = "@share";
 
 /// A start from this number on is a Unix time in microseconds, as in EMQX. That is September 2001.
 const MIN_START_MICROS: u64 = 1_000_000_000_000_000;
@@ -29,8 +38,18 @@ pub struct ObjectFilter {
     pub kind: ObjectKind,
     pub name: ObjectName,
     pub start: Option<StreamStart>,
-    /// Selects some of a stream's messages.
+    /// Selects some of a stream's messages. For a queue, it must select all.
     pub topics: Option<TopicFilter>,
+    /// The topic that matches the filter which the client has subscribed to.
+    pub delivery_topic: DeliveryTopic,
+}
+
+/// The topic on which a subscriber receives a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryTopic {
+    Original,
+    /// The subscription, with the original topic in place of its `FILTER`, if it has one.
+    Subscribed,
 }
 
 /// Where a reader starts in a stream.
@@ -63,23 +82,29 @@ pub enum SyntaxError {
         "subscribe to a stream as `$stream/NAME`, `$stream/NAME@START` or either with `/FILTER`"
     )]
     Stream,
-    #[error("subscribe to a queue as `$queue/NAME`; its topics are set when it is created")]
+    #[error(
+        "subscribe to a queue as `$queue/NAME/FILTER`, `$share/queue:NAME/FILTER` or `$queue/NAME`"
+    )]
     Queue,
     #[error("publish to `$delayed/SECONDS/TOPIC`, with a delay of at most {MAX_DELAY_S} seconds")]
     Delayed,
 }
 
 impl ObjectFilter {
+    /// `filter` is a result of [`stored_filter`].
     pub fn parse(filter: &str) -> Result<Self, SyntaxError> {
-        if let Some(name) = filter.strip_prefix(QUEUE_PREFIX) {
-            if name.contains('/') {
-                return Err(SyntaxError::Queue);
-            }
+        if let Some(rest) = filter.strip_prefix(QUEUE_PREFIX) {
+            let (level, topics) = split_optional(rest, '/');
+            let (name, delivery_topic) = match level.strip_suffix(SHARE_MARK) {
+                Some(name) if topics.is_some() => (name, DeliveryTopic::Original),
+                _ => (level, DeliveryTopic::Subscribed),
+            };
             return Ok(Self {
                 kind: ObjectKind::Queue,
                 name: ObjectName::new(name)?,
                 start: None,
-                topics: None,
+                topics: plain_filter(topics, SyntaxError::Queue)?,
+                delivery_topic,
             });
         }
         let rest = filter.strip_prefix(STREAM_PREFIX);
@@ -89,9 +114,67 @@ impl ObjectFilter {
             kind: ObjectKind::Stream,
             name: ObjectName::new(name)?,
             start: start.map(str::parse).transpose()?,
-            topics: topics.map(plain_filter).transpose()?,
+            topics: plain_filter(topics, SyntaxError::Stream)?,
+            delivery_topic: DeliveryTopic::Subscribed,
         })
     }
+}
+
+/// The filter under which a subscription is kept. `$share/queue:NAME/FILTER` becomes
+/// `$queue/NAME@share/FILTER`, so that routing and the cluster state do not take it for a group.
+pub fn stored_filter(subscribed: TopicFilter) -> TopicFilter {
+    let rest = subscribed.as_str().strip_prefix(SHARED_QUEUE_PREFIX);
+    let Some((name, topics)) = rest.and_then(|rest| rest.split_once('/')) else {
+        return subscribed;
+    };
+    // Both forms have the same length and wildcards.
+    let stored = TopicFilter::new(format!("{QUEUE_PREFIX}{name}{SHARE_MARK}/{topics}"));
+    stored.unwrap_or_else(|error| panic!("the stored form of {subscribed} is invalid: {error}"))
+}
+
+/// The inverse of [`stored_filter`].
+pub fn subscribed_filter(stored: &TopicFilter) -> Cow<'_, str> {
+    if let Some(rest) = stored.as_str().strip_prefix(QUEUE_PREFIX)
+        && let Some((level, topics)) = rest.split_once('/')
+        && let Some(name) = level.strip_suffix(SHARE_MARK)
+    {
+        return Cow::Owned(format!("{SHARED_QUEUE_PREFIX}{name}/{topics}"));
+    }
+    Cow::Borrowed(stored.as_str())
+}
+
+impl DeliveryTopic {
+    /// The result can be too long for MQTT.
+    pub fn apply<'a>(self, filter: &'a TopicFilter, original: &'a str) -> Cow<'a, str> {
+        if self == Self::Original {
+            return Cow::Borrowed(original);
+        }
+        match split_after_name(filter.as_str()) {
+            Some((prefix, _)) => Cow::Owned([prefix, original].concat()),
+            None => Cow::Borrowed(filter.as_str()),
+        }
+    }
+}
+
+/// The inverse of [`DeliveryTopic::apply`], for a client. Leaves an ordinary topic as it is.
+pub fn published_topic<'a>(
+    delivered: &'a str,
+    mut user_properties: impl Iterator<Item = (&'a str, &'a str)>,
+) -> &'a str {
+    if object_topic(delivered).is_none() {
+        return delivered;
+    }
+    if let Some((_, original)) = split_after_name(delivered) {
+        return original;
+    }
+    let property = user_properties.find(|(name, _)| *name == ORIGINAL_TOPIC_PROPERTY);
+    property.map_or(delivered, |(_, original)| original)
+}
+
+/// Splits after the slash that ends the second level.
+fn split_after_name(text: &str) -> Option<(&str, &str)> {
+    let (slash, _) = text.match_indices('/').nth(1)?;
+    Some(text.split_at(slash + 1))
 }
 
 fn split_optional(text: &str, separator: char) -> (&str, Option<&str>) {
@@ -101,10 +184,16 @@ fn split_optional(text: &str, separator: char) -> (&str, Option<&str>) {
     }
 }
 
-fn plain_filter(text: &str) -> Result<TopicFilter, SyntaxError> {
+fn plain_filter(
+    text: Option<&str>,
+    error: SyntaxError,
+) -> Result<Option<TopicFilter>, SyntaxError> {
+    let Some(text) = text else {
+        return Ok(None);
+    };
     match TopicFilter::new(text) {
-        Ok(filter) if filter.share_group().is_none() => Ok(filter),
-        _ => Err(SyntaxError::Stream),
+        Ok(filter) if filter.share_group().is_none() => Ok(Some(filter)),
+        _ => Err(error),
     }
 }
 
@@ -155,7 +244,6 @@ impl<'a> DelayedTopic<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topic::reserved::object_topic;
 
     #[test]
     fn stream_filter_has_a_name_a_start_and_topics() {
@@ -173,6 +261,32 @@ mod tests {
     }
 
     #[test]
+    fn delivery_topic_matches_the_subscribed_filter_and_reveals_the_original() {
+        for (text, expected) in [
+            ("$share/queue:q/a/+", "a/b"),
+            ("$queue/q/#", "$queue/q/a/b"),
+            ("$queue/q", "$queue/q"),
+            ("$stream/s@007/+/b", "$stream/s@007/a/b"),
+            ("$stream/s@earliest", "$stream/s@earliest"),
+        ] {
+            let subscribed = TopicFilter::new(text).unwrap();
+            assert!(subscribed.overlaps(expected));
+            let stored = stored_filter(subscribed);
+            assert_eq!(subscribed_filter(&stored), text);
+            let parsed = ObjectFilter::parse(stored.as_str()).unwrap();
+            assert_eq!(parsed.delivery_topic.apply(&stored, "a/b"), expected);
+            let properties = [(ORIGINAL_TOPIC_PROPERTY, "a/b")];
+            assert_eq!(published_topic(expected, properties.into_iter()), "a/b");
+        }
+    }
+
+    #[test]
+    fn longest_filter_has_a_stored_form() {
+        let longest = format!("{:x<65535}", "$share/queue:q/");
+        assert!(stored_filter(TopicFilter::new(longest).unwrap()).is_for_object());
+    }
+
+    #[test]
     fn malformed_filters_are_named() {
         for (text, error) in [
             ("$stream/", SyntaxError::Name(InvalidName)),
@@ -182,7 +296,8 @@ mod tests {
             ("$stream/a/", SyntaxError::Stream),
             ("$stream/a/$share/g/t", SyntaxError::Stream),
             ("$queue/a@0", SyntaxError::Name(InvalidName)),
-            ("$queue/a/b", SyntaxError::Queue),
+            ("$queue/a@share", SyntaxError::Name(InvalidName)),
+            ("$queue/a/", SyntaxError::Queue),
         ] {
             assert_eq!(ObjectFilter::parse(text), Err(error), "{text}");
         }

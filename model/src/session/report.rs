@@ -9,6 +9,7 @@ use crate::session::client_id::ClientId;
 use crate::session::reader_id::ReaderId;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
+use crate::topic::reserved::object_topic;
 
 /// Restricts a list of clients. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -61,6 +62,7 @@ pub struct SessionBacklog {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SubscriptionSelector {
     Matching(TopicName),
+    /// `$queue/NAME` or `$stream/NAME` selects every subscription to that object.
     Exactly(TopicFilter),
 }
 
@@ -68,7 +70,9 @@ impl SubscriptionSelector {
     pub fn selects(&self, filter: &TopicFilter) -> bool {
         match self {
             Self::Matching(topic) => filter.matches(topic),
-            Self::Exactly(selected) => selected == filter,
+            Self::Exactly(selected) => {
+                selected == filter || object_topic(filter.as_str()) == Some(selected.as_str())
+            }
         }
     }
 }

@@ -419,6 +419,7 @@ impl Command {
                 .iter()
                 .filter_map(Edit::required_version)
                 .max(),
+            Self::Catalog(command) if !command.is_v3() => Some(4),
             Self::CommitCursorsWithHolds { .. }
             | Self::TransferSession { .. }
             | Self::ConfigureSealed(_) => Some(4),

@@ -91,6 +91,22 @@ impl TopicFilter {
         pattern_matches(self.pattern(), topic.as_str())
     }
 
+    /// Whether this filter matches, level by level, all topics that `other` matches.
+    pub fn covers(&self, other: &Self) -> bool {
+        if self.pattern().starts_with(['+', '#']) && other.pattern().starts_with('$') {
+            return false;
+        }
+        let mut ours = self.pattern().split('/');
+        let mut theirs = other.pattern().split('/');
+        loop {
+            match (ours.next(), theirs.next()) {
+                (Some("#"), _) | (None, None) => return true,
+                (Some(a), Some(b)) if a == b || (a == "+" && b != "#") => {}
+                _ => return false,
+            }
+        }
+    }
+
     /// Whether some topic matches both this filter and `other`, a pattern or a topic name.
     pub fn overlaps(&self, other: &str) -> bool {
         let excludes = |a: &str, b: &str| a.starts_with(['+', '#']) && b.starts_with('$');
@@ -373,6 +389,19 @@ mod tests {
                 let mut names = topics.iter();
                 let expected = names.any(|name| ours.matches(name) && theirs.matches(name));
                 assert_eq!(ours.overlaps(theirs.pattern()), expected, "{ours} {theirs}");
+            }
+        }
+    }
+
+    #[test]
+    fn filter_covers_another_if_it_matches_all_its_topics() {
+        let filters = "# + +/+ a a/# a/+ a/b a/+/# $a/#";
+        let topics: Vec<_> = "a b $a a/a a/b b/a a/a/a".split(' ').map(topic).collect();
+        for ours in filters.split(' ').map(filter) {
+            for theirs in filters.split(' ').map(filter) {
+                let mut names = topics.iter();
+                let expected = names.all(|name| ours.matches(name) || !theirs.matches(name));
+                assert_eq!(ours.covers(&theirs), expected, "{ours} {theirs}");
             }
         }
     }

@@ -207,7 +207,8 @@ fn batch() -> Batch {
         },
         Command::Catalog(Box::new(CatalogCommand::Create {
             name: ObjectName::new("jobs").unwrap(),
-            spec: ObjectSpec::new(ObjectKind::Queue, vec![TopicFilter::new("jobs/#").unwrap()]),
+            spec: ObjectSpec::new(ObjectKind::Queue, vec![TopicFilter::new("jobs/#").unwrap()])
+                .into_v3(),
             secrets: Options::default(),
         })),
         Command::RaiseAlarm(LogAlarm::FullDisk(NodeId::new(1))),

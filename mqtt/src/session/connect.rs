@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU16;
 
+use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -13,11 +14,20 @@ use crate::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER};
 use crate::codec::{PublishHead, encode_within, min_suback_bytes};
 use crate::limits::Limits;
 use crate::packet::{CLUSTER_PROPERTY, ConnAck, Connect, LastWill, Packet, ServerCapabilities};
+use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
 /// Size of the largest packet that MQTT can encode.
 const PROTOCOL_MAX_PACKET_BYTES: u32 = (MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_INTEGER) as u32;
+
+/// The send quota of a client that states none. Consumers such as Telegraf acknowledge nothing
+/// until they have a batch of 1,000.
+const DEFAULT_SEND_QUOTA: u16 = 1_024;
+/// The same for QoS 2, at which a device must remember each packet ID, often in a small table.
+const DEFAULT_QOS2_SEND_QUOTA: u16 = 32;
+/// The most that a client can ask for at QoS 2, because each checkpoint lists these messages.
+const MAX_QOS2_SEND_QUOTA: u16 = 1_024;
 
 /// The limits and options of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,10 +37,10 @@ pub struct NegotiatedLimits {
     pub is_bridge: bool,
     /// The client is a sink or source of a Quorate cluster: its CONNECT has the [`CLUSTER_PROPERTY`].
     pub is_connector: bool,
-    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to the client.
-    pub send_quota: NonZeroU16,
-    /// The same, including the QoS 2 messages whose PUBREL is held until a checkpoint commits.
-    pub send_window: NonZeroU16,
+    /// The Receive Maximum in the client's CONNECT.
+    pub client_receive_maximum: Option<NonZeroU16>,
+    /// The operator's limit on the unacknowledged QoS 1 and 2 messages sent to the client.
+    pub max_inflight: Option<NonZeroU16>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages received from the client. `None` for
     /// MQTT 3.
     pub receive_maximum: Option<NonZeroU16>,
@@ -47,6 +57,29 @@ pub struct NegotiatedLimits {
 }
 
 impl NegotiatedLimits {
+    /// Maximum number of unacknowledged messages sent to the client.
+    pub fn send_quota(&self) -> usize {
+        self.send_quota_for(QoS::AtLeastOnce)
+    }
+
+    /// A message with this QoS waits while the client has this many unacknowledged ones.
+    pub fn send_quota_for(&self, qos: QoS) -> usize {
+        let quota = match (self.max_inflight, self.client_receive_maximum, qos) {
+            (Some(configured), _, _) => configured.get(),
+            (None, Some(_), QoS::ExactlyOnce) => MAX_QOS2_SEND_QUOTA,
+            (None, Some(requested), _) => requested.get(),
+            (None, None, QoS::ExactlyOnce) => DEFAULT_QOS2_SEND_QUOTA,
+            (None, None, _) => DEFAULT_SEND_QUOTA,
+        };
+        self.max_packet_ids().min(usize::from(quota))
+    }
+
+    /// The most packet IDs that the protocol lets the broker have in flight to this client.
+    pub(super) fn max_packet_ids(&self) -> usize {
+        let requested = self.client_receive_maximum.unwrap_or(NonZeroU16::MAX);
+        usize::from(requested.get().min(PacketId::SEQUENTIAL_COUNT))
+    }
+
     /// Whether the packet fits the client's Maximum Packet Size, if necessary after dropping its
     /// User Properties and Reason String.
     pub fn fits_packet(&self, packet: &Packet<'_>) -> bool {
@@ -59,7 +92,9 @@ impl NegotiatedLimits {
     }
 
     pub(super) fn fits_publish(&self, head: &PublishHead<'_>) -> bool {
-        head.packet_bytes() <= self.max_packet_bytes as usize
+        // The prefix of a stream or queue can make a topic too long to encode.
+        head.topic.len() <= usize::from(u16::MAX)
+            && head.packet_bytes() <= self.max_packet_bytes as usize
     }
 
     pub(super) fn fits_suback_or_unsuback(&self, filter_count: usize) -> bool {
@@ -248,7 +283,6 @@ fn response_information(client_id: &ClientId, limits: &Limits) -> Option<String>
 
 fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -> NegotiatedLimits {
     let version = connect.version;
-    let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
     // The factor 10 is 1000 ms per second divided by 100 %.
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
@@ -258,8 +292,8 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
         version,
         is_bridge: connect.is_bridge,
         is_connector,
-        send_quota: requested.min(limits.max_inflight),
-        send_window: requested.min(limits.send_window()),
+        client_receive_maximum: connect.receive_maximum,
+        max_inflight: limits.max_inflight,
         receive_maximum: version.is_v5().then_some(limits.receive_maximum),
         max_packet_bytes: connect
             .maximum_packet_size

@@ -18,11 +18,16 @@
 //! The *send quota* limits the unacknowledged PUBLISH packets on a connection; it does not exceed
 //! the client's Receive Maximum.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::delivery::{DeliverySource, OutboundMessage};
 use super::log_progress::LogPosition;
 use crate::packet_id::PacketId;
+
+/// This many of the oldest entries are searched linearly, so most sessions need no index.
+const SCANNED_ENTRIES: usize = 32;
+/// The approximate memory of an indexed entry, with its lease or log position but not its message.
+const INDEXED_ENTRY_BYTES: usize = 256;
 
 /// The event that an in-flight message is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub(super) enum Awaiting {
 
 #[derive(Debug)]
 pub(super) struct Entry {
+    /// Increases along `Inflight::entries`.
+    seq: u64,
     pub(super) packet_id: PacketId,
     pub(super) awaiting: Awaiting,
     /// Whether the PUBLISH was sent on the current connection and so counts against the send quota.
@@ -46,6 +53,8 @@ pub(super) struct Entry {
 #[derive(Debug)]
 pub(super) struct Inflight {
     entries: VecDeque<Entry>,
+    /// The `seq` of each entry that was added behind `SCANNED_ENTRIES` others.
+    index: BTreeMap<PacketId, u64>,
     /// Number of entries, always at the front, that have been sent on the current connection.
     sent_count: usize,
     quota_used: usize,
@@ -54,20 +63,18 @@ pub(super) struct Inflight {
     /// Total `memory_size` of the entries' messages.
     bytes: usize,
     next_id: PacketId,
-    /// Number of consecutive IDs, starting at `next_id`, that are known to be free.
-    free_id_count: u16,
 }
 
 impl Inflight {
     pub(super) const fn new() -> Self {
         Self {
             entries: VecDeque::new(),
+            index: BTreeMap::new(),
             sent_count: 0,
             quota_used: 0,
             held_count: 0,
             bytes: 0,
             next_id: PacketId::FIRST,
-            free_id_count: 0,
         }
     }
 
@@ -80,8 +87,9 @@ impl Inflight {
         self.entries.len() - self.held_count
     }
 
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    /// Includes the bookkeeping of a large window, which takes memory even if no message is kept.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + self.index.len() * INDEXED_ENTRY_BYTES
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
@@ -111,25 +119,39 @@ impl Inflight {
     /// does not exceed the number of such IDs.
     pub(super) fn allocate_id(&mut self) -> PacketId {
         assert!(self.entries.len() < usize::from(PacketId::SEQUENTIAL_COUNT));
-        while self.free_id_count == 0 {
-            self.free_id_count = self.distance_to_used_id();
-            if self.free_id_count == 0 {
-                self.next_id = self.next_id.next();
+        loop {
+            let id = self.next_id;
+            self.next_id = id.next();
+            if self.find(id).is_none() {
+                return id;
             }
         }
-        let id = self.next_id;
-        self.next_id = id.next();
-        self.free_id_count -= 1;
-        id
     }
 
-    /// Number of consecutive free IDs starting at `next_id`. The result is cached in
-    /// `free_id_count` to avoid scanning all entries on every allocation.
-    fn distance_to_used_id(&self) -> u16 {
-        let ids = self.entries.iter().map(|entry| entry.packet_id);
-        let sequential_ids = ids.filter(|id| id.is_sequential());
-        let distances = sequential_ids.map(|id| self.next_id.distance(id));
-        distances.min().unwrap_or(PacketId::SEQUENTIAL_COUNT)
+    /// Adds an entry that has not been sent.
+    fn append(&mut self, packet_id: PacketId, awaiting: Awaiting, outbound: OutboundMessage) {
+        let seq = self.entries.back().map_or(0, |last| last.seq + 1);
+        if self.entries.len() >= SCANNED_ENTRIES {
+            self.index.insert(packet_id, seq);
+        }
+        self.bytes += outbound.memory_size();
+        self.entries.push_back(Entry {
+            seq,
+            packet_id,
+            awaiting,
+            uses_quota: false,
+            outbound,
+        });
+    }
+
+    /// Must be called for each entry that has been taken out of `entries`.
+    fn on_removed(&mut self, entry: &Entry) {
+        self.bytes -= entry.outbound.memory_size();
+        self.index.remove(&entry.packet_id);
+        let needed = self.entries.len().max(SCANNED_ENTRIES);
+        if self.entries.capacity() > 4 * needed {
+            self.entries.shrink_to(2 * needed);
+        }
     }
 
     /// Adds a message that has just been sent for the first time.
@@ -143,15 +165,8 @@ impl Inflight {
             self.is_fully_retransmitted(),
             "new message sent before all retransmissions"
         );
-        self.bytes += outbound.memory_size();
-        self.entries.push_back(Entry {
-            packet_id,
-            awaiting,
-            uses_quota: true,
-            outbound,
-        });
-        self.sent_count += 1;
-        self.quota_used += 1;
+        self.append(packet_id, awaiting, outbound);
+        self.mark_sent();
     }
 
     /// The next entry to retransmit on the current connection.
@@ -171,7 +186,7 @@ impl Inflight {
     /// Removes the entry returned by `next_unsent`, because it cannot be sent to this client.
     pub(super) fn drop_unsent(&mut self) {
         if let Some(entry) = self.entries.remove(self.sent_count) {
-            self.bytes -= entry.outbound.memory_size();
+            self.on_removed(&entry);
         }
     }
 
@@ -214,12 +229,7 @@ impl Inflight {
     /// Restores from a checkpoint a QoS 2 message that the client has received, so that its PUBREL
     /// is retransmitted.
     pub(super) fn restore(&mut self, packet_id: PacketId, outbound: OutboundMessage) {
-        self.entries.push_back(Entry {
-            packet_id,
-            awaiting: Awaiting::PubComp,
-            uses_quota: false,
-            outbound,
-        });
+        self.append(packet_id, Awaiting::PubComp, outbound);
     }
 
     /// Schedules a PUBREL for an ID that belongs to no message.
@@ -230,7 +240,7 @@ impl Inflight {
     pub(super) fn remove(&mut self, id: PacketId) -> Option<Entry> {
         let index = self.find(id)?;
         let entry = self.entries.remove(index)?;
-        self.bytes -= entry.outbound.memory_size();
+        self.on_removed(&entry);
         if index < self.sent_count {
             self.sent_count -= 1;
             self.quota_used -= usize::from(entry.uses_quota);
@@ -241,9 +251,8 @@ impl Inflight {
     /// Marks the entries for retransmission on the next connection, and forgets those that have
     /// been returned to their groups.
     pub(super) fn disconnect(&mut self) {
-        self.entries
-            .retain(|entry| !entry.outbound.is_returned_to_group());
         self.sent_count = 0;
+        self.take_unless(|entry| !entry.outbound.is_returned_to_group());
         self.quota_used = 0;
         self.entries
             .iter_mut()
@@ -258,7 +267,7 @@ impl Inflight {
         let (retained, removed): (Vec<_>, Vec<_>) = entries.into_iter().partition(keep);
         self.entries = retained.into();
         for entry in &removed {
-            self.bytes -= entry.outbound.memory_size();
+            self.on_removed(entry);
         }
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
@@ -286,9 +295,16 @@ impl Inflight {
             .for_each(|entry| entry.outbound.ack_lease());
     }
 
-    /// Linear search. Clients acknowledge in order, so the first entry almost always matches.
+    /// Clients acknowledge in order, so the first entry almost always matches.
     fn find(&self, id: PacketId) -> Option<usize> {
-        self.entries.iter().position(|entry| entry.packet_id == id)
+        let mut oldest = self.entries.iter().take(SCANNED_ENTRIES);
+        if let Some(position) = oldest.position(|entry| entry.packet_id == id) {
+            return Some(position);
+        }
+        let seq = self.index.get(&id)?;
+        self.entries
+            .binary_search_by_key(seq, |entry| entry.seq)
+            .ok()
     }
 
     pub(super) fn validate(&self) {
@@ -312,8 +328,9 @@ impl Inflight {
             self.entries.len(),
             "duplicate packet ID in flight"
         );
-        assert!(self.free_id_count <= self.distance_to_used_id());
-        for entry in &self.entries {
+        assert!(self.index.keys().all(|id| ids.binary_search(id).is_ok()));
+        for (position, entry) in self.entries.iter().enumerate() {
+            assert_eq!(self.find(entry.packet_id), Some(position));
             if matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_)) {
                 assert!(
                     entry.outbound.message.is_none(),
@@ -333,6 +350,24 @@ mod tests {
         let id = inflight.allocate_id();
         inflight.push(id, Awaiting::PubAck, test_message("a", 1).to_outbound());
         id
+    }
+
+    #[test]
+    fn large_window_is_acknowledged_in_any_order_and_frees_its_memory() {
+        let mut inflight = Inflight::new();
+        let mut ids: Vec<_> = (0..200).map(|_| send(&mut inflight)).collect();
+        assert!(inflight.bytes() > inflight.bytes);
+        for step in 0..300 {
+            let id = ids.remove(step * 37 % ids.len());
+            assert_eq!(inflight.remove(id).unwrap().packet_id, id);
+            assert!(inflight.remove(id).is_none());
+            if step < 100 {
+                ids.push(send(&mut inflight));
+            }
+            inflight.validate();
+        }
+        assert_eq!(inflight.bytes(), 0);
+        assert!(inflight.entries.capacity() <= 4 * SCANNED_ENTRIES);
     }
 
     #[test]

@@ -5,11 +5,13 @@
 //! Instead of handling each case, a lease reports its outcome when it is dropped: the message is
 //! returned for redelivery unless the lease was acked.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_model::ids::Offset;
+use quorate_model::object::DeliveryTopic;
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::reason::ReasonCode;
@@ -42,6 +44,7 @@ pub struct LeaseOutcome {
 #[derive(Debug)]
 pub struct DeliveryLease {
     group: TopicFilter,
+    topic: DeliveryTopic,
     offset: Offset,
     is_redelivery: bool,
     is_acked: AtomicBool,
@@ -74,14 +77,16 @@ impl AckLedger {
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
-        self.lease_to(0, group, offset, is_redelivery)
+        self.lease_to(0, group, DeliveryTopic::Original, offset, is_redelivery)
     }
 
     /// Like [`Self::new_lease`], with a number by which the caller recognises the recipient.
+    /// `group` is the filter of its subscription.
     pub fn lease_to(
         self: &Arc<Self>,
         holder: u64,
         group: &TopicFilter,
+        topic: DeliveryTopic,
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
@@ -90,6 +95,7 @@ impl AckLedger {
             rejection: OnceLock::new(),
             is_cancelled: false,
             group: group.clone(),
+            topic,
             offset,
             is_redelivery,
             is_acked: AtomicBool::new(false),
@@ -124,6 +130,12 @@ impl fmt::Debug for AckLedger {
 }
 
 impl DeliveryLease {
+    /// The topic of the PUBLISH. The message keeps the original one, for the ACL rules and so that
+    /// subscribers can share it.
+    pub(super) fn delivery_topic<'a>(&'a self, original: &'a str) -> Cow<'a, str> {
+        self.topic.apply(&self.group, original)
+    }
+
     pub const fn is_redelivery(&self) -> bool {
         self.is_redelivery
     }

@@ -261,8 +261,7 @@ impl Session {
         self.checkpoint_seq += 1;
         let cursors = match &mut self.outbound {
             Some(outbound) => {
-                let send_window = usize::from(self.negotiated.send_window.get());
-                outbound.announce(self.checkpoint_seq, send_window);
+                outbound.announce(self.checkpoint_seq, self.negotiated.max_packet_ids());
                 outbound.checkpoint(self.checkpoint_seq, end_offsets)
             }
             None => LogProgress::default().checkpoint(self.checkpoint_seq, end_offsets),
@@ -428,7 +427,9 @@ impl Session {
         if self.queued_messages() > 0 {
             return 0;
         }
-        usize::from(self.negotiated.send_quota.get()).saturating_sub(self.inflight_messages())
+        self.negotiated
+            .send_quota()
+            .saturating_sub(self.inflight_messages())
     }
 
     /// The memory that the client can make its session hold: queued and unacknowledged messages,
@@ -547,7 +548,7 @@ impl Session {
         let mut sender = SendContext {
             now: context.now,
             negotiated: &self.negotiated,
-            max_inflight_bytes: context.limits.max_inflight_bytes,
+            limits: context.limits,
             is_fenced: context.is_fenced,
             is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,
@@ -588,7 +589,7 @@ impl Session {
         outbound.flush(&mut SendContext {
             now: context.now,
             negotiated: &self.negotiated,
-            max_inflight_bytes: context.limits.max_inflight_bytes,
+            limits: context.limits,
             is_fenced: context.is_fenced,
             is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,

@@ -171,7 +171,7 @@ impl Outbound {
             }
             QoS::AtLeastOnce | QoS::ExactlyOnce => {
                 !self.queue.has_reliable()
-                    && self.may_send_new(sender)
+                    && self.may_send_new(delivery.qos, sender)
                     && self.is_sendable(delivery.qos, log_position)
             }
         };
@@ -279,10 +279,10 @@ impl Outbound {
         let next = self.queue.next_reliable();
         let next = next.and_then(OutboundMessage::qos2_log_position);
         let is_waiting = next.is_some_and(|next| self.log_progress.needs_release(next));
-        if !is_waiting || !self.may_send_new(sender) {
+        if !is_waiting || !self.may_send_new(QoS::ExactlyOnce, sender) {
             return;
         }
-        let send_window = usize::from(sender.negotiated.send_window.get());
+        let send_window = sender.send_window(QoS::ExactlyOnce);
         let batch = self.queue.reliable().take(send_window.min(MAX_ANNOUNCED));
         for position in batch.filter_map(OutboundMessage::qos2_log_position) {
             if !self.log_progress.needs_release(position) {
@@ -517,18 +517,18 @@ impl Outbound {
     /// Whether a new QoS 1 or 2 message may be sent. The entries from earlier connections count
     /// against the quota here, or a client that never sends PUBCOMP could accumulate more with
     /// every reconnect.
-    fn may_send_new(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
-        let quota = usize::from(sender.negotiated.send_quota.get());
+    fn may_send_new(&self, qos: QoS, sender: &SendContext<'_, impl Outbox>) -> bool {
+        let quota = sender.negotiated.send_quota_for(qos);
         self.inflight.is_fully_retransmitted()
             && self.inflight.awaiting_client() < quota
-            && self.inflight.len() < usize::from(sender.negotiated.send_window.get())
-            && self.inflight.bytes() < sender.max_inflight_bytes
+            && self.inflight.len() < sender.send_window(qos)
+            && self.inflight.bytes() < sender.limits.max_inflight_bytes
             && !sender.is_fenced
             && sender.outbox.has_room()
     }
 
-    fn may_retransmit(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
-        let quota = usize::from(sender.negotiated.send_quota.get());
+    fn may_retransmit(&self, qos: QoS, sender: &SendContext<'_, impl Outbox>) -> bool {
+        let quota = sender.negotiated.send_quota_for(qos);
         self.inflight.quota_used() < quota && !sender.is_fenced && sender.outbox.has_room()
     }
 
@@ -546,7 +546,7 @@ impl Outbound {
             self.send_queued(outbound, sender);
         }
         while let Some(next) = self.queue.next_reliable()
-            && self.may_send_new(sender)
+            && self.may_send_new(next.qos, sender)
             && self.is_sendable(next.qos, next.log_position())
             && let Some(outbound) = self.queue.pop_reliable()
         {
@@ -580,7 +580,7 @@ impl Outbound {
             self.inflight.mark_sent();
             return true;
         };
-        if !self.may_retransmit(sender) {
+        if !self.may_retransmit(entry.outbound.qos, sender) {
             return false;
         }
         let outbound = entry.outbound.clone();
@@ -763,7 +763,7 @@ impl Outbound {
     pub(super) fn release_unsent(&mut self, position: LogPosition) {
         // Releasing any other message could take the packet ID of an earlier one that is queued.
         if self.log_progress.may_client_hold(position)
-            && self.inflight.len() < MAX_UNSENT_RELEASES
+            && self.inflight.len() - self.inflight.quota_used() < MAX_UNSENT_RELEASES
             && !self.log_progress.contains(position)
             && self.is_packet_id_available(position)
         {
@@ -775,7 +775,7 @@ impl Outbound {
         self.inflight.validate();
         self.queue.validate();
         let quota_used = self.inflight.quota_used();
-        assert!(quota_used <= usize::from(negotiated.send_window.get()));
+        assert!(quota_used <= negotiated.max_packet_ids());
         assert!(is_attached || quota_used == 0);
         assert!(
             is_attached || !self.queue.has_unreliable(),

@@ -1,6 +1,7 @@
 //! Writes a single PUBLISH to a client, applying message expiry, the client's Maximum Packet Size
 //! and topic aliases.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
@@ -10,6 +11,7 @@ use super::connect::NegotiatedLimits;
 use super::delivery::{Delivery, DropReason};
 use super::output::Outbox;
 use crate::codec::PublishHead;
+use crate::limits::Limits;
 use crate::packet_id::PacketId;
 use crate::time::MonotonicTime;
 
@@ -17,13 +19,20 @@ use crate::time::MonotonicTime;
 pub(super) struct SendContext<'a, O> {
     pub(super) now: MonotonicTime,
     pub(super) negotiated: &'a NegotiatedLimits,
-    pub(super) max_inflight_bytes: usize,
+    pub(super) limits: &'a Limits,
     pub(super) is_fenced: bool,
     pub(super) is_rolled_back: bool,
     pub(super) outbox: &'a mut O,
 }
 
 impl<O: Outbox> SendContext<'_, O> {
+    /// The send quota, plus the QoS 2 messages whose PUBREL may be held until a checkpoint commits.
+    pub(super) fn send_window(&self, qos: QoS) -> usize {
+        let held = usize::from(self.limits.max_held_pubrels);
+        let window = self.negotiated.send_quota_for(qos) + held;
+        window.min(self.negotiated.max_packet_ids())
+    }
+
     /// Whether the message can be sent now without updating the session's state: it has QoS 0, the
     /// connection uses no topic aliases, and the outbox has room.
     pub(super) fn can_send_statelessly(&self, delivery: &Delivery<'_>) -> bool {
@@ -52,12 +61,16 @@ impl<O: Outbox> SendContext<'_, O> {
         if expires <= self.now && !resumes_exchange {
             return Err(DropReason::Expired);
         }
+        let topic = match delivery.source.lease() {
+            Some(lease) => lease.delivery_topic(message.topic),
+            None => Cow::Borrowed(message.topic),
+        };
         let mut head = PublishHead {
             version: negotiated.version,
             duplicate: resumes_exchange || delivery.is_redelivery,
             qos: delivery.qos,
             retain: delivery.retain,
-            topic: message.topic,
+            topic: &topic,
             packet_id,
             topic_alias: None,
             expiry_s: remaining_expiry_s(expires, self.now),

@@ -302,12 +302,19 @@ pub struct SubscriptionIds<'a> {
     block: &'a [u8],
 }
 
-/// Replaces `out` with the `encoded` properties of a message, followed by these user properties. Any
-/// earlier ones with the same names are left out, so that a publisher cannot forge them.
-pub fn set_user_properties(encoded: &[u8], added: &[(&str, u64)], out: &mut Vec<u8>) {
+/// Replaces `out` with the `encoded` properties of a message, followed by the user properties in
+/// `added` and then `text`. Any earlier ones with the same names are left out, so that a publisher
+/// cannot forge them.
+pub fn set_user_properties(
+    encoded: &[u8],
+    added: &[(&str, u64)],
+    text: (&str, &str),
+    out: &mut Vec<u8>,
+) {
     out.clear();
+    let is_added = |key: &str| key == text.0 || added.iter().any(|(name, _)| *name == key);
     for property in iter_properties(encoded) {
-        let is_replaced = matches!(property, Property::User(key, _) if added.iter().any(|(name, _)| *name == key));
+        let is_replaced = matches!(property, Property::User(key, _) if is_added(key));
         if !is_replaced {
             property.write(out);
         }
@@ -315,6 +322,7 @@ pub fn set_user_properties(encoded: &[u8], added: &[(&str, u64)], out: &mut Vec<
     for (name, value) in added {
         Property::User(name, itoa::Buffer::new().format(*value)).write(out);
     }
+    Property::User(text.0, text.1).write(out);
 }
 
 /// Iterates over a property block that has already been validated.

@@ -20,8 +20,9 @@ import { toast } from './toast.js';
 /**
  * @typedef {'max_bytes' | 'max_age' | 'overflow' | 'alarm_age'} Limit
  * @typedef {'ack_timeout' | 'backoff' | 'max_backoff'} Retry
- * @typedef {Limit | Retry | 'name' | 'ordered' | 'url' | 'sql' | 'options'} Verbatim
- * @typedef {{topics?: string, max_attempts?: string}} Unparsed
+ * @typedef {'ordered' | 'original_topics'} Flag
+ * @typedef {Limit | Retry | 'name' | Flag | 'url' | 'sql' | 'options'} Verbatim
+ * @typedef {{topics?: string, max_attempts?: string, prefetch?: string}} Unparsed
  * @typedef {Pick<Api.ObjectSettings, Verbatim> & Unparsed} SettingValues
  * @typedef {Partial<ReturnType<typeof formValues>>} InitialValues
  * @typedef {ReturnType<typeof toSettings>} Settings
@@ -44,6 +45,7 @@ export const DEFAULTS = {
     overflow: 'refuse',
     ack_timeout: '30s',
     max_attempts: 10,
+    prefetch: 1,
     backoff: '1s',
     max_backoff: '1m',
     alarm_age: '15m',
@@ -121,7 +123,7 @@ export function changedValues(values, initial) {
   // A textarea normalises line breaks.
   /** @param {string} key */
   const shown = (key) => String(initial[key] ?? '').replace(/\r\n?/g, '\n');
-  const changed = Object.entries(values).filter(([key, value]) => value !== shown(key));
+  const changed = Object.entries(values).filter(([key, value]) => String(value) !== shown(key));
   return /** @type {Partial<V>} */ (Object.fromEntries(changed));
 }
 
@@ -184,7 +186,15 @@ function describeLoss({ kind, stats }) {
  * @param {InitialValues} values
  */
 function settingFields(kind, values) {
-  return [topicsField(values.topics), limitFields(kind, values)];
+  return [
+    topicsField(values.topics),
+    limitFields(kind, values),
+    field('original_topics', 'Deliver on the original topics', {
+      type: 'checkbox',
+      checked: values.original_topics ?? false,
+      hint: 'As in EMQX. A library that routes by filter may then acknowledge messages unseen.',
+    }),
+  ];
 }
 
 /**
@@ -210,7 +220,7 @@ export function topicsField(value, spec) {
  */
 export function limitFields(kind, values) {
   /**
-   * @param {Limit | Retry | 'max_attempts'} name
+   * @param {Limit | Retry | 'max_attempts' | 'prefetch'} name
    * @param {string} label
    * @param {FieldSpec} [spec]
    */
@@ -229,14 +239,18 @@ export function limitFields(kind, values) {
         setting('max_attempts', 'Attempts', { type: 'number', min: 1 }),
         setting('alarm_age', 'Alarm age'),
       ),
-      fieldRow(setting('backoff', 'First backoff'), setting('max_backoff', 'Longest backoff')),
+      fieldRow(
+        setting('backoff', 'First backoff'),
+        setting('max_backoff', 'Longest backoff'),
+        setting('prefetch', 'Prefetch', { type: 'number', min: 1 }),
+      ),
     ],
     h('p.hint', prose('Write durations like `30s`, `15m` or `7d`. An age can be `off`.')),
   ];
 }
 
 /** @param {SettingValues} values */
-export function toSettings({ topics, max_attempts, ...rest }) {
+export function toSettings({ topics, max_attempts, prefetch, ...rest }) {
   return {
     ...rest,
     topics: topics
@@ -244,6 +258,7 @@ export function toSettings({ topics, max_attempts, ...rest }) {
       .map((line) => line.trim())
       .filter(Boolean),
     max_attempts: max_attempts ? Number(max_attempts) : undefined,
+    prefetch: prefetch ? Number(prefetch) : undefined,
   };
 }
 

@@ -291,13 +291,14 @@ export function keyFigures(object, messagesLabel, ownTile) {
 }
 
 /** @param {Api.ObjectInfo} object */
-function settingsCard({ topics, overflow, max_age, delivery, created }) {
+function settingsCard({ topics, overflow, max_age, original_topics, delivery, created }) {
   return card(
     { title: 'Settings' },
     facts([
       ['Topic filters', inline(topics.map(mono))],
       ['When full', OVERFLOW_LABELS[overflow]],
       ['Age limit', prose(max_age)],
+      ['Delivered on', original_topics ? 'The original topic' : 'The subscribed filter'],
       ...(delivery ? deliveryFacts(delivery) : []),
       ['Created', absoluteTime(created)],
     ]),
@@ -308,9 +309,10 @@ function settingsCard({ topics, overflow, max_age, delivery, created }) {
  * @param {Api.DeliverySettings} settings
  * @returns {Fact[]}
  */
-function deliveryFacts({ ordered, ack_timeout, backoff, max_backoff, alarm_age }) {
+function deliveryFacts({ ordered, prefetch, ack_timeout, backoff, max_backoff, alarm_age }) {
   return [
     ['Delivery', prose(`${ordered ? 'ordered' : 'unordered'}, ack within ${ack_timeout}`)],
+    ['Prefetch', `${plural(prefetch, 'message')} per consumer`],
     ['Backoff', prose(`${backoff}, doubling up to ${max_backoff}`)],
     ['Alarm age', prose(alarm_age)],
   ];

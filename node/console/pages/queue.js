@@ -38,11 +38,11 @@ export function queuePage(signal) {
     examples: (name) => [
       [
         'Subscribe with QoS 1, and send the PUBACK when the work is done. A timeout or a PUBACK with an error fails the attempt.',
-        `$queue/${name}`,
+        `$queue/${name}/#`,
       ],
       [
         'Try it. This removes the messages that it prints.',
-        `mosquitto_sub -q 1 -t '$queue/${name}'`,
+        `mosquitto_sub -q 1 -t '$queue/${name}/#'`,
       ],
     ],
     browser: (path) => backlogBrowser(signal, path, VIEWS),

@@ -37,7 +37,10 @@ export function streamPage(signal) {
       detail: `kept from ${stats.first_offset}`,
     }),
     examples: (name) => [
-      ['Replay everything, then continue live', `mosquitto_sub -q 1 -t '$stream/${name}@earliest'`],
+      [
+        'Replay everything, then continue live',
+        `mosquitto_sub -q 1 -t '$stream/${name}@earliest/#'`,
+      ],
       [
         'Start at `latest`, an offset or a time like `2030-01-31T08:00:00Z`; the filter is optional',
         `$stream/${name}@START/FILTER`,

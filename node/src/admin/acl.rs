@@ -18,6 +18,7 @@ use quorate_model::access::{
     StoredRule, UserName,
 };
 use quorate_model::ids::Timestamp;
+use quorate_model::object::stored_filter;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -363,7 +364,9 @@ fn check(policy: &Policy, request: &AclCheck, now: Timestamp) -> Result<AclCheck
             let topic = delivered_topic(topic.as_str(), now)?;
             permissions.publish(client, topic, qos, request.retain)
         }
-        CheckedAction::Subscribe => permissions.subscribe(client, &checked_filter(request)?, qos),
+        CheckedAction::Subscribe => {
+            permissions.subscribe(client, &stored_filter(checked_filter(request)?), qos)
+        }
     };
     let (reason, rule) = match decision.reason {
         Reason::Rule(id) => (AclReason::Rule, policy.rule(id).map(rule_info)),

@@ -314,7 +314,7 @@ fn check_demo_access(port: u16) {
     let client = |command: &str| run(&words(&format!("{command} --port {port}")));
     client("pub -q 1 --retain hello/world hi").expect_success();
     assert_eq!(client("sub -C 1 -W 30 hello/#").expect_success(), "hi\n");
-    let reading = client("sub -C 1 -W 30 -v -u austin -P demo $stream/telemetry");
+    let reading = client("sub -C 1 -W 30 -v -u austin -P demo $stream/telemetry/#");
     assert_contains(reading.expect_success(), "sites/austin/");
     client("pub -q 1 -u austin -P demo sites/lyon/note hi").expect_failure(EXIT_NOT_ALLOWED);
 }

@@ -120,8 +120,14 @@ fn read_a_stream(node: &Node) {
         query(node, "stream read plant --from 2")["client"],
         "sensor"
     );
-    let replay = mqtt(node, "sub -t $stream/plant@2 -C 1 -W 30");
-    assert_eq!(replay.expect_success(), "x\n");
+    for (value, expected) in [("", "plant/a x\n"), ("=false", "$stream/plant@2 x\n")] {
+        stdout(
+            node,
+            &format!("stream update plant --original-topics{value}"),
+        );
+        let replay = mqtt(node, "sub -v -t $stream/plant@2 -C 1 -W 30");
+        assert_eq!(replay.expect_success(), expected);
+    }
     sensor.publish(&message("plant/c", QoS::AtLeastOnce, b"live"));
     assert_contains(follower.join().unwrap().expect_success(), "plant/c live\n");
     let series = "quorate_object_messages{kind=\"stream\",name=\"plant\"}";
@@ -152,7 +158,7 @@ fn resolve_dead_letters(node: &Node) {
     let second = page["next"].as_str().unwrap();
 
     let mut stuck = connect_v5(node.mqtt_address(), "stuck");
-    stuck.subscribe_to("$queue/jobs", QoS::AtLeastOnce);
+    stuck.subscribe_to("$share/queue:jobs/#", QoS::AtLeastOnce);
     assert_contains(&stdout(node, "queue show jobs"), "1 connected");
     let stats = || query(node, "queue show jobs")["stats"].take();
     wait_for_value("the dead letters", json!(3), || {
@@ -163,7 +169,8 @@ fn resolve_dead_letters(node: &Node) {
     let alarms = || Ok(node.cli("cluster alarms").stdout);
     wait_for_text(&["\"jobs\" has dead letters"], alarms);
 
-    let updated = query(node, "queue update jobs --ack-timeout 1m");
+    let updated = query(node, "queue update jobs --ack-timeout 1m --prefetch 5");
+    assert_eq!(updated["delivery"]["prefetch"], 5);
     assert_eq!(updated["delivery"]["max_attempts"], 1);
     let purge = format!("queue dead-letters jobs --purge --id {first} --yes");
     assert_eq!(stdout(node, &purge), "purged 1 dead letter\n");
@@ -218,7 +225,7 @@ fn check_errors(node: &Node) {
         assert_fails(node, line, error);
     }
     let refused = mqtt(node, "sub -t $queue/jobs/a -E");
-    assert_contains(&refused.stderr, "subscribe to a queue as");
+    assert_contains(&refused.stderr, "must cover all topics");
 }
 
 #[test]

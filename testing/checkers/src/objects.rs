@@ -12,6 +12,8 @@ use crate::rng::Rng;
 
 /// The settings of every queue.
 pub const MAX_ATTEMPTS: u32 = 3;
+/// Large, so that a fault finds each worker with many jobs.
+pub const PREFETCH: u16 = 32;
 pub const ACK_TIMEOUT_MS: u64 = 1_000;
 pub const BACKOFF_MS: u64 = 50;
 
@@ -101,7 +103,7 @@ pub struct QueueDump {
     pub dead_letters: Vec<String>,
 }
 
-/// The parts of `$stream/NAME[@START][/FILTER]` or `$queue/NAME`.
+/// The parts of `$stream/NAME[@START][/FILTER]` or `$queue/NAME[/FILTER]`.
 #[derive(Debug, Clone, Copy)]
 pub struct ObjectFilter<'a> {
     pub name: &'a str,
@@ -215,6 +217,21 @@ impl<'a> ObjectFilter<'a> {
             topics,
         })
     }
+}
+
+/// The topic to which a delivery says that its message was published.
+pub fn published_topic<'a>(
+    delivered: &'a str,
+    mut properties: impl Iterator<Item = (&'a str, &'a str)>,
+) -> &'a str {
+    if ObjectFilter::parse(delivered).is_none() {
+        return delivered;
+    }
+    if let Some(original) = delivered.splitn(3, '/').nth(2) {
+        return original;
+    }
+    let property = properties.find(|(name, _)| *name == "original-topic");
+    property.map_or(delivered, |(_, original)| original)
 }
 
 /// Splits `$delayed/SECONDS/TOPIC` into the delay and the topic.

@@ -382,7 +382,13 @@ impl HandshakeHandler<'_> {
             .set_phase(key, Phase::Authenticating(authenticating));
     }
 
-    fn start_claim(&mut self, key: ConnectionKey, pending: Box<PendingConnect>) {
+    fn start_claim(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>) {
+        let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
+        let of_listener = listener.config.common.max_inflight;
+        let user = pending.identity.user();
+        let limits = &self.shared.limits;
+        let max_inflight = limits.key(|mqtt| mqtt.max_inflight_for(user, of_listener));
+        pending.params.negotiated.max_inflight = max_inflight;
         self.connections.set_phase(key, Phase::Claiming(pending));
         self.turn.emit(Effect::Claim(key));
     }

@@ -48,7 +48,10 @@ pub(crate) enum MemberStatus {
     Offline,
     /// Every connected member has messages queued.
     Busy,
-    /// At least one connected member has an empty queue.
+    /// Some have an empty queue, but many unacknowledged messages. They may be waiting for more to
+    /// complete a batch, or they may hang.
+    Batching,
+    /// At least one connected member has an empty queue and few unacknowledged messages.
     Ready,
 }
 
@@ -119,12 +122,15 @@ struct GroupState {
     window: u64,
     /// The cost of the stuck messages, which the limit leaves out so that other members get more.
     stuck_bytes: u64,
-    /// Messages are stuck, none is being acked and no member is ready.
+    /// Messages are stuck, none is being acked and no member has room.
     is_stalled: bool,
+    /// Messages of a shared subscription are stuck and no member is ready, so other nodes go first.
+    is_lagging: bool,
     /// The messages up to this offset count as stuck if they are still held at `stuck_at`.
     stuck_up_to: Option<Offset>,
     stuck_at: MonotonicTime,
     has_acked: bool,
+    has_acked_since_review: bool,
     backoff_ms: u64,
     paused_until: Option<MonotonicTime>,
     reported_limit: u64,
@@ -184,16 +190,29 @@ impl GroupState {
     }
 
     fn review(&mut self, members: MemberStatus, now: MonotonicTime, stuck_after_ms: u64) {
-        let is_ready = members == MemberStatus::Ready;
         self.paused_until = self.paused_until.filter(|until| now < *until);
-        self.is_stalled &= !is_ready;
-        if now < self.stuck_at {
-            return;
+        let is_ready = members == MemberStatus::Ready;
+        if now >= self.stuck_at {
+            self.count_stuck(is_ready);
+            self.stuck_at = now.plus_millis(stuck_after_ms);
         }
+        let is_batching = members == MemberStatus::Batching;
+        self.is_stalled &= !is_ready && !is_batching;
+        self.is_lagging &= !is_ready && !self.held.is_empty();
+        let is_silent = !mem::take(&mut self.has_acked_since_review);
+        if is_batching && is_silent {
+            // One more window, which fits into the member's queue if its send quota runs out.
+            self.stuck_bytes = self.held_bytes;
+        }
+    }
+
+    fn count_stuck(&mut self, is_ready: bool) {
         let stuck: u64 = self.stuck_up_to.map_or(0, |last| {
             self.held.range(..=last).map(|(_, cost)| cost).sum()
         });
-        self.is_stalled = stuck > 0 && !self.has_acked && !is_ready;
+        self.is_stalled = stuck > 0 && !self.has_acked;
+        // A queue reports its capacity instead.
+        self.is_lagging = stuck > 0 && self.capacity.is_none();
         // More messages are of use only if a member is waiting for them.
         self.stuck_bytes = if is_ready {
             stuck
@@ -201,7 +220,6 @@ impl GroupState {
             stuck.min(self.stuck_bytes)
         };
         self.stuck_up_to = self.held.keys().next_back().copied();
-        self.stuck_at = now.plus_millis(stuck_after_ms);
         self.has_acked = false;
     }
 
@@ -209,7 +227,11 @@ impl GroupState {
         let mut report = GroupReport {
             group,
             limit,
-            members: self.connected_members,
+            members: if self.is_lagging {
+                0
+            } else {
+                self.connected_members
+            },
             acked: mem::take(&mut self.new_acks),
             returned: mem::take(&mut self.returned),
             failed: mem::take(&mut self.failed),
@@ -391,6 +413,7 @@ impl GroupConsumer {
                 state.acked.insert(offset, self.reports_sent + 1);
                 state.new_acks.push(offset);
                 state.has_acked = true;
+                state.has_acked_since_review = true;
                 state.backoff_ms = 0;
                 state.window = (state.window + cost / 2).min(self.config.max_window);
                 state.freed_bytes += cost;
@@ -459,8 +482,11 @@ impl GroupConsumer {
             };
             state.is_watched = false;
             let status = members(&group);
+            let was_lagging = state.is_lagging;
             state.review(status, now, self.config.stuck_after_ms);
-            if state.limit(status, is_node_full) != state.reported_limit {
+            if state.limit(status, is_node_full) != state.reported_limit
+                || state.is_lagging != was_lagging
+            {
                 state.mark_changed(&group, &mut self.changed);
             }
             let is_reported = !state.is_changed
@@ -621,7 +647,7 @@ impl GroupConsumer {
 
 #[cfg(test)]
 mod tests {
-    use super::MemberStatus::{Busy, Offline, Ready};
+    use super::MemberStatus::{Batching, Busy, Offline, Ready};
     use super::*;
 
     const WINDOW: u64 = 1_000;
@@ -732,6 +758,20 @@ mod tests {
         assert_eq!(limit_at(&mut consumer, STUCK_AFTER_MS, Busy), Some(0));
         let limit = limit_at(&mut consumer, 2 * STUCK_AFTER_MS, Ready);
         assert_eq!(limit, Some(2 * WINDOW));
+    }
+
+    #[test]
+    fn silent_member_with_room_gets_more_credit_but_other_nodes_go_first() {
+        let mut consumer = consumer();
+        let _first = [0, 1].map(|offset| lease(&mut consumer, offset));
+        assert_eq!(limit_at(&mut consumer, 0, Batching), Some(2 * WINDOW));
+        let _second = [2, 3].map(|offset| lease(&mut consumer, offset));
+        consumer.review(at(STUCK_AFTER_MS), |_| Batching);
+        let lagging = report(&mut consumer, Batching).unwrap();
+        assert_eq!((lagging.limit, lagging.members), (3 * WINDOW, 0));
+        assert_eq!(limit_at(&mut consumer, 2 * STUCK_AFTER_MS, Busy), Some(0));
+        consumer.review(at(2 * STUCK_AFTER_MS), |_| Ready);
+        assert_eq!(report(&mut consumer, Ready).unwrap().members, 1);
     }
 
     #[test]

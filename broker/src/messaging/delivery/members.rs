@@ -1,5 +1,6 @@
 //! Tells the router whether each member of a shared subscription is connected, and whether it is
-//! *busy*, that is, has a queue of unsent messages. A group prefers connected, idle members.
+//! *busy*, that is, has unsent messages or many unacknowledged ones. A group prefers connected,
+//! idle members.
 
 use quorate_mqtt::time::MonotonicTime;
 
@@ -9,6 +10,8 @@ use crate::util::ids::{ConnectionKey, SessionAddr};
 
 /// Minimum interval between reports to the router that a busy member is making progress.
 const PROGRESS_REPORT_INTERVAL_MS: u64 = 20;
+/// A member with more unacknowledged messages is busy, however large its send quota.
+const MAX_IDLE_INFLIGHT: usize = 32;
 
 /// Sets or clears the connection of the session at `addr`.
 pub(crate) fn set_connection(
@@ -36,7 +39,7 @@ pub(crate) fn set_connection(
 }
 
 /// `since` is when the member became busy or last made progress, or `None` if it is idle.
-pub(super) fn set_busy(
+fn set_busy(
     shared: &Shared,
     addr: SessionAddr,
     entry: &mut SessionEntry,
@@ -46,8 +49,33 @@ pub(super) fn set_busy(
     shared.router.read().set_busy(addr, since.is_some());
 }
 
-/// Marks a busy member as idle if its queue is empty. Otherwise an ack from its client shows that
-/// it is making progress.
+fn is_behind(entry: &SessionEntry) -> bool {
+    entry.session.queued_messages() > 0 || entry.session.inflight_messages() > MAX_IDLE_INFLIGHT
+}
+
+fn report_room(shared: &Shared, addr: SessionAddr, entry: &SessionEntry) {
+    let has_room = entry.session.queued_messages() == 0;
+    shared.router.read().set_has_room(addr, has_room);
+}
+
+/// Marks a member that has just been given a message as busy, if it has fallen behind.
+pub(super) fn report_delivery(
+    shared: &Shared,
+    addr: SessionAddr,
+    entry: &mut SessionEntry,
+    now: MonotonicTime,
+) {
+    if !is_behind(entry) {
+        return;
+    }
+    report_room(shared, addr, entry);
+    if entry.busy_since.is_none() {
+        set_busy(shared, addr, entry, Some(now));
+    }
+}
+
+/// Marks a busy member as idle if it has caught up. Otherwise an ack from its client shows that it
+/// is making progress.
 #[inline]
 pub(crate) fn report_queue(
     shared: &Shared,
@@ -58,9 +86,11 @@ pub(crate) fn report_queue(
     let Some(since) = entry.busy_since else {
         return;
     };
-    if entry.session.queued_messages() == 0 {
-        set_busy(shared, addr, entry, None);
-    } else if acked_at.is_some_and(|now| since.plus_millis(PROGRESS_REPORT_INTERVAL_MS) <= now) {
+    if !is_behind(entry) {
+        return set_busy(shared, addr, entry, None);
+    }
+    report_room(shared, addr, entry);
+    if acked_at.is_some_and(|now| since.plus_millis(PROGRESS_REPORT_INTERVAL_MS) <= now) {
         set_busy(shared, addr, entry, acked_at);
     }
 }

@@ -460,18 +460,10 @@ impl DeliveryHandler<'_> {
         if evicted > 0 {
             self.sessions.record_loss(session, Loss::QueueFull, evicted);
         }
-        let is_busy = matches!(
-            outcome,
-            DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
-        );
-        // Mark a group member that has fallen behind, so that other members are preferred.
-        if is_busy
-            && target.source.group().is_some()
-            && self.sessions[target.session].busy_since.is_none()
-        {
+        if target.source.group().is_some() {
             let addr = self.turn.addr(target.session);
             let entry = &mut self.sessions[target.session];
-            members::set_busy(self.shared, addr, entry, Some(now));
+            members::report_delivery(self.shared, addr, entry, now);
         }
         outcome
     }

@@ -2,12 +2,14 @@
 //!
 //! A client needs the right to subscribe to `$stream/NAME` or `$queue/NAME`. Each message is then
 //! checked like a live one. A queue's consumer must be allowed all of the queue's topics, because it
-//! takes its messages from the others.
+//! takes its messages from the others. For the same reason, its filter must cover them.
+
+use std::num::NonZeroU16;
 
 use quorate_model::access::Coverage;
 use quorate_model::ids::{ObjectId, Revision};
 use quorate_model::object::{
-    DeliveryPolicy, Mode, ObjectFilter, ObjectKind, ObjectName, StreamStart, SyntaxError,
+    DeliveryPolicy, DeliveryTopic, ObjectFilter, ObjectKind, ObjectName, StreamStart, SyntaxError,
 };
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -20,19 +22,21 @@ use crate::state::session::SessionEntry;
 #[derive(Debug)]
 pub(crate) enum Resolved {
     Stream(ResolvedStream),
-    Queue {
-        id: ObjectId,
-        policy: DeliveryPolicy,
-        /// A revision at which the queue exists.
-        revision: Revision,
-    },
+    Queue(ResolvedQueue),
 }
 
 impl Resolved {
     pub(super) const fn id(&self) -> ObjectId {
         match self {
             Self::Stream(stream) => stream.id,
-            Self::Queue { id, .. } => *id,
+            Self::Queue(queue) => queue.id,
+        }
+    }
+
+    pub(super) const fn delivery_topic(&self) -> DeliveryTopic {
+        match self {
+            Self::Stream(stream) => stream.delivery_topic,
+            Self::Queue(queue) => queue.delivery_topic,
         }
     }
 }
@@ -42,6 +46,18 @@ pub(crate) struct ResolvedStream {
     pub(crate) id: ObjectId,
     pub(crate) start: Option<StreamStart>,
     pub(crate) topics: Option<TopicFilter>,
+    delivery_topic: DeliveryTopic,
+}
+
+#[derive(Debug)]
+pub(crate) struct ResolvedQueue {
+    pub(super) id: ObjectId,
+    pub(super) policy: DeliveryPolicy,
+    pub(super) prefetch: NonZeroU16,
+    /// A revision at which the queue exists.
+    pub(super) revision: Revision,
+    pub(super) topics: Option<TopicFilter>,
+    delivery_topic: DeliveryTopic,
 }
 
 /// Its text is the Reason String of a SUBACK.
@@ -57,6 +73,10 @@ pub(crate) enum Denial {
     StreamTopics,
     #[error("a consumer must be allowed to subscribe to all topics of the queue")]
     QueueTopics,
+    #[error("the filter must cover all topics of the queue; subscribe to `$queue/{0}/#`")]
+    NarrowFilter(ObjectName),
+    #[error("subscribe to `$queue/{0}`, without a filter, until the upgrade is finalized")]
+    NotFinalized(ObjectName),
     #[error("this node has not loaded the cluster state")]
     NoView,
 }
@@ -64,7 +84,9 @@ pub(crate) enum Denial {
 impl Denial {
     pub(crate) const fn reason(&self) -> ReasonCode {
         match self {
-            Self::Syntax(_) | Self::Unknown(..) => ReasonCode::TopicFilterInvalid,
+            Self::Syntax(_) | Self::Unknown(..) | Self::NarrowFilter(_) | Self::NotFinalized(_) => {
+                ReasonCode::TopicFilterInvalid
+            }
             Self::Object(..) | Self::StreamTopics | Self::QueueTopics => ReasonCode::NotAuthorized,
             Self::NoView => ReasonCode::UnspecifiedError,
         }
@@ -82,7 +104,8 @@ pub(crate) fn resolve(
         kind,
         name,
         start,
-        topics,
+        mut topics,
+        mut delivery_topic,
     } = ObjectFilter::parse(filter.as_str())?;
     let client = entry.session.client_id();
     // This comes first, so that a client without rights cannot find out which names exist.
@@ -91,37 +114,57 @@ pub(crate) fn resolve(
     }
     let mut found = None;
     shared.control.view(&mut |view| {
-        found = Some((view.catalog().find(kind, &name).cloned(), view.revision()));
+        let object = view.catalog().find(kind, &name).cloned();
+        found = Some((object, view.revision(), view.cluster_version()));
     });
-    let (object, revision) = found.ok_or(Denial::NoView)?;
+    let (object, revision, cluster_version) = found.ok_or(Denial::NoView)?;
     let Some(object) = object else {
         return Err(Denial::Unknown(kind, name));
     };
+    // The session could move to a node that does not serve this subscription.
+    if kind == ObjectKind::Queue && topics.is_some() && cluster_version < 4 {
+        return Err(Denial::NotFinalized(name));
+    }
+    if delivery_topic == DeliveryTopic::Subscribed {
+        // Behind a prefix, `#` matches the topics that start with `$` too.
+        topics.take_if(|topics| topics.as_str() == "#");
+    }
+    let spec = &object.spec;
+    if spec.original_topics() == Some(true) {
+        delivery_topic = DeliveryTopic::Original;
+    }
     let id = object.id;
     let coverage = |topics: &TopicFilter| entry.access.coverage(client, topics.as_str(), None, qos);
-    let mut captured = object.spec.topics.iter();
-    match object.spec.mode {
-        Mode::Queue(policy) => {
-            if captured.any(|topics| coverage(topics) != Coverage::All) {
-                return Err(Denial::QueueTopics);
-            }
-            Ok(Resolved::Queue {
-                id,
-                policy,
-                revision,
-            })
+    let mut captured = spec.topics.iter();
+    if let Some((policy, prefetch)) = spec.policy().zip(spec.prefetch()) {
+        if captured.any(|topics| coverage(topics) != Coverage::All) {
+            return Err(Denial::QueueTopics);
         }
-        Mode::Stream => {
-            let is_denied = match &topics {
-                Some(topics) => coverage(topics) == Coverage::None,
-                None => captured.all(|topics| coverage(topics) == Coverage::None),
-            };
-            if is_denied {
-                return Err(Denial::StreamTopics);
-            }
-            Ok(Resolved::Stream(ResolvedStream { id, start, topics }))
+        if let Some(topics) = &topics
+            && !spec.topics.iter().all(|captured| topics.covers(captured))
+        {
+            return Err(Denial::NarrowFilter(name));
         }
-        // No filter names these kinds.
-        Mode::Sink(_) | Mode::Source(_) => Err(Denial::Unknown(kind, name)),
+        return Ok(Resolved::Queue(ResolvedQueue {
+            id,
+            policy,
+            prefetch,
+            revision,
+            topics,
+            delivery_topic,
+        }));
     }
+    let is_denied = match &topics {
+        Some(topics) => coverage(topics) == Coverage::None,
+        None => captured.all(|topics| coverage(topics) == Coverage::None),
+    };
+    if is_denied {
+        return Err(Denial::StreamTopics);
+    }
+    Ok(Resolved::Stream(ResolvedStream {
+        id,
+        start,
+        topics,
+        delivery_topic,
+    }))
 }

@@ -183,6 +183,7 @@ impl ObjectHandler<'_> {
             session,
             connection,
             filter: filter.clone(),
+            topic: resolved.delivery_topic(),
             qos: params.qos,
             no_local: params.no_local,
             subscription_id: NonZeroU32::new(params.id),
@@ -199,13 +200,8 @@ impl ObjectHandler<'_> {
     fn serve(&mut self, outlet: Outlet, resolved: Resolved, start: Option<StreamPosition>) -> bool {
         match resolved {
             Resolved::Stream(stream) => self.stream_handler().set_reader(outlet, stream, start),
-            Resolved::Queue {
-                id,
-                policy,
-                revision,
-            } => {
-                self.queue_handler()
-                    .set_member(outlet, id, policy, revision);
+            Resolved::Queue(queue) => {
+                self.queue_handler().set_member(outlet, queue);
                 true
             }
         }

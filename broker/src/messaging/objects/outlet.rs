@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
+use quorate_model::object::DeliveryTopic;
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::MessageRef;
@@ -34,6 +35,7 @@ pub(super) struct Outlet {
     pub(super) session: SessionHandle,
     pub(super) connection: ConnectionKey,
     pub(super) filter: TopicFilter,
+    pub(super) topic: DeliveryTopic,
     pub(super) qos: QoS,
     pub(super) no_local: bool,
     pub(super) subscription_id: Option<NonZeroU32>,
@@ -60,7 +62,7 @@ impl Outlet {
         offset: Offset,
         is_redelivery: bool,
     ) -> Arc<DeliveryLease> {
-        ledger.lease_to(self.id.0, &self.filter, offset, is_redelivery)
+        ledger.lease_to(self.id.0, &self.filter, self.topic, offset, is_redelivery)
     }
 
     /// The session must be open. The lease has an outcome unless the message is dropped, or is sent

@@ -21,6 +21,7 @@ use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_model::object::ORIGINAL_TOPIC_PROPERTY;
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -389,7 +390,8 @@ impl StreamHandler<'_> {
         let mut properties = mem::take(&mut self.streams.properties);
         let time = outlet::time_property(self.streams.clock_offset, fetched.time);
         let added = [(OFFSET_PROPERTY, offset.get()), (TIME_PROPERTY, time)];
-        set_user_properties(record.properties, &added, &mut properties);
+        let topic = (ORIGINAL_TOPIC_PROPERTY, fetched.topic);
+        set_user_properties(record.properties, &added, topic, &mut properties);
         let meta = MessageMeta {
             qos: QoS::AtLeastOnce,
             retain: false,

@@ -300,6 +300,8 @@ fn member_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
     let router = shared.router.read();
     if router.has_ready_member(group) {
         MemberStatus::Ready
+    } else if router.has_member_with_room(group) {
+        MemberStatus::Batching
     } else if router.connected_group(group).is_some() {
         MemberStatus::Busy
     } else {

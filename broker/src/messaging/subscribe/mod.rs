@@ -35,6 +35,7 @@ use pending::{
     Wait, requests_retained,
 };
 use quorate_model::ids::Revision;
+use quorate_model::object::subscribed_filter;
 use quorate_model::retained::QoS;
 use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
@@ -218,7 +219,12 @@ impl SubscribeHandler<'_> {
     ) -> PendingFilter {
         let filter = TopicFilter::new(request.filter)
             .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
+        let filter = self.sessions[session].filters.stored_form(filter);
         let mut options = request.options;
+        // The deliveries would not match a subscription to the stored form itself.
+        if subscribed_filter(&filter) != request.filter {
+            return PendingFilter::new(filter, options, ReasonCode::TopicFilterInvalid.byte());
+        }
         // A bridge is a client that is itself a broker. It must not get its own messages back, and
         // needs the original RETAIN flag to pass on.
         if self.sessions[session].session.negotiated().is_bridge {

@@ -145,6 +145,7 @@ impl SubscribeHandler<'_> {
     pub(super) fn remove_filter(&mut self, session: SessionKey, slot: u32, filter: &str) {
         let filter = TopicFilter::new(filter)
             .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
+        let filter = self.sessions[session].filters.stored_form(filter);
         let existed = self.remove_subscription(session, &filter, Some(slot));
         let is_persistent = self.sessions[session].persistent.is_some();
         let pending = &mut self.subscriptions.unsubscribes[slot];

@@ -61,10 +61,12 @@ pub(super) struct Member {
 #[derive(Debug, Default)]
 pub(super) struct MemberState {
     is_offline: AtomicBool,
-    /// Zero if no messages are queued for the member. Otherwise it is one more than the number of
+    /// Zero unless the member is busy. Otherwise it is one more than the number of
     /// messages assigned since `set_busy` last reset it. It is not the queue length: it is
     /// reset as the member consumes messages, so it grows large only for a stalled member.
     load: AtomicU32,
+    /// Whether a busy member has been sent all its messages.
+    has_room: AtomicBool,
 }
 
 /// How many connected members are compared when looking for the smallest load.
@@ -102,11 +104,15 @@ impl Member {
 }
 
 impl MemberState {
+    pub(super) fn set_has_room(&self, has_room: bool) {
+        self.has_room.store(has_room, Ordering::Relaxed);
+    }
+
     pub(super) fn set_connected(&self, is_connected: bool) {
         self.is_offline.store(!is_connected, Ordering::Relaxed);
     }
 
-    /// Resets the load to 1 if messages are queued for the member, and to 0 otherwise.
+    /// Resets the load to 1 if the member is busy, and to 0 otherwise.
     pub(super) fn set_busy(&self, is_busy: bool) {
         self.load.store(u32::from(is_busy), Ordering::Relaxed);
     }
@@ -222,6 +228,12 @@ impl Group {
     pub(super) fn has_ready_member(&self) -> bool {
         let mut members = self.members.iter();
         members.any(|member| member.is_connected() && member.load() == 0)
+    }
+
+    /// Of use only if no member is ready.
+    pub(super) fn has_member_with_room(&self) -> bool {
+        let mut members = self.members.iter();
+        members.any(|member| member.is_connected() && member.state.has_room.load(Ordering::Relaxed))
     }
 
     pub(super) fn subscriber(&self, addr: SessionAddr) -> Option<&Subscriber> {

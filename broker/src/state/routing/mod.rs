@@ -68,6 +68,8 @@ pub(crate) struct Router {
     index: FilterIndex<PatternKey>,
     /// The subscribers and groups of each pattern.
     patterns: Slab<Pattern>,
+    /// The patterns that name a stream or queue. Those of one object have a common prefix.
+    object_patterns: BTreeMap<TopicFilter, PatternKey>,
     /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
     /// The state of each session that is a member of some group.
@@ -129,6 +131,7 @@ impl Router {
             keep_qos_0,
             index: FilterIndex::new(hash_seed),
             patterns: Slab::new(),
+            object_patterns: BTreeMap::new(),
             groups: BTreeMap::new(),
             members: BTreeMap::new(),
             last_group_number: NonZeroU64::MIN,
@@ -167,6 +170,19 @@ impl Router {
                     let members = pattern.groups().iter().flat_map(Group::members);
                     members.for_each(|member| visit(&member.subscriber));
                 });
+            }
+            SubscriptionSelector::Exactly(prefix) if prefix.is_for_object() => {
+                for (filter, key) in self.object_patterns.range(prefix.clone()..) {
+                    if !filter.as_str().starts_with(prefix.as_str()) {
+                        break;
+                    }
+                    if selector.selects(filter) {
+                        self.patterns[key.0]
+                            .subscribers()
+                            .iter()
+                            .for_each(&mut visit);
+                    }
+                }
             }
             SubscriptionSelector::Exactly(filter) => {
                 if let Some(group) = self.group_by_filter(filter) {
@@ -245,7 +261,11 @@ impl Router {
         }
         let patterns = &mut self.patterns;
         let insert = || PatternKey(patterns.insert(Pattern::default()));
-        *self.index.get_or_insert_filter_with(filter, insert)
+        let key = *self.index.get_or_insert_filter_with(filter, insert);
+        if filter.is_for_object() {
+            self.object_patterns.insert(filter.clone(), key);
+        }
+        key
     }
 
     /// Removes a subscription. Returns whether the node no longer needs a route for the filter.
@@ -271,6 +291,7 @@ impl Router {
         };
         if pattern.is_empty() {
             self.index.remove(filter.pattern());
+            self.object_patterns.remove(filter.pattern());
             self.patterns.remove(key.0);
         }
         was_last
@@ -297,11 +318,18 @@ impl Router {
         self.group_by_filter(filter).map(Group::connected_count)
     }
 
-    /// Records whether messages are queued for a group member. Called when the first message is
-    /// queued, and again whenever the member consumes one, to show that it is making progress.
+    /// Records whether a group member has fallen behind. Called when it does, and again whenever it
+    /// consumes a message, to show that it is making progress.
     pub(crate) fn set_busy(&self, addr: SessionAddr, is_busy: bool) {
         if let Some(state) = self.members.get(&addr) {
             state.set_busy(is_busy);
+        }
+    }
+
+    /// Records whether a busy member has been sent all its messages.
+    pub(crate) fn set_has_room(&self, addr: SessionAddr, has_room: bool) {
+        if let Some(state) = self.members.get(&addr) {
+            state.set_has_room(has_room);
         }
     }
 
@@ -601,7 +629,13 @@ impl Router {
         self.has_connected_member(group).then_some(group)
     }
 
-    /// Returns whether a connected local member has no queued messages.
+    /// Returns whether a connected local member has no queued messages, although all are busy.
+    pub(crate) fn has_member_with_room(&self, filter: &TopicFilter) -> bool {
+        self.group_by_filter(filter)
+            .is_some_and(Group::has_member_with_room)
+    }
+
+    /// Returns whether a connected local member is not busy.
     pub(crate) fn has_ready_member(&self, filter: &TopicFilter) -> bool {
         self.group_by_filter(filter)
             .is_some_and(Group::has_ready_member)

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_model::object::stored_filter;
 use quorate_model::routing::route_bytes;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::{QUEUE_PREFIX, STREAM_PREFIX};
@@ -190,6 +191,15 @@ impl FilterSet {
             .into_iter()
             .flatten()
             .chain(tree_iter.into_iter().flatten())
+    }
+
+    /// The filter to which one in a SUBSCRIBE or UNSUBSCRIBE refers. A session that release 0.3
+    /// has put into a group named `queue:NAME` can still renew or end that subscription.
+    pub(crate) fn stored_form(&self, requested: TopicFilter) -> TopicFilter {
+        if requested.share_group().is_none() || self.contains(&requested) {
+            return requested;
+        }
+        stored_filter(requested)
     }
 
     /// Returns the shared subscription filters.

@@ -110,8 +110,8 @@ pub(crate) struct SessionEntry {
     pub(crate) has_stored_will: bool,
     /// Present if the session is stored in the cluster state.
     pub(crate) persistent: Option<Box<PersistentSession>>,
-    /// Set when a shared subscription's message has to be queued for this session, and cleared when
-    /// the queue is empty. Meanwhile, other members of the group are preferred. The time is
+    /// Set when a shared subscription's message finds this session behind, and cleared when it has
+    /// caught up. Meanwhile, other members of the group are preferred. The time is
     /// refreshed periodically while the client keeps acknowledging messages.
     pub(crate) busy_since: Option<MonotonicTime>,
     /// The filters under which the session is registered in the node's subscription table.

@@ -22,7 +22,7 @@ use quorate_mqtt::session::{LogPosition, Session};
 
 use super::retained_cursor::RetainedCursors;
 
-/// Twice the default `mqtt.max_inflight`, and fewer than there are packet IDs for replays.
+/// Each checkpoint lists these. They are fewer than the packet IDs for replays.
 const MAX_MESSAGES: usize = 64;
 /// The window takes no further message once it has this size.
 const MAX_MESSAGE_BYTES: usize = 8 * 1024;

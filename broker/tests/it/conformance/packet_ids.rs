@@ -95,7 +95,7 @@ fn ids_in_use_are_skipped_on_wraparound() {
     /// cluster stores for persistent sessions.
     const MAX_SEQUENTIAL_ID: u32 = 32_767;
     let broker = TestBroker::with_mqtt(|mqtt| {
-        mqtt.max_inflight = NonZeroU16::new(1000).unwrap();
+        mqtt.max_inflight = NonZeroU16::new(1000);
         mqtt.receive_maximum = NonZeroU16::MAX;
     });
     for version in [Version::V3_1_1, Version::V5] {

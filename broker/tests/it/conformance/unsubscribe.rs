@@ -80,7 +80,7 @@ fn no_new_messages_after_unsubscribe() {
 /// Retained messages that are not yet in flight are dropped with the subscription.
 fn unsubscribe_stops_pending_retained_messages() {
     const RETAINED_COUNT: usize = 200;
-    let broker = TestBroker::start();
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_inflight = 32.try_into().ok());
     let mut publisher = broker.client(Version::V5, "publisher");
     for number in 0..RETAINED_COUNT {
         let topic = format!("r/{number}");

@@ -595,7 +595,6 @@ impl GroupDeliveryState {
             return None;
         }
         let id = self.id;
-        let count = self.registrations.len();
         let preferred = match preference {
             Preference::Any | Preference::Succeeding => None,
             Preference::Node(node) => Some(node),
@@ -615,10 +614,32 @@ impl GroupDeliveryState {
         if index.is_some() || matches!(preference, Preference::Key(_)) {
             return index;
         }
-        let weights = self.registrations.iter().map(|entry| entry.weight);
-        let (first, rotation) = self.rotation.select(weights)?;
-        let mut indices = (first..count).chain(0..first);
-        let index = indices.find(|index| self.registrations[*index].has_room(id, consumers))?;
+        // The in-flight window of a member that hangs has room for many messages, so a node whose
+        // members are behind with their acks gets only those that no other node can take.
+        if matches!(self.progress, Progress::Cursor(_))
+            && let Some(index) = self.rotate(|entry| entry.members > 0, consumers)
+        {
+            return Some(index);
+        }
+        self.rotate(|_| true, consumers)
+    }
+
+    /// Chooses by weighted round robin among the eligible registrations that have room.
+    fn rotate(
+        &mut self,
+        is_eligible: fn(&Registration) -> bool,
+        consumers: &mut Consumers,
+    ) -> Option<usize> {
+        let id = self.id;
+        let weight = |entry: &Registration| if is_eligible(entry) { entry.weight } else { 0 };
+        let (first, rotation) = self
+            .rotation
+            .select(self.registrations.iter().map(weight))?;
+        let mut indices = (first..self.registrations.len()).chain(0..first);
+        let index = indices.find(|index| {
+            let entry = &mut self.registrations[*index];
+            is_eligible(entry) && entry.has_room(id, consumers)
+        })?;
         self.rotation = rotation;
         Some(index)
     }

@@ -156,9 +156,18 @@ impl Pending {
     }
 }
 
+/// MQTT's Topic Filter Invalid, which no PUBACK can carry.
+const OUTSIDE_FILTER_CODE: u8 = 0x8F;
+
+impl Failure {
+    /// The consumer's filter does not match a message from before a change of the queue's topics.
+    pub const OUTSIDE_FILTER: Self = Self::Rejected(OUTSIDE_FILTER_CODE);
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
+            Self::Rejected(OUTSIDE_FILTER_CODE) => "the consumer's filter does not match the topic",
             Self::Rejected(code) => {
                 return write!(formatter, "rejected with reason code 0x{code:02X}");
             }

@@ -175,7 +175,7 @@ struct Fixture {
 impl Fixture {
     fn new(version: Version) -> Self {
         let limits = Limits {
-            max_inflight: NonZeroU16::new(4).unwrap(),
+            max_inflight: NonZeroU16::new(4),
             receive_maximum: NonZeroU16::new(3).unwrap(),
             max_queue_messages: 6,
             topic_alias_maximum: 2,

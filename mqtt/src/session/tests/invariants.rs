@@ -192,7 +192,7 @@ impl ConnectOptions {
 
 impl Fixture {
     fn new() -> Self {
-        let max_inflight = NonZeroU16::new(4).unwrap();
+        let max_inflight = NonZeroU16::new(4);
         let limits = Limits {
             max_inflight,
             receive_maximum: NonZeroU16::new(3).unwrap(),
@@ -407,7 +407,7 @@ impl Fixture {
             self.session_count += 1;
         }
         self.oracle.capacity = options.capacity;
-        self.oracle.send_quota = usize::from(params.negotiated.send_quota.get());
+        self.oracle.send_quota = params.negotiated.send_quota();
         self.oracle.max_packet_bytes = params.negotiated.max_packet_bytes as usize;
         self.oracle.topic_alias_maximum = connect.topic_alias_maximum;
         self.oracle.on_connect();

@@ -34,7 +34,7 @@ pub(super) fn persistent_client(builder: ClientBuilder) -> Client {
 /// A persistent client with room for one message in flight.
 pub(super) fn client_with_queue_limit(messages: usize) -> Client {
     persistent_client(v5().with_limits(|limits| {
-        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_inflight = 1.try_into().ok();
         limits.max_queue_messages = messages;
     }))
 }
@@ -134,7 +134,7 @@ fn pubrel_waits_for_checkpoint_of_pubrec() {
 #[test]
 fn held_pubrels_extend_the_window_up_to_their_limit() {
     let mut client = persistent_client(v5().with_limits(|limits| {
-        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_inflight = 1.try_into().ok();
         limits.max_held_pubrels = 1;
     }));
     let [first, second, third] = [7, 8, 9].map(packet_id_for);

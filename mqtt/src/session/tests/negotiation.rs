@@ -201,9 +201,9 @@ fn quotas_are_minimum_of_request_and_limit() {
     for (requested, limit, granted) in [(None, 32, 32), (Some(10), 32, 10), (Some(99), 32, 32)] {
         let builder = v5()
             .with_connect(|connect| connect.receive_maximum = requested.and_then(NonZeroU16::new))
-            .with_limits(|limits| limits.max_inflight = NonZeroU16::new(limit).unwrap());
+            .with_limits(|limits| limits.max_inflight = NonZeroU16::new(limit));
         let negotiated = negotiate(&builder).unwrap().negotiated;
-        assert_eq!(negotiated.send_quota.get(), granted);
+        assert_eq!(negotiated.send_quota(), granted);
     }
     for (requested, limit, granted) in [(0, 16, 0), (10, 16, 10), (99, 16, 16), (99, 0, 0)] {
         let builder = v5()

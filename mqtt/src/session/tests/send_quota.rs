@@ -1,6 +1,8 @@
 //! Tests of the send quota, which limits the unacknowledged QoS 1 and 2 messages sent to a client
 //! to the lower of its Receive Maximum and the broker's in-flight limit.
 
+use quorate_model::retained::QoS;
+
 use super::harness::{Client, ack, open_with_connect, test_message, v3, v5};
 use crate::packet::Packet;
 use crate::packet_id::PacketId;
@@ -22,10 +24,27 @@ fn quota_respects_client_receive_maximum() {
 }
 
 #[test]
+fn default_quota_follows_the_receive_maximum_and_is_smaller_at_qos_2() {
+    for (client, expected) in [
+        (v3().open(), [1_024, 32]),
+        (client_with_quota(100), [100, 100]),
+        (client_with_quota(u16::MAX), [32_767, 1_024]),
+    ] {
+        let negotiated = client.session().negotiated();
+        let levels = [QoS::AtLeastOnce, QoS::ExactlyOnce];
+        assert_eq!(levels.map(|qos| negotiated.send_quota_for(qos)), expected);
+    }
+    let mut client = v3().open();
+    client.deliver_all(&["a"; 32], 2);
+    assert_eq!(client.deliver("b", 1), "PUBLISH b q1 #33");
+    assert_eq!(client.deliver("c", 2), "queued");
+}
+
+#[test]
 fn quota_respects_broker_max_inflight() {
     for builder in [v3(), v5()] {
         let mut client = builder
-            .with_limits(|limits| limits.max_inflight = 2.try_into().unwrap())
+            .with_limits(|limits| limits.max_inflight = 2.try_into().ok())
             .open();
         client.deliver_all(&["a", "b"], 1);
         assert_eq!(client.deliver("c", 1), "queued");

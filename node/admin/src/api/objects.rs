@@ -54,6 +54,13 @@ pub struct ObjectSettings {
     pub max_age: Option<String>,
     /// Default: `drop-oldest` for streams, otherwise `refuse`.
     pub overflow: Option<OverflowPolicy>,
+    /// Streams and queues: whether messages arrive on their original topics, even if those do not
+    /// match the subscribed filter (default false). A file that omits it leaves it as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original_topics: Option<bool>,
+    /// Queues only: unacknowledged messages that each consumer gets, from 1 (the default) to 65535.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<u16>,
     /// Queues only: whether to keep each publisher's order (default false). Fixed after creation.
     pub ordered: Option<bool>,
     /// Queues only: time for a consumer to acknowledge a message (default `30s`).
@@ -108,6 +115,8 @@ pub struct ObjectInfo {
     pub max_age: String,
     /// What happens at the size limit.
     pub overflow: OverflowPolicy,
+    /// Whether messages always arrive on their original topics; null for a sink or source.
+    pub original_topics: Option<bool>,
     /// How a queue delivers its messages; null for the other kinds.
     pub delivery: Option<DeliverySettings>,
     /// Null unless it is a sink or source.
@@ -124,6 +133,8 @@ pub struct ObjectInfo {
 pub struct DeliverySettings {
     /// Whether each publisher's order is kept.
     pub ordered: bool,
+    /// Unacknowledged messages that each consumer gets. Release 0.3 does not report it.
+    pub prefetch: Option<u16>,
     /// Time for a consumer to acknowledge a message.
     pub ack_timeout: String,
     /// Failed attempts after which a message is a dead letter.

@@ -15,6 +15,7 @@ use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_broker::{ClientReport, Disconnect};
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::NodeId;
+use quorate_model::object::subscribed_filter;
 use quorate_model::protocol::control::{
     ClientReports, ClientSelector, ControlRequest, ControlResponse,
 };
@@ -396,7 +397,7 @@ pub(super) fn session_info(report: &ClientReport) -> SessionInfo {
         inflight: report.load.inflight as u64,
         filters: subscriptions
             .clone()
-            .map(|report| report.subscription.filter.to_string())
+            .map(|report| subscribed_filter(&report.subscription.filter).into_owned())
             .collect(),
         subscription_details: subscriptions.map(subscription_info).collect(),
         messages: report.messages.iter().map(pending_message).collect(),

@@ -14,6 +14,7 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::access::{Client, Coverage, Method, Policy, Principal, UserName};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::object::subscribed_filter;
 use quorate_model::protocol::control::{
     ControlRequest, ControlResponse, SessionBacklog, SessionReport,
 };
@@ -387,7 +388,7 @@ fn session_info(
         filters: report
             .filters
             .iter()
-            .map(|subscription| subscription.filter.to_string())
+            .map(|subscription| subscribed_filter(&subscription.filter).into_owned())
             .collect(),
         subscription_details: report
             .filters

@@ -7,6 +7,7 @@ use quorate_admin::api::{
 };
 use quorate_admin::{PageRequest, QueryParams};
 use quorate_broker::SubscriptionReport;
+use quorate_model::object::{stored_filter, subscribed_filter};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
@@ -60,7 +61,8 @@ fn parse(query: &SubscriberQuery) -> Result<(SubscriptionSelector, usize), Probl
             SubscriptionSelector::Matching(TopicName::new(topic).map_err(Problem::usage)?)
         }
         (None, Some(filter)) => {
-            SubscriptionSelector::Exactly(TopicFilter::new(filter).map_err(Problem::usage)?)
+            let filter = TopicFilter::new(filter).map_err(Problem::usage)?;
+            SubscriptionSelector::Exactly(stored_filter(filter))
         }
         _ => return Err(Problem::usage("give either a topic or a filter")),
     };
@@ -122,7 +124,7 @@ pub(super) fn subscription_info(report: &SubscriptionReport) -> SubscriptionInfo
 pub(super) fn stored_subscription_info(subscription: &Subscription) -> SubscriptionInfo {
     let params = subscription.params;
     SubscriptionInfo {
-        filter: subscription.filter.to_string(),
+        filter: subscribed_filter(&subscription.filter).into_owned(),
         qos: params.qos as u8,
         no_local: params.no_local,
         retain_as_published: params.retain_as_published,

@@ -41,7 +41,8 @@ async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarati
 /// Create and update the objects that a TOML file declares, or none if it has an error.
 ///
 /// Each `[[stream]]`, `[[queue]]`, `[[sink]]` or `[[source]]` table has the fields of
-/// `ObjectSettings`. An omitted setting means its default. No connection is tested.
+/// `ObjectSettings`. An omitted setting means its default, except for `original_topics`. No
+/// connection is tested.
 #[utoipa::path(
     post, path = "/api/v1/declarations/import", tag = "streams and queues",
     params(ApplyOptions, DiscardOptions),
@@ -80,8 +81,9 @@ async fn apply(
     declared: &DeclaredObjects,
     options: ApplyOptions,
 ) -> Result<ApplyPlan, Problem> {
+    let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
-    let plan = declared.plan(before.iter(), &secrets, options.prune)?;
+    let plan = declared.plan(before.iter(), &secrets, options.prune, version)?;
     if options.dry_run {
         return Ok(plan.into_info());
     }
@@ -94,7 +96,7 @@ async fn apply(
     // Only the outcome counts: a change is also rejected if another core has applied the same file.
     let (after, secrets) = catalog::current_with_secrets(node).await?;
     let revision = node.view(|view| view.revision())?;
-    let remaining = declared.plan(after.iter(), &secrets, options.prune)?;
+    let remaining = declared.plan(after.iter(), &secrets, options.prune, version)?;
     if let Some(Change { info, .. }) = remaining.changes.first() {
         let error = format!(
             "{} `{}` conflicts with a concurrent change",

@@ -36,6 +36,11 @@ pub(super) async fn current(node: &LocalNode) -> Result<Catalog, Problem> {
 }
 
 /// Like `current`.
+pub(super) async fn cluster_version(node: &LocalNode) -> Result<u16, Problem> {
+    node.read(|state| state.view().cluster_version()).await
+}
+
+/// Like `current`.
 pub(super) async fn current_with_secrets(
     node: &LocalNode,
 ) -> Result<(Catalog, StoredSecrets), Problem> {
@@ -113,7 +118,8 @@ pub(super) async fn create(
     settings: &ObjectSettings,
     test: TestOptions,
 ) -> Result<ObjectInfo, Problem> {
-    let (name, spec) = settings::parse_new(kind, settings)?;
+    let (name, declaration) = settings::parse_new(kind, settings)?;
+    let spec = declaration.into_new(cluster_version(node).await?);
     let change = Change::create(name.clone(), spec)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
     let exists = local(node)?.find(kind, &name).is_some();
@@ -263,7 +269,8 @@ fn object_info(
         max_bytes: spec.max_bytes,
         max_age: settings::format_age(spec.max_age_ms),
         overflow: settings::overflow_info(spec.overflow),
-        delivery: spec.policy().map(settings::delivery_info),
+        original_topics: spec.original_topics(),
+        delivery: settings::delivery_info(spec),
         status: status_info(catalog.status(object.id), connector.as_ref()),
         connector,
         stats: stats.map(|stats| ObjectStatistics {

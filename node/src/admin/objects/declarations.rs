@@ -12,7 +12,7 @@ use quorate_model::object::{
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::settings::{defaults, differences, kind_info, parse_new, seal};
+use super::settings::{Declaration, defaults, differences, kind_info, parse_new, seal};
 
 /// Bounds the parser's memory, and leaves over 1 KB for each of `MAX_OBJECTS`.
 const MAX_FILE_BYTES: usize = 16 << 20;
@@ -23,7 +23,7 @@ pub(super) type StoredSecrets = BTreeMap<ObjectId, Options>;
 /// A validated file. Its sinks and sources are drafts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DeclaredObjects {
-    objects: BTreeMap<(ObjectKind, ObjectName), ObjectSpec>,
+    objects: BTreeMap<(ObjectKind, ObjectName), Declaration>,
     /// Whether the file applies even if that discards or alters messages.
     pub(super) discard_messages: bool,
 }
@@ -73,13 +73,13 @@ impl DeclaredObjects {
             for table in tables {
                 let invalid = |error: &str| error_at(text, table.span().start, error);
                 let parsed = parse_new(kind, table.get_ref());
-                let (name, spec) = parsed.map_err(|problem| invalid(&problem.error))?;
+                let (name, draft) = parsed.map_err(|problem| invalid(&problem.error))?;
                 // A draft that refers to stored secrets can be checked only by `plan`.
-                if !has_masks(&spec) {
-                    let sealed = seal(&mut spec.clone(), &Options::default());
+                if !has_masks(&draft.spec) {
+                    let sealed = seal(&mut draft.spec.clone(), &Options::default());
                     sealed.map_err(|problem| invalid(&problem.error))?;
                 }
-                if declared.insert((kind, name.clone()), spec).is_some() {
+                if declared.insert((kind, name.clone()), draft).is_some() {
                     return Err(invalid(&format!("{kind} `{name}` is declared twice")));
                 }
             }
@@ -93,7 +93,7 @@ impl DeclaredObjects {
     pub(super) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
         let entries = objects
             .into_iter()
-            .map(|object| (key(object), object.spec.clone()));
+            .map(|object| (key(object), Declaration::of(&object.spec)));
         Self {
             objects: entries.collect(),
             discard_messages: false,
@@ -103,7 +103,7 @@ impl DeclaredObjects {
     /// Leaves out the settings that have their defaults.
     pub(super) fn to_toml(&self) -> String {
         let mut text = String::from("# Streams, queues, sinks and sources, for `quorate apply`.\n");
-        for ((kind, name), spec) in &self.objects {
+        for ((kind, name), Declaration { spec, .. }) in &self.objects {
             let settings = differences(&defaults(*kind), spec).join("\n");
             text.push_str(&format!("\n[[{kind}]]\nname = \"{name}\"\n{settings}\n"));
         }
@@ -116,17 +116,16 @@ impl DeclaredObjects {
         existing: impl IntoIterator<Item = &'a Object>,
         secrets: &StoredSecrets,
         prunes: bool,
+        cluster_version: u16,
     ) -> Result<Plan, Problem> {
         let mut plan = Plan::default();
         let mut missing = self.objects.clone();
-        let mut connectors = self
-            .objects
-            .values()
-            .filter_map(ObjectSpec::connector)
-            .count();
+        let specs = missing.values().map(|draft| &draft.spec);
+        let mut connectors = specs.filter_map(ObjectSpec::connector).count();
         for object in existing {
             match missing.remove(&key(object)) {
                 Some(draft) => {
+                    let draft = draft.into_update_of(&object.spec);
                     let change = Change::update(object, draft, secrets);
                     let change = change.map_err(|problem| about(&key(object), problem))?;
                     if change.info.settings.is_empty() {
@@ -148,7 +147,7 @@ impl DeclaredObjects {
             return Err(Problem::usage(CatalogRejection::TooMany));
         }
         for (key, draft) in missing {
-            let change = Change::create(key.1.clone(), draft);
+            let change = Change::create(key.1.clone(), draft.into_new(cluster_version));
             plan.changes
                 .push(change.map_err(|problem| about(&key, problem))?);
         }
@@ -275,17 +274,27 @@ mod tests {
     const QUEUE: &str = "[[queue]]\nname = 'a'\ntopics = ['\"\\', 'u']\n";
 
     fn plan(before: &str, after: &str, prunes: bool) -> Result<Vec<String>, Problem> {
+        plan_from_version(4, before, after, prunes)
+    }
+
+    fn plan_from_version(
+        version: u16,
+        before: &str,
+        after: &str,
+        prunes: bool,
+    ) -> Result<Vec<String>, Problem> {
         let mut objects = Vec::new();
-        for ((_, name), spec) in DeclaredObjects::parse(before)?.objects {
+        for ((_, name), draft) in DeclaredObjects::parse(before)?.objects {
             let id = ObjectId::new(objects.len() as u64 + 1);
             objects.push(Object {
                 id,
                 name,
                 created: Timestamp::new(0),
-                spec,
+                spec: draft.into_new(version),
             });
         }
-        let plan = DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), prunes)?;
+        let plan =
+            DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), prunes, 4)?;
         let line = |change: &Change| format!("{} {}", change.audit_action(), change.audit_target());
         Ok(plan.changes.iter().map(line).collect())
     }
@@ -296,6 +305,7 @@ mod tests {
             "{STREAM}max_age = 'off'\nmax_bytes = 1001\noverflow = 'refuse'\n\
              {QUEUE}ordered = true\nack_timeout = '1500ms'\nmax_attempts = 2\nbackoff = '0s'\n\
              max_backoff = '1h'\nalarm_age = 'off'\nmax_bytes = '2GB'\n\
+             prefetch = 5\noriginal_topics = true\n\
              [[sink]]\nname = 'a'\nsql = 'SELECT * FROM \"t\"'\nurl = 'http://u:***@h/p?***'\n\
              options.batch_size = 5\nalarm_age = '1m'\n\
              [[source]]\nname = 'a'\nurl = 'kafka://h/t?start=earliest'\n"
@@ -330,6 +340,20 @@ mod tests {
             plan(&before, STREAM, true).unwrap(),
             [update, "queue.delete a"]
         );
+    }
+
+    #[test]
+    fn file_that_omits_original_topics_leaves_them() {
+        let plain = format!("{STREAM}{QUEUE}");
+        let changes = |version, before: &str, after: &str| {
+            plan_from_version(version, before, after, false).unwrap()
+        };
+        assert!(changes(3, &plain, &plain).is_empty());
+        let tuned = format!("{plain}original_topics = true\nprefetch = 5");
+        assert_eq!(changes(4, &tuned, &plain), ["queue.update a: prefetch = 1"]);
+        let converted = format!("{plain}original_topics = false");
+        let expected = "queue.update a: original_topics = false, prefetch = 1";
+        assert_eq!(changes(3, &plain, &converted), [expected]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use quorate_admin::api::{
@@ -11,7 +12,8 @@ use quorate_admin::api::{
 use quorate_conf::{ByteSize, HumanDuration, HumanDurationError};
 use quorate_connectors::{captured_filters, definition};
 use quorate_model::object::{
-    ConnectorSpec, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec, Options, Overflow,
+    ConnectorSpec, ConsumerSettings, DeliveryPolicy, ObjectKind, ObjectName, ObjectSpec, Options,
+    Overflow,
 };
 use quorate_model::topic::filter::TopicFilter;
 use toml::Value;
@@ -30,15 +32,65 @@ pub(super) fn defaults(kind: ObjectKind) -> ObjectSpec {
     ObjectSpec::new(kind, Vec::new())
 }
 
+/// All settings of an object. The defaults of its consumer settings depend on the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Declaration {
+    pub(super) spec: ObjectSpec,
+    given: ConsumerSettings,
+}
+
+impl Declaration {
+    pub(super) fn of(spec: &ObjectSpec) -> Self {
+        Self {
+            spec: spec.clone(),
+            given: ConsumerSettings {
+                original_topics: spec.original_topics(),
+                prefetch: spec.prefetch(),
+            },
+        }
+    }
+
+    /// Until the upgrade is finalized, the defaults are those of version 3.
+    pub(super) fn into_new(self, cluster_version: u16) -> ObjectSpec {
+        if cluster_version < 4 {
+            return self.spec.into_v3().with_consumer_settings(self.given);
+        }
+        self.spec
+    }
+
+    /// A file that was written for version 3 changes nothing for an object's consumers.
+    pub(super) fn into_update_of(mut self, existing: &ObjectSpec) -> ObjectSpec {
+        let current = existing.original_topics();
+        self.given.original_topics = self.given.original_topics.or(current);
+        if existing.is_v3() && self.given.original_topics == current {
+            self.spec = self.spec.into_v3();
+        }
+        self.spec.with_consumer_settings(self.given)
+    }
+}
+
+fn consumer_settings(settings: &ObjectSettings) -> Result<ConsumerSettings, Problem> {
+    if settings.prefetch == Some(0) {
+        return Err(Problem::usage("the prefetch must be at least 1"));
+    }
+    Ok(ConsumerSettings {
+        original_topics: settings.original_topics,
+        prefetch: settings.prefetch.and_then(NonZeroU16::new),
+    })
+}
+
 /// Omitted settings get their defaults.
 pub(super) fn parse_new(
     kind: ObjectKind,
     settings: &ObjectSettings,
-) -> Result<(ObjectName, ObjectSpec), Problem> {
+) -> Result<(ObjectName, Declaration), Problem> {
     let Some(name) = &settings.name else {
         return Err(Problem::usage(format!("a {kind} needs a `name`")));
     };
-    Ok((parse_name(name)?, merge(defaults(kind), settings)?))
+    let name = parse_name(name)?;
+    let spec = merge(defaults(kind), settings)?;
+    let given = consumer_settings(settings)?;
+    Ok((name, Declaration { spec, given }))
 }
 
 /// Overrides `spec` with the given settings, and validates the result. That of a sink or source is a
@@ -64,12 +116,12 @@ pub(super) fn merge(
             OverflowPolicy::Refuse => Overflow::Refuse,
         };
     }
-    match &mut spec.mode {
-        Mode::Queue(policy) => merge_policy(policy, settings)?,
-        Mode::Sink(connector) | Mode::Source(connector) => {
-            merge_connector(connector, kind, settings)?;
-        }
-        Mode::Stream => {}
+    spec = spec.with_consumer_settings(consumer_settings(settings)?);
+    if let Some(policy) = spec.policy_mut() {
+        merge_policy(policy, settings)?;
+    }
+    if let Some(connector) = spec.connector_mut() {
+        merge_connector(connector, kind, settings)?;
     }
     if let Some(sql) = spec
         .connector()
@@ -167,6 +219,7 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
     use ObjectKind::{Queue, Sink, Source, Stream};
     let queues = (&[Queue][..], "queues");
     let sinks = (&[Sink][..], "sinks");
+    let subscribed = (&[Stream, Queue][..], "streams and queues");
     let consumed = (&[Queue, Sink][..], "queues and sinks");
     let connectors = (&[Sink, Source][..], "sinks and sources");
     let stored = (&[Stream, Queue, Sink][..], "streams, queues and sinks");
@@ -174,6 +227,12 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
         ("max_bytes", settings.max_bytes.is_some(), stored),
         ("max_age", settings.max_age.is_some(), stored),
         ("overflow", settings.overflow.is_some(), stored),
+        (
+            "original_topics",
+            settings.original_topics.is_some(),
+            subscribed,
+        ),
+        ("prefetch", settings.prefetch.is_some(), queues),
         ("ordered", settings.ordered.is_some(), queues),
         ("ack_timeout", settings.ack_timeout.is_some(), queues),
         ("max_attempts", settings.max_attempts.is_some(), queues),
@@ -257,15 +316,17 @@ pub(super) const fn overflow_info(overflow: Overflow) -> OverflowPolicy {
     }
 }
 
-pub(super) fn delivery_info(policy: DeliveryPolicy) -> DeliverySettings {
-    DeliverySettings {
+pub(super) fn delivery_info(spec: &ObjectSpec) -> Option<DeliverySettings> {
+    let policy = spec.policy()?;
+    Some(DeliverySettings {
         ordered: policy.is_ordered,
+        prefetch: spec.prefetch().map(NonZeroU16::get),
         ack_timeout: format_millis(policy.ack_timeout_ms),
         max_attempts: policy.max_attempts,
         backoff: format_millis(policy.backoff_ms),
         max_backoff: format_millis(policy.max_backoff_ms),
         alarm_age: format_age(policy.alarm_age_ms),
-    }
+    })
 }
 
 /// The settings of `new` that differ from those of `old`, each as a line of TOML.
@@ -304,7 +365,13 @@ fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
         ("max_age", format_age(spec.max_age_ms).into()),
         ("overflow", overflow_info(spec.overflow).to_string().into()),
     ];
-    if let Some(delivery) = spec.policy().map(delivery_info) {
+    if let Some(original_topics) = spec.original_topics() {
+        values.push(("original_topics", original_topics.into()));
+    }
+    if let Some(prefetch) = spec.prefetch() {
+        values.push(("prefetch", u32::from(prefetch.get()).into()));
+    }
+    if let Some(delivery) = delivery_info(spec) {
         values.extend([
             ("ordered", Value::from(delivery.ordered)),
             ("ack_timeout", delivery.ack_timeout.into()),

@@ -15,6 +15,8 @@ use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, Tone};
 
 const NO_STATISTICS: &str = "statistics are missing, because the message log did not respond";
+const ORIGINAL_TOPICS: &str = "messages arrive on their original topics, so a library that routes \
+                               by the subscribed filter may acknowledge them unseen";
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct NameArgs {
@@ -39,6 +41,16 @@ pub(in crate::cli) struct SettingArgs {
     /// What to do at the size limit [initially: drop-oldest for a stream, otherwise refuse]
     #[arg(long, value_name = "POLICY")]
     overflow: Option<Overflow>,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SubscribableArgs {
+    #[command(flatten)]
+    common: SettingArgs,
+    /// Deliver on the original topics, as EMQX does; libraries that route by filter then miss them
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    original_topics: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -79,6 +91,15 @@ impl SettingArgs {
     }
 }
 
+impl SubscribableArgs {
+    pub(super) fn into_settings(self) -> ObjectSettings {
+        ObjectSettings {
+            original_topics: self.original_topics,
+            ..self.common.into_settings()
+        }
+    }
+}
+
 /// The objects of one kind.
 pub(super) struct Catalog<'a> {
     pub(super) client: &'a AdminClient,
@@ -103,7 +124,11 @@ impl Catalog<'_> {
         let info = self.client.create_object(kind, &settings, test).await?;
         self.warn_if_failing(&info);
         let text = match kind {
+            ObjectType::Stream | ObjectType::Queue if info.original_topics == Some(false) => {
+                format!("created {kind} {name}; clients subscribe to ${kind}/{name}/#")
+            }
             ObjectType::Stream | ObjectType::Queue => {
+                self.output.warning(ORIGINAL_TOPICS);
                 format!("created {kind} {name}; clients subscribe to ${kind}/{name}")
             }
             ObjectType::Sink => format!("created sink {name}"),
@@ -131,6 +156,9 @@ impl Catalog<'_> {
             async |client: &AdminClient| client.update_object(kind, name, &settings, test).await;
         let info = consent.request(self.client, self.output, send).await?;
         self.warn_if_failing(&info);
+        if settings.original_topics == Some(true) {
+            self.output.warning(ORIGINAL_TOPICS);
+        }
         let text = format!("updated {kind} {name}");
         self.output.outcome(args.json, &info, &text)
     }
@@ -313,7 +341,20 @@ fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
     if let Some(connector) = &info.connector {
         lines.push(("alarm age", connector.alarm_age.clone()));
     }
+    if let Some(is_original) = info.original_topics {
+        let topic = if is_original {
+            "the original topic"
+        } else {
+            "a topic that matches the subscription"
+        };
+        lines.push(("delivered on", topic.to_owned()));
+    }
     if let Some(delivery) = info.delivery.clone() {
+        lines.extend(
+            delivery
+                .prefetch
+                .map(|count| ("prefetch", count.to_string())),
+        );
         let ordered = if delivery.ordered { "yes" } else { "no" };
         lines.extend([
             ("ordered", ordered.to_owned()),

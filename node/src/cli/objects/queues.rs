@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ObjectSettings, ObjectType, TestOptions};
 
-use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
+use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SubscribableArgs};
 use super::messages::{self, DeadLetterArgs, MessageArgs};
 use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output};
@@ -46,7 +46,10 @@ pub(in crate::cli) enum QueueCommand {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct QueueSettingArgs {
     #[command(flatten)]
-    common: SettingArgs,
+    common: SubscribableArgs,
+    /// Unacknowledged messages that each consumer gets [initially: 1]
+    #[arg(long, value_name = "N")]
+    prefetch: Option<u16>,
     /// Time for a consumer to acknowledge a message [initially: 30s]
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<String>,
@@ -67,6 +70,7 @@ pub(in crate::cli) struct QueueSettingArgs {
 impl QueueSettingArgs {
     fn into_settings(self) -> ObjectSettings {
         ObjectSettings {
+            prefetch: self.prefetch,
             ack_timeout: self.ack_timeout,
             max_attempts: self.max_attempts,
             backoff: self.backoff,

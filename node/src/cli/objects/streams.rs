@@ -9,7 +9,7 @@ use quorate_admin::api::{
 use quorate_admin::{AdminClient, PageRequest};
 use tokio::time::sleep;
 
-use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
+use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SubscribableArgs};
 use crate::cli::prompt::Consent;
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output};
@@ -24,7 +24,7 @@ pub(in crate::cli) enum StreamCommand {
         #[command(flatten)]
         target: NameArgs,
         #[command(flatten)]
-        settings: SettingArgs,
+        settings: SubscribableArgs,
     },
     /// Print the offset, time, topic and payload of a stream's messages
     Read(ReadArgs),
@@ -37,7 +37,7 @@ pub(in crate::cli) enum StreamCommand {
         #[command(flatten)]
         target: NameArgs,
         #[command(flatten)]
-        settings: SettingArgs,
+        settings: SubscribableArgs,
         #[command(flatten)]
         consent: Consent,
     },

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use quorate_admin::api::{Code, Payload, Problem};
 use quorate_client::{Connection, Message};
+use quorate_model::object::stored_filter;
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -27,7 +28,7 @@ pub(in crate::cli) struct SubArgs {
     /// Topic filter, as an option; can be repeated
     #[arg(short, long, value_name = "FILTER", group = "subscriptions")]
     topic: Vec<String>,
-    /// Maximum QoS level: 0, 1 or 2 [default: 1 for $queue/NAME, otherwise 0]
+    /// Maximum QoS level: 0, 1 or 2 [default: 1 for a queue, otherwise 0]
     #[arg(short, long, value_parser = parse_qos)]
     qos: Option<QoS>,
     /// Exit after this many messages
@@ -82,7 +83,8 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
 
 /// A queue needs acknowledgements in order to keep the messages that were not printed.
 fn default_qos(filter: &str) -> QoS {
-    if filter.starts_with(QUEUE_PREFIX) {
+    let stored = TopicFilter::new(filter).map(stored_filter);
+    if stored.is_ok_and(|filter| filter.as_str().starts_with(QUEUE_PREFIX)) {
         QoS::AtLeastOnce
     } else {
         QoS::AtMostOnce

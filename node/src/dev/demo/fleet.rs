@@ -158,7 +158,7 @@ fn services(command_topics: Vec<String>) -> Vec<Device> {
     ];
     let mut services = vec![
         subscriber("dashboard", &dashboard_filters, QoS::AtMostOnce),
-        subscriber("historian", &["$stream/telemetry"], QoS::AtMostOnce),
+        subscriber("historian", &["$stream/telemetry/#"], QoS::AtMostOnce),
         // The slow subscriber: about 120 messages pile up while it idles.
         Device {
             processing_time: Duration::from_millis(20),
@@ -243,7 +243,7 @@ fn services(command_topics: Vec<String>) -> Vec<Device> {
         services.push(Device {
             processing_time: Duration::from_millis(300),
             idle_time: Duration::from_secs(3),
-            ..subscriber(&id, &["$queue/inspections"], QoS::AtLeastOnce)
+            ..subscriber(&id, &["$queue/inspections/#"], QoS::AtLeastOnce)
         });
     }
     services

@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 use quorate_model::ids::Offset;
 use quorate_mqtt::time::MonotonicTime;
 
+/// Limits the timed and overdue deliveries together, unless the prefetch is larger.
+const MAX_WITH_OVERDUE: usize = 32;
+
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     /// In the order in which they were sent. None times out before an earlier one.
@@ -26,6 +29,15 @@ pub(super) enum Ended {
 }
 
 impl Deliveries {
+    /// How many more messages the consumer may be sent. A timeout frees a place in the prefetch,
+    /// because some clients fail a job by never acknowledging it.
+    pub(super) fn room(&self, prefetch: usize) -> usize {
+        let beside_overdue = prefetch.max(MAX_WITH_OVERDUE).saturating_sub(self.overdue);
+        prefetch
+            .min(beside_overdue)
+            .saturating_sub(self.timed.len())
+    }
+
     pub(super) fn timed_count(&self) -> usize {
         self.timed.len()
     }
@@ -111,6 +123,16 @@ mod tests {
         deliveries.on_ended(Offset::new(1), MonotonicTime::from_millis(180));
         assert!(timed_out(&mut deliveries, 279).is_empty());
         assert_eq!(timed_out(&mut deliveries, 280), [2, 3]);
+    }
+
+    #[test]
+    fn timeouts_free_the_prefetch_only_up_to_a_limit() {
+        for (count, room) in [(1, 1), (31, 1), (32, 0)] {
+            let mut deliveries = sent(count);
+            assert_eq!(deliveries.room(1), 0);
+            timed_out(&mut deliveries, TIMEOUT_MS);
+            assert_eq!(deliveries.room(1), room);
+        }
     }
 
     #[test]

@@ -17,9 +17,9 @@ use quorate_model::message_log::objects::Failure;
 use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupDelivery, Placement, Record, delivery_cost,
 };
-use quorate_model::object::DeliveryPolicy;
+use quorate_model::object::{DeliveryPolicy, DeliveryTopic, ORIGINAL_TOPIC_PROPERTY};
 use quorate_model::retained::QoS;
-use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::filter::{TopicFilter, pattern_matches};
 use quorate_mqtt::codec::set_user_properties;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::reason::ReasonCode;
@@ -28,6 +28,7 @@ use quorate_mqtt::session::{
 };
 use quorate_mqtt::time::MonotonicTime;
 
+use super::access::ResolvedQueue;
 use super::outlet::{self, ATTEMPT_PROPERTY, ID_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
 use crate::internode::message_log::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
@@ -47,15 +48,15 @@ const CONSUMER_CONFIG: ConsumerConfig = ConsumerConfig {
 };
 /// Members that acknowledge at least this many messages between two reviews get as many fetched in
 /// advance. Slower ones get none, which could wait here while a member elsewhere is idle.
-const MIN_PREFETCH: usize = 16;
+const MIN_READ_AHEAD: usize = 16;
 /// A message that no member has had room for is returned after this time.
 const MAX_BUFFERED_MS: u64 = 1_000;
-/// A member is disconnected once overdue messages have used up its send quota for this long.
+/// A member is disconnected once overdue messages have left it no room for this long.
 const MAX_STALL_MS: u64 = 10_000;
 /// The most delayed messages that are being published at a time.
 const DELAYED_WINDOW: u32 = 1_024;
-/// How many members a retry considers in search of one that is not failing.
-const MAX_RETRY_CANDIDATES: usize = 64;
+/// How many members are considered in search of one that is not likely to fail.
+const MAX_CANDIDATES: usize = 64;
 /// The holder of the leases of delayed messages. No outlet has this ID.
 const THIS_NODE: OutletId = OutletId(0);
 
@@ -105,6 +106,9 @@ struct Queue {
 struct Member {
     outlet: Outlet,
     queue: ObjectId,
+    prefetch: usize,
+    /// Covers the queue's current topics, but perhaps not those of its older messages.
+    topics: Option<TopicFilter>,
     is_subscribed: bool,
     /// This node is closing the connection for reasons of its own.
     is_excused: bool,
@@ -139,7 +143,21 @@ impl Member {
         if session.queued_messages() > 0 && self.deliveries.is_empty() {
             return 1;
         }
-        session.spare_send_quota()
+        session
+            .spare_send_quota()
+            .min(self.deliveries.room(self.prefetch))
+    }
+
+    fn selects(&self, message: &Message) -> bool {
+        let topics = self.topics.as_ref();
+        topics.is_none_or(|topics| pattern_matches(topics.as_str(), message.topic()))
+    }
+
+    /// Whether the message should rather go to another member.
+    fn is_likely_to_fail(&self, next: &Buffered) -> bool {
+        let is_retry = next.delivery.failed_attempts > 0;
+        let may_hang = self.deliveries.overdue_count() > 0;
+        (self.is_failing && (is_retry || may_hang)) || !self.selects(&next.message)
     }
 
     /// Keeps the waiting job from timing out. Returns its lease if it has waited for too long.
@@ -274,13 +292,10 @@ pub(crate) struct QueueHandler<'a> {
 
 impl QueueHandler<'_> {
     /// Adds a member, or updates its options and its queue's policy.
-    pub(super) fn set_member(
-        &mut self,
-        outlet: Outlet,
-        queue_id: ObjectId,
-        policy: DeliveryPolicy,
-        revision: Revision,
-    ) {
+    pub(super) fn set_member(&mut self, outlet: Outlet, resolved: ResolvedQueue) {
+        let queue_id = resolved.id;
+        let policy = resolved.policy;
+        let prefetch = usize::from(resolved.prefetch.get());
         let state = &mut *self.queues;
         let queue = state.queues.entry(queue_id).or_insert_with(|| Queue {
             key: queue_id.key(),
@@ -296,11 +311,15 @@ impl QueueHandler<'_> {
         let id = outlet.id;
         if let Some(member) = state.members.get_mut(&id) {
             member.outlet = outlet;
+            member.prefetch = prefetch;
+            state.active.insert(queue_id);
             return;
         }
         let member = Member {
             outlet,
             queue: queue_id,
+            prefetch,
+            topics: resolved.topics,
             is_subscribed: true,
             is_excused: false,
             is_failing: false,
@@ -310,7 +329,7 @@ impl QueueHandler<'_> {
         queue.members.insert(id);
         queue.ready.push_back(id);
         queue.subscribed_count += 1;
-        state.min_revision = revision;
+        state.min_revision = resolved.revision;
         state.consumer.activate(&queue.key, queue.subscribed_count);
         if queue.subscribed_count == 1 {
             let room = member.room(self.sessions) as u32;
@@ -422,9 +441,13 @@ impl QueueHandler<'_> {
             let due = DueMessage {
                 topic: fetched.topic.into(),
                 record: fetched.body.into(),
-                lease: state
-                    .ledger
-                    .lease_to(THIS_NODE.0, key, offset, delivery.is_redelivery),
+                lease: state.ledger.lease_to(
+                    THIS_NODE.0,
+                    key,
+                    DeliveryTopic::Original,
+                    offset,
+                    delivery.is_redelivery,
+                ),
             };
             return self.turn.emit(Effect::PublishDelayed(Box::new(due)));
         }
@@ -441,7 +464,8 @@ impl QueueHandler<'_> {
                 outlet::time_property(state.clock_offset, fetched.time),
             ),
         ];
-        set_user_properties(record.properties, &added, &mut state.properties);
+        let topic = (ORIGINAL_TOPIC_PROPERTY, fetched.topic);
+        set_user_properties(record.properties, &added, topic, &mut state.properties);
         let meta = MessageMeta {
             qos: QoS::AtLeastOnce,
             retain: false,
@@ -507,12 +531,18 @@ impl QueueHandler<'_> {
             state.active.insert(member.queue);
             return state.on_closed(id, is_at_fault, now);
         }
+        let was_full = member.deliveries.room(member.prefetch) == 0;
         let ended = member.deliveries.on_ended(outcome.offset, now);
         member.is_failing = settlement != Settlement::Acked;
         let queue = member.queue;
         let session = member.outlet.session.number;
         if ended == Ended::Timed || settlement == Settlement::Acked {
             state.settle(queue, outcome.offset, settlement, now);
+        }
+        // The member would otherwise be idle until the next review.
+        let is_drained = |queue: &Queue| queue.buffer.is_empty();
+        if was_full && state.queues.get(&queue).is_some_and(is_drained) {
+            state.consumer.flush();
         }
         state.active.insert(queue);
         state.wake(session);
@@ -526,18 +556,11 @@ impl QueueHandler<'_> {
             .queues
             .get_mut(&queue_id)
             .filter(|_| !self.turn.is_fenced())?;
-        let is_retry = queue.buffer.front()?.delivery.failed_attempts > 0;
-        let is_failing = |id| {
-            state
-                .members
-                .get(id)
-                .is_some_and(|member| member.is_failing)
-        };
-        let position = queue
-            .ready
-            .iter()
-            .take(MAX_RETRY_CANDIDATES)
-            .position(|id| !is_retry || !is_failing(id));
+        let next = queue.buffer.front()?;
+        let position = queue.ready.iter().take(MAX_CANDIDATES).position(|id| {
+            let member = state.members.get(id);
+            member.is_none_or(|member| !member.is_likely_to_fail(next))
+        });
         queue.ready.remove(position.unwrap_or(0))
     }
 
@@ -567,9 +590,14 @@ impl QueueHandler<'_> {
         else {
             return;
         };
-        let message = MessageRef::from_shared(&message);
         let offset = delivery.offset;
         let now = self.turn.now();
+        if !member.selects(&message) {
+            member.is_failing = true;
+            let settlement = Settlement::Failed(Failure::OUTSIDE_FILTER);
+            return state.settle(queue_id, offset, settlement, now);
+        }
+        let message = MessageRef::from_shared(&message);
         let mut handler =
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery });
         let outlet = &member.outlet;
@@ -706,7 +734,7 @@ impl QueueHandler<'_> {
             return;
         };
         let acks = mem::take(&mut queue.acks_since_review);
-        let mut capacity = if acks >= MIN_PREFETCH { acks } else { 0 };
+        let mut capacity = if acks >= MIN_READ_AHEAD { acks } else { 0 };
         let mut is_active = acks > 0 || !queue.buffer.is_empty();
         let mut succeeding = 0;
         let mut have_room = Vec::new();

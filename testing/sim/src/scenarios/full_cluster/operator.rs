@@ -14,14 +14,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_checkers::history::{Event, FaultEffect, FaultStage};
 use quorate_checkers::objects::{
-    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, QueueDump,
+    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, PREFETCH, QueueDump,
 };
 use quorate_core::CoreNode;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
 use quorate_model::object::{
-    CatalogCommand, DeliveryPolicy, Mode, ObjectKind, ObjectName, ObjectSpec, Options,
+    CatalogCommand, ConsumerSettings, DeliveryPolicy, ObjectKind, ObjectName, ObjectSpec, Options,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -136,16 +136,20 @@ async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
             spec.max_bytes = max_bytes.unwrap_or(spec.max_bytes);
             spec
         }
-        Kind::Queue { is_ordered } => ObjectSpec {
-            mode: Mode::Queue(DeliveryPolicy {
+        Kind::Queue { is_ordered } => {
+            let mut spec = ObjectSpec::new(ObjectKind::Queue, topics);
+            *spec.policy_mut()? = DeliveryPolicy {
                 is_ordered,
                 ack_timeout_ms: ACK_TIMEOUT_MS,
                 max_attempts: MAX_ATTEMPTS,
                 backoff_ms: BACKOFF_MS,
                 ..DeliveryPolicy::DEFAULT
-            }),
-            ..ObjectSpec::new(ObjectKind::Queue, topics)
-        },
+            };
+            spec.with_consumer_settings(ConsumerSettings {
+                original_topics: None,
+                prefetch: PREFETCH.try_into().ok(),
+            })
+        }
         Kind::Sink { .. } => connectors::spec(ObjectKind::Sink, topics)?,
     };
     create(&node, &object.name, spec).await

@@ -549,7 +549,7 @@ impl FullClusterPlan {
             Some(Behaviour::Resubscribe { interval_ms: 1_500 }),
             Some(Behaviour::StayOffline { interval_ms: 3_000 }),
         ];
-        for filter in ["$queue/tasks", "$queue/steps"] {
+        for filter in ["$queue/tasks/#", "$queue/steps"] {
             for index in 0..rng.between(2, 3) {
                 let worker = self.add_subscriber(rng, filter, index == 1);
                 worker.behaviour = *rng.pick(&behaviours);

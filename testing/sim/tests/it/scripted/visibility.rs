@@ -96,7 +96,7 @@ fn restarted_core_catches_up_before_it_is_marked_up() {
 #[test]
 fn retained_messages_are_resent_on_another_node() {
     const RETAINED: usize = 50;
-    /// The default `mqtt.max_inflight`.
+    /// The default send quota at QoS 2.
     const INFLIGHT: usize = 32;
     run(cluster(1, 2), |sim| {
         let mut publisher = sim.connect(3, "publisher");

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_checkers::history::{Action, Event, Message, ReceivedMessage, Response};
-use quorate_checkers::objects::{Reaction, Source};
+use quorate_checkers::objects::{Reaction, Source, published_topic};
 use quorate_checkers::rng::Rng;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, Publish, PublishProperties};
@@ -520,10 +520,11 @@ impl Client {
         {
             return;
         }
+        let topic = published_topic(publish.topic, publish.properties.user_properties.iter());
         let received = ReceivedMessage {
             connection: connection.id,
             id: payload::decode(publish.payload),
-            topic: publish.topic.to_owned(),
+            topic: topic.to_owned(),
             qos: publish.qos as u8,
             retain: publish.retain,
             duplicate: publish.duplicate,

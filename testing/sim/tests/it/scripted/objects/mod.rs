@@ -1,5 +1,6 @@
 //! Streams, queues, sinks and delayed messages. Machine 1 is a core, and the clients use replicants.
 
+mod consumers;
 mod delayed;
 mod queues;
 mod retransmissions;
@@ -14,7 +15,7 @@ use quorate_model::message_log::objects::{
     ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
 };
 use quorate_model::object::{
-    CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
+    CatalogCommand, ConsumerSettings, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
 };
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
@@ -38,8 +39,16 @@ fn commit(sim: &Script, command: Command) {
 }
 
 /// An object with the default settings that captures `NAME/#`.
-fn spec(kind: ObjectKind, name: &str) -> ObjectSpec {
+fn default_spec(kind: ObjectKind, name: &str) -> ObjectSpec {
     ObjectSpec::new(kind, vec![TopicFilter::new(format!("{name}/#")).unwrap()])
+}
+
+/// The same, for scripts that tell messages apart by their topics, and hold several at a time.
+fn spec(kind: ObjectKind, name: &str) -> ObjectSpec {
+    default_spec(kind, name).with_consumer_settings(ConsumerSettings {
+        original_topics: Some(true),
+        prefetch: 32.try_into().ok(),
+    })
 }
 
 fn create(sim: &Script, name: &str, spec: ObjectSpec) -> ObjectId {

@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use quorate_model::message_log::objects::Failure;
-use quorate_model::object::{DeliveryPolicy, Fill, Mode, Overflow};
+use quorate_model::object::{DeliveryPolicy, Fill, Overflow};
 use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
 use quorate_mqtt::version::Version;
 use quorate_test_support::client::{message, to_packet_id};
@@ -20,15 +20,9 @@ const QUICK: DeliveryPolicy = DeliveryPolicy {
 };
 
 fn create_queue(sim: &Script, policy: DeliveryPolicy) -> ObjectId {
-    let mode = Mode::Queue(policy);
-    create(
-        sim,
-        "q",
-        ObjectSpec {
-            mode,
-            ..spec(ObjectKind::Queue, "q")
-        },
-    )
+    let mut queue = spec(ObjectKind::Queue, "q");
+    *queue.policy_mut().unwrap() = policy;
+    create(sim, "q", queue)
 }
 
 fn worker(sim: &Script, machine: u64, id: &str) -> Client {

@@ -81,7 +81,12 @@ fn stream_is_replayed_from_any_start_and_continues_live() {
 fn reader_that_stalls_leaves_the_tail_and_misses_nothing() {
     run(cluster(1, 1), |sim| {
         create_stream(sim);
-        let mut reliable = subscribed(sim, 2, "reliable", "$stream/s");
+        let connect = Connect {
+            receive_maximum: 32.try_into().ok(),
+            ..Connect::new(Version::V5, "reliable")
+        };
+        let mut reliable = sim.connect_with(2, &connect);
+        reliable.subscribe_to("$stream/s", QoS::AtLeastOnce);
         let mut unreliable = sim.connect(2, "unreliable");
         unreliable.subscribe_to("$stream/s", QoS::AtMostOnce);
         let mut publisher = sim.connect(2, "publisher");
@@ -200,8 +205,8 @@ fn limits_remove_only_the_oldest_messages_of_their_own_stream() {
 #[test]
 fn streams_and_queues_reveal_no_topic_that_is_denied() {
     run(cluster(1, 1), |sim| {
-        create_stream(sim);
-        create(sim, "q", spec(ObjectKind::Queue, "s"));
+        create(sim, "s", default_spec(ObjectKind::Stream, "s"));
+        create(sim, "q", default_spec(ObjectKind::Queue, "s"));
         add_rule(sim, Permission::Allow, Action::All, "#");
         add_rule(sim, Permission::Deny, Action::Subscribe, "s/secret");
         let mut client = sim.connect(2, "client");
@@ -212,11 +217,11 @@ fn streams_and_queues_reveal_no_topic_that_is_denied() {
         }
         add_rule(sim, Permission::Allow, Action::Subscribe, "$stream/s");
         add_rule(sim, Permission::Allow, Action::Subscribe, "$queue/q");
-        for filter in ["$queue/q", "$stream/s/s/secret"] {
+        for filter in ["$queue/q", "$share/queue:q/#", "$stream/s/s/secret"] {
             assert_eq!(suback(&mut client, filter), ReasonCode::NotAuthorized);
         }
-        client.subscribe_to("$stream/s@earliest", QoS::AtLeastOnce);
-        client.expect_and_ack("s/open", b"");
+        client.subscribe_to("$stream/s@earliest/#", QoS::AtLeastOnce);
+        client.expect_and_ack("$stream/s@earliest/s/open", b"");
         add_rule(sim, Permission::Deny, Action::Subscribe, "$stream/#");
         client.expect_disconnect(ReasonCode::NotAuthorized);
     });

@@ -1,0 +1,43 @@
+//! Streams and queues in the format of cluster version 3, which has no `ConsumerSettings`.
+
+use std::num::NonZeroU16;
+
+use rkyv::Archived;
+
+use super::catalog::CatalogCommand;
+use super::definition::{DeliveryPolicy, Mode, ObjectKind, ObjectSpec};
+
+pub(super) const HAS_ORIGINAL_TOPICS: bool = true;
+/// 32, which was the default `mqtt.max_inflight`.
+pub(super) const PREFETCH: NonZeroU16 = NonZeroU16::MIN.saturating_add(31);
+
+/// The size of `Mode` is part of the format, so `QueueV3` must remain its largest variant.
+const _: () = assert!(size_of::<Archived<Mode>>() == size_of::<Archived<Option<DeliveryPolicy>>>());
+
+impl ObjectSpec {
+    /// Whether a node of version 3 can decode it.
+    pub const fn is_v3(&self) -> bool {
+        !matches!(self.mode, Mode::Stream { .. } | Mode::Queue(_))
+    }
+
+    /// Replaces the settings that version 3 lacks with its behaviour.
+    #[must_use]
+    pub fn into_v3(mut self) -> Self {
+        if let Some(policy) = self.policy() {
+            self.mode = Mode::QueueV3(policy);
+        } else if self.kind() == ObjectKind::Stream {
+            self.mode = Mode::StreamV3;
+        }
+        self
+    }
+}
+
+impl CatalogCommand {
+    pub(crate) const fn is_v3(&self) -> bool {
+        match self {
+            Self::Create { spec, .. } => spec.is_v3(),
+            Self::Update { expected, spec, .. } => expected.is_v3() && spec.is_v3(),
+            Self::Delete { .. } | Self::SetStatus { .. } => true,
+        }
+    }
+}
