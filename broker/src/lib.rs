@@ -47,12 +47,13 @@ pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{
-    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, GroupLoad, ListenerReport,
-    Monitor, StartError, SteppedBroker, SteppedHandle, SteppedReactor, SubscriptionReport,
+    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Examination, GroupLoad, ListenerReport,
+    Monitor, Obstacle, StartError, SteppedBroker, SteppedHandle, SteppedReactor, SubscriptionReport,
 };
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
 pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};
+pub use telemetry::incidents::{DeliveryFailure, Incident, IncidentKind, RequestFailure};
 pub use telemetry::metrics::Metrics;
 pub use telemetry::reader_lag::ReaderLag;
 pub use telemetry::refusals::{RefusalCause, Refusals, RefusedConnection};

@@ -89,7 +89,7 @@ pub use membership::join_error::JoinError;
 pub use membership::operation::{
     LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
 };
-pub use message_log::retention::drops::DropCause;
+pub use message_log::retention::drops::{BacklogLoss, DropCause};
 pub use message_log::retention::total_backlog::ShardBacklog;
 pub use metrics::{CoreMetrics, ProposalMetrics, RaftLatencies, Role, ShardMetrics};
 pub use node::core_node::{CoreNode, Phase};

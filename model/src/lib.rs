@@ -8,6 +8,7 @@
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
 //! - `ids`, `limits`, `timing`, `text`, `histogram`, `version`: basic types and constants.
+//! - `fair_map`: a bounded map for what a node remembers about clients. It is not replicated.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `packed`: compact tables, for the rows that grow with the number of clients.
@@ -39,6 +40,7 @@ mod validated_text;
 pub mod access;
 pub mod admin;
 pub mod cluster;
+pub mod fair_map;
 pub mod frame;
 pub mod histogram;
 pub mod ids;

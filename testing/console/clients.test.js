@@ -53,11 +53,20 @@ test("a client's page shows its subscriptions and its waiting messages", async (
   await tab.seesRow('In-flight and queued messages', 'Not kept', 'Awaiting PUBACK');
   await tab.seesRow('In-flight and queued messages', 'jobs/2', 'Queued');
   await tab.sees('1 message waiting', tab.region('Diagnosis'));
+  await tab.sees('Its in-flight window is full', tab.region('Diagnosis'));
+  await tab.sees('Not checked', tab.region('Diagnosis'));
 
   await tab.submit(tab.main, { 'Would it receive this topic?': 'jobs/3' }, 'Check');
   await tab.sees('It matches the subscription');
   await tab.submit(tab.main, { 'Would it receive this topic?': 'news' }, 'Check');
   await tab.sees('None of its subscriptions matches');
+});
+
+test('a client that has never connected can be diagnosed', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Clients');
+  await tab.complete(tab.button('Diagnose a client'), 'Diagnose', { 'Client ID': 'stranger' });
+  await tab.sees('has a record of this client ID', tab.region('Diagnosis'));
 });
 
 test('a kick disconnects the client once it is confirmed', async (tab) => {

@@ -15,10 +15,12 @@ use quorate_mqtt::reason::ReasonCode;
 
 use crate::internode::proposals::{Continuation, DueWill};
 use crate::shared::Shared;
-use crate::state::session::SessionEntry;
+use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::disconnects::Disconnect;
+use crate::telemetry::incidents::{IncidentKind, Occurrence};
 use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::ids::SessionKey;
 
 pub(crate) fn on_connected(
     entry: &mut SessionEntry,
@@ -90,7 +92,23 @@ pub(crate) fn on_disconnected(entry: &mut SessionEntry, shared: &Shared, turn: &
     entry.disconnect_cause = Some(cause);
 }
 
-const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
+/// Records the end of a connection as an incident, unless healthy clients' connections end that way
+/// too. Must be called before the session learns of it.
+pub(crate) fn record_abnormal_end(session: SessionKey, sessions: &mut Sessions) {
+    let Some(reason) = sessions[session].session.close_reason() else {
+        return;
+    };
+    let cause = cause(Some(reason));
+    let detail = match cause {
+        DisconnectCause::Normal | DisconnectCause::Redirected | DisconnectCause::Shutdown => return,
+        DisconnectCause::ProtocolError => reason.to_string(),
+        _ => String::new(),
+    };
+    let kind = IncidentKind::Disconnect(cause);
+    sessions.record_incident(session, kind, Occurrence::once("", &detail));
+}
+
+pub(crate) const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
     let Some(reason) = close_reason else {
         return DisconnectCause::TcpClosed;
     };

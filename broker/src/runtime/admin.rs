@@ -30,7 +30,9 @@ use quorate_mqtt::session::{NegotiatedLimits, PendingMessage};
 use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::oneshot;
 
+use super::examination::{Examination, examine};
 use crate::internode::peers::LinkFault;
+use crate::messaging::objects;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::mailbox::{Inspection, PublishRequest, ReactorEvent, SourceBatch};
@@ -236,6 +238,22 @@ impl BrokerAdmin {
     /// Returns up to `limit` recent disconnects, newest first.
     pub fn disconnects(&self, client: Option<&ClientId>, limit: usize) -> Vec<Disconnect> {
         self.0.disconnects.newest(client, limit)
+    }
+
+    /// Reports what has gone wrong for the client on this node, and what holds it up now.
+    pub async fn examine(&self, client: ClientId) -> Examination {
+        let owner = self.0.mailboxes.owning_reactor(client.as_str());
+        let is_fenced = self.is_fenced();
+        let results = self.inspect(move |tables| {
+            let is_owner = tables.reactor == owner;
+            is_owner.then(|| examine(&client, tables.sessions, tables.connections, is_fenced))
+        });
+        results
+            .await
+            .into_iter()
+            .flatten()
+            .next()
+            .unwrap_or_default()
     }
 
     /// Reports on those of `clients` that have a session on this node.
@@ -634,14 +652,18 @@ impl Tables<'_> {
         let subscription = active.or_else(|| suspended.cloned())?;
         let group = filter.share_group();
         let qos = subscription.params.qos;
-        let topics = object_topic(filter.as_str()).unwrap_or(topics);
-        let coverage = entry.access.coverage(client, topics, group, qos);
+        let is_denied = if filter.is_for_object() {
+            let resolved = objects::resolve(entry, filter, qos, self.shared);
+            resolved.is_err_and(|denial| denial.reason() == ReasonCode::NotAuthorized)
+        } else {
+            entry.access.coverage(client, topics, group, qos) == Coverage::None
+        };
         Some(SubscriptionReport {
             client: client.clone(),
             is_connected: entry.connection.is_some(),
             subscription,
             is_persistent: entry.persistent.is_some(),
-            is_allowed: suspended.is_none() && coverage != Coverage::None,
+            is_allowed: suspended.is_none() && !is_denied,
         })
     }
 }

@@ -4,6 +4,7 @@
 //! - `handle` starts and stops a broker.
 //! - `configurator` opens and closes its listeners, and changes its settings.
 //! - `admin` serves the admin API's requests about this node's clients.
+//! - `examination` finds what holds up one client.
 //! - `monitor` watches the broker's health and memory.
 //! - `quic_host` passes QUIC connections to the reactors.
 //! - `reactor` is the event loop, which calls the handlers of all other subjects.
@@ -12,6 +13,7 @@
 
 mod admin;
 mod configurator;
+mod examination;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod handle;
@@ -25,6 +27,7 @@ pub use admin::{
     BrokerAdmin, ClientLoad, ClientReport, GroupLoad, ListenerReport, SubscriptionReport,
 };
 pub use configurator::{Configurator, StartError};
+pub use examination::{Examination, Obstacle};
 pub use handle::Broker;
 pub use monitor::Monitor;
 pub use stepped::{SteppedBroker, SteppedHandle, SteppedReactor};

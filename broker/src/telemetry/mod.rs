@@ -6,12 +6,14 @@
 //! - `traffic`: the rates of clients and topics.
 //! - `descriptors`: the file descriptors that connections use, and their limit.
 //! - `disconnects`, `refusals`: the most recent disconnects, and refused connections.
+//! - `incidents`: what has gone wrong for each client.
 //! - `reader_lag`: how far the readers of streams are behind.
 //! - `statistics`: the latest values of `$SYS/broker/`.
 
 pub(crate) mod descriptors;
 pub(crate) mod disconnects;
 pub(crate) mod health;
+pub(crate) mod incidents;
 pub(crate) mod metrics;
 pub(crate) mod reader_lag;
 pub(crate) mod refusals;

@@ -1,24 +1,29 @@
 //! The connections that this node has refused: the most recent ones, their counts by cause, and a
 //! rate-limited log. They are kept apart from the disconnects, which a flood must not displace.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use parking_lot::Mutex;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
+use tokio::time::Instant;
 
-use crate::util::LogThrottle;
+use crate::telemetry::incidents::{Incident, Incidents, Occurrence, shorten};
+use crate::util::{LogThrottle, content_hash};
 
 const CAPACITY: usize = 10_000;
-/// Client IDs and details are cut to this length, because unauthenticated clients choose them.
-const MAX_TEXT_BYTES: usize = 256;
+const MAX_REPORTED_INCIDENTS: usize = 10;
+const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 /// A refusal counts as recent for at least this long, and at most twice as long.
 const WINDOW_MS: u64 = 30_000;
 
 /// Why a connection got no successful CONNACK. The discriminant indexes [`Self::ALL`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RefusalCause {
     BadCredentials,
     NotAuthorized,
@@ -146,6 +151,10 @@ struct Records {
     /// The newest first. The oldest is forgotten at `CAPACITY`.
     newest: VecDeque<RefusedConnection>,
     counts: [Counts; RefusalCause::ALL.len()],
+    /// By the hash of the client ID, and by address, because any device can present an ID.
+    logins: Incidents<(u64, IpAddr), RefusalCause>,
+    /// The connections that presented no client ID.
+    handshakes: Incidents<IpAddr, RefusalCause>,
 }
 
 /// The refusals of one cause.
@@ -200,8 +209,48 @@ impl Refusals {
         counts.advance_to(now);
         counts.total += 1;
         counts.in_window += 1;
+        let occurrence = Occurrence::once("", detail);
+        let source = (address, None);
+        if let Some(client) = refusal.client.filter(|client| !client.is_empty()) {
+            let key = ((content_hash(client.as_bytes()), address), cause);
+            records
+                .logins
+                .record(key, source, occurrence, Instant::now());
+        } else {
+            let key = (address, cause);
+            records
+                .handshakes
+                .record(key, source, occurrence, Instant::now());
+        }
         records.newest.truncate(CAPACITY - 1);
         records.newest.push_front(refused);
+    }
+
+    /// The latest refusals of the client ID, by cause and address.
+    pub fn refused_logins(&self, client: &ClientId) -> Vec<(RefusalCause, Incident)> {
+        let client = content_hash(client.as_str().as_bytes());
+        let subjects = (client, FIRST_ADDRESS)..=(client, LAST_ADDRESS);
+        let records = self.records.lock();
+        latest(records.logins.select(&subjects))
+    }
+
+    /// The latest refusals without a client ID from `addresses` or, if there are none, from any.
+    pub fn failed_handshakes(&self, addresses: &[IpAddr]) -> Vec<(RefusalCause, Incident)> {
+        let records = self.records.lock();
+        if addresses.is_empty() {
+            return latest(records.handshakes.select(&(FIRST_ADDRESS..=LAST_ADDRESS)));
+        }
+        let mut incidents = Vec::new();
+        for &address in addresses {
+            incidents.extend(records.handshakes.select(&(address..=address)));
+        }
+        latest(incidents)
+    }
+
+    /// Whether recent logins or handshakes have been forgotten for lack of space.
+    pub fn has_overflowed(&self) -> bool {
+        let records = self.records.lock();
+        records.logins.has_overflowed() || records.handshakes.has_overflowed()
     }
 
     /// The refusals since the node started, by the name of their cause.
@@ -227,17 +276,18 @@ impl Refusals {
     }
 }
 
-fn shorten(text: &str) -> &str {
-    let mut end = text.len().min(MAX_TEXT_BYTES);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+fn latest(mut incidents: Vec<(RefusalCause, &Incident)>) -> Vec<(RefusalCause, Incident)> {
+    incidents.sort_unstable_by_key(|(_, incident)| Reverse(incident.last));
+    let latest = incidents.into_iter().take(MAX_REPORTED_INCIDENTS);
+    latest
+        .map(|(cause, incident)| (cause, incident.clone()))
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::incidents::MAX_TEXT_BYTES;
 
     #[test]
     fn flood_of_refusals_is_bounded_and_stops_being_recent() {
@@ -250,6 +300,12 @@ mod tests {
             detail: &"detail",
         };
         let at = MonotonicTime::from_millis;
+        let bystander = Refusal {
+            cause: RefusalCause::BadCredentials,
+            client: Some("bystander"),
+            ..refusal
+        };
+        refusals.record([10, 0, 0, 1].into(), bystander, at(0));
         for _ in 0..=CAPACITY {
             refusals.record([10, 0, 0, 1].into(), refusal, at(WINDOW_MS - 1));
         }
@@ -261,5 +317,9 @@ mod tests {
         assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS - 1)), count);
         assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS)), 0);
         assert!(refusals.totals().contains(&("banned", count)));
+        for (client, count) in [("bystander", 1), (client.as_str(), count)] {
+            let logins = refusals.refused_logins(&ClientId::new(client).unwrap());
+            assert_eq!((logins.len(), logins[0].1.count), (1, count));
+        }
     }
 }

@@ -18,6 +18,7 @@ use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp, TokenId}
 use quorate_model::message_log::MessageBatch;
 use quorate_model::message_log::objects::{ObjectTables, PendingAction};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
+use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionBacklog;
 use quorate_model::state::view::ClusterView;
@@ -50,7 +51,7 @@ use crate::membership::operation::{
 };
 use crate::message_log::Shard;
 use crate::message_log::retention::accountant;
-use crate::message_log::retention::drops::DropCause;
+use crate::message_log::retention::drops::{BacklogLoss, DropCause};
 use crate::message_log::retention::total_backlog::{self, ShardBacklog};
 use crate::metrics::{RaftLatencies, ShardMetrics};
 use crate::sessions::list::measure_backlogs;
@@ -576,6 +577,12 @@ impl CoreNode {
     pub fn dropped_messages_for(&self, cause: DropCause) -> u64 {
         self.active()
             .map_or(0, |active| active.shards.drops.count(cause))
+    }
+
+    /// What this node remembers dropping from the client's backlog.
+    pub fn backlog_losses(&self, client: &ClientId) -> Vec<(DropCause, BacklogLoss)> {
+        self.active()
+            .map_or_else(Vec::new, |active| active.shards.drops.losses_of(client))
     }
 
     /// This core's replicas of the message log's shards, in order. Empty until they are open.

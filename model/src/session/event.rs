@@ -20,7 +20,7 @@ pub const DISCONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/disconnected";
 const MAX_TOPIC_ID_CHARS: usize = 4_096;
 
 /// Why a connection ended. The discriminant indexes [`Self::LOCAL`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DisconnectCause {
     /// The client sent DISCONNECT.
     Normal,

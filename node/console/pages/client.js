@@ -16,7 +16,7 @@ import {
   untrusted,
 } from '../lib/components.js';
 import { h, patch } from '../lib/dom.js';
-import { diagnose } from '../lib/findings.js';
+import { diagnosisReport } from '../lib/findings.js';
 import { button, field, form, submitButton } from '../lib/form.js';
 import { NONE, count, duration } from '../lib/format.js';
 import {
@@ -37,8 +37,18 @@ import { api } from '../lib/session.js';
 import { bytesColumn, column, table } from '../lib/table.js';
 import { notFoundPage } from './not-found.js';
 
-/** @import { ClientState } from '../lib/findings.js' */
 /** @import { TableSpec } from '../lib/table.js' */
+
+/**
+ * @typedef {object} ClientState
+ * @property {string} id
+ * @property {Maybe<string>} user
+ * @property {?Api.ClientInfo} client Present if a node holds the client.
+ * @property {Maybe<Api.SessionInfo>} session Present if that node responded.
+ * @property {?Api.PersistentSessionInfo} stored
+ * @property {Api.SubscriptionInfo[]} subscriptions
+ * @property {Api.DisconnectInfo[]} disconnects Newest first.
+ */
 
 const POLL_INTERVAL_MS = 3_000;
 const MAX_DISCONNECTS = 10;
@@ -95,14 +105,30 @@ export function clientPage(signal) {
   const actions = h('div.buttons');
   resource.subscribe(({ data }) => patch(actions, clientActions(id, data)), signal);
 
-  /** @param {ClientState} state */
-  const findings = (state) => diagnose(state).map((finding) => notice(...finding));
+  /** @type {?string} */
+  let address = null;
+  const diagnosis = new Resource(
+    signal,
+    (request) => api.get('diagnosis', { client: id, address }, request),
+    POLL_INTERVAL_MS,
+  );
+  const addressForm = form({
+    label: 'Find failed handshakes',
+    fields: field('address', "The device's IP address, to find its failed handshakes"),
+    buttons: submitButton('Diagnose', { kind: null }),
+    submit: async (values) => {
+      address = values.address || null;
+      diagnosis.requery();
+    },
+    inline: true,
+  });
   return {
     actions,
     content: [
       card(
-        { title: 'Diagnosis', note: 'Does this client get its messages?' },
-        live(resource, signal, findings),
+        { title: 'Diagnosis', note: 'Can this client connect, publish and receive?' },
+        live(diagnosis, signal, diagnosisReport),
+        h('div.topic-check', addressForm),
         topicCheck(resource),
       ),
       live(resource, signal, details),
@@ -123,20 +149,8 @@ async function loadClient(id, request) {
   ]);
   const session = client?.session;
   const user = session?.user ?? stored?.user;
-  // A ban disconnects its clients, so a connected one has none.
-  const subjects = session?.connected ? [] : [`client:${id}`, user && `user:${user}`];
-  const bans = await Promise.all(subjects.filter(Boolean).map((name) => findBan(name, request)));
   const subscriptions = (session ?? stored)?.subscription_details ?? [];
-  return { id, user, client, session, stored, subscriptions, disconnects, bans: bans.flat() };
-}
-
-/**
- * @param {string} subject
- * @param {AbortSignal} request
- */
-async function findBan(subject, request) {
-  const { bans } = await api.get('bans', { from: subject, limit: 1 }, request);
-  return bans.filter((ban) => ban.subject === subject);
+  return { id, user, client, session, stored, subscriptions, disconnects };
 }
 
 /**

@@ -8,8 +8,10 @@ import {
   status,
   untrusted,
 } from '../lib/components.js';
-import { removeButton } from '../lib/form.js';
+import { formDialog } from '../lib/dialog.js';
+import { button, field, removeButton } from '../lib/form.js';
 import { confirmDrop, confirmKick, rateColumn, userName } from '../lib/mqtt.js';
+import { href } from '../lib/router.js';
 import {
   actionsColumn,
   column,
@@ -30,12 +32,26 @@ const STATES = [
   ['false', 'Offline'],
 ];
 
+function diagnoseDialog() {
+  formDialog({
+    title: 'Diagnose a client',
+    text: 'This also works for a client that is not listed because it cannot connect.',
+    fields: field('id', 'Client ID', { required: true }),
+    action: 'Diagnose',
+    submit: ({ id }) => id,
+    done: (id) => location.assign(href('/client', { id })),
+  });
+}
+
 /** @param {AbortSignal} signal */
 export function clientsPage(signal) {
   return {
     description:
       'The MQTT clients of all nodes. Open one to see why it does or does not get its messages.',
-    actions: linkButton('Busiest and slowest', 'bars', '/traffic'),
+    actions: [
+      button('Diagnose a client', diagnoseDialog),
+      linkButton('Busiest and slowest', 'bars', '/traffic'),
+    ],
     content: list(signal, paged(endpoint('clients'), 'clients'), {
       label: 'Clients',
       key: (client) => client.id,

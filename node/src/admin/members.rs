@@ -61,6 +61,11 @@ pub(super) enum Query {
     Kick { client: String },
     /// `Vec<DisconnectInfo>`
     Disconnects { client: Option<String>, limit: u32 },
+    /// `NodeRecords`
+    ClientRecords {
+        client: String,
+        addresses: Vec<IpAddr>,
+    },
     /// `SubscriberList`
     Subscribers(SubscriberQuery),
     /// To a core, for the sessions that no node holds: `SubscriberList`

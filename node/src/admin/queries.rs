@@ -8,7 +8,7 @@ use quorate_transport::KnownPeer;
 use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
-use super::messaging::{clients, publish, routes, subscribers, trace, traffic};
+use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
 use super::monitoring::report;
 use super::objects::workers;
 use super::{config, drain};
@@ -31,6 +31,9 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Kick { client } => encode(&clients::kick_locally(node, client).await),
         Query::Disconnects { client, limit } => {
             encode(&clients::local_disconnects(node, client, limit))
+        }
+        Query::ClientRecords { client, addresses } => {
+            encode(&diagnosis::local_records(node, &client, &addresses).await)
         }
         Query::Subscribers(query) => encode(&subscribers::local_subscribers(node, &query).await),
         Query::UnownedSubscribers(query) => {

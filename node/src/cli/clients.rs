@@ -1,15 +1,18 @@
 //! `quorate client`: lists, shows and disconnects MQTT clients.
 
 use std::fmt::Display;
+use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Subcommand, ValueEnum};
 use quorate_admin::api::{
-    ClientFilter, ClientInfo, ClientMeasure, Code, DisconnectInfo, PendingMessage, Problem, Rate,
-    SessionInfo, SubscriptionInfo,
+    ClientFilter, ClientInfo, ClientMeasure, Code, Diagnosis, DisconnectInfo, PendingMessage,
+    Problem, Rate, SessionInfo, SubscriptionInfo,
 };
 use quorate_admin::{AdminClient, PageRequest};
+use serde::Serialize;
 
+use super::diagnosis::print_diagnosis;
 use super::page::{PageArgs, limit_parser, warn_unreachable};
 use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 
@@ -45,11 +48,14 @@ pub(super) enum ClientCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show a client, its subscriptions, its pending messages and its last disconnect
+    /// Show a client and diagnose its problems, even if it has never been able to connect
     Show {
         /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
+        /// The device's IP address, to identify handshakes that failed before it sent its ID
+        #[arg(long, value_name = "IP")]
+        address: Option<IpAddr>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -126,7 +132,9 @@ pub(super) async fn run(
             warn_unreachable(&ranking.unreachable, output);
             Ok(())
         }
-        ClientCommand::Show { id, json } => show(&client, &id, json, output).await,
+        ClientCommand::Show { id, address, json } => {
+            show(&client, &id, address, json, output).await
+        }
         ClientCommand::Disconnects { id, limit, json } => {
             let list = client.list_disconnects(id.as_deref(), limit).await?;
             let table = disconnect_table(&list.disconnects);
@@ -169,28 +177,72 @@ fn format_rate(rate: Rate) -> String {
     format!("{:.1}/s, {:.0} B/s", rate.messages, rate.bytes)
 }
 
-async fn show(client: &AdminClient, id: &str, json: bool, output: &Output) -> Result<(), Failure> {
-    let info = match client.show_client(id).await.map_err(Problem::from) {
-        Ok(info) => info,
-        Err(mut problem) => {
-            if problem.code == Code::NotFound
-                && let Some(last) = last_disconnect(client, id).await
-            {
-                problem
-                    .error
-                    .push_str(&format!("; it disconnected at {last}"));
-            }
-            return Err(problem.into());
+/// The output of `client show --json`.
+#[derive(Serialize)]
+struct DiagnosedClient<'a> {
+    #[serde(flatten)]
+    client: Option<&'a ClientInfo>,
+    diagnosis: Option<&'a Diagnosis>,
+}
+
+/// Fails if no node holds the client, but prints its diagnosis first.
+async fn show(
+    client: &AdminClient,
+    id: &str,
+    address: Option<IpAddr>,
+    json: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let found = match client.show_client(id).await.map_err(Problem::from) {
+        Err(problem) if problem.code != Code::NotFound => return Err(problem.into()),
+        found => found,
+    };
+    let address = address.map(|address| address.to_string());
+    let diagnosis = match client.diagnose_client(id, address.as_deref()).await {
+        Ok(diagnosis) => Some(diagnosis),
+        Err(error) => {
+            output.warning(&format!("no diagnosis: {}", Problem::from(error).error));
+            None
         }
     };
     if json {
-        return output.json(&info);
+        output.json(&DiagnosedClient {
+            client: found.as_ref().ok(),
+            diagnosis: diagnosis.as_ref(),
+        })?;
+    } else {
+        if let Ok(info) = &found {
+            print_client(info, last_disconnect(client, id).await, output)?;
+        }
+        if let Some(diagnosis) = &diagnosis {
+            if found.is_ok() {
+                output.line("")?;
+            }
+            print_diagnosis(diagnosis, output)?;
+        }
     }
-    let mut lines = details(&info);
-    let last = last_disconnect(client, id).await;
-    lines.extend(last.map(|text| ("disconnected", text)));
-    output.details(false, &info, &lines)?;
-    if let Some(session) = info.session.filter(|session| !session.messages.is_empty()) {
+    let Err(mut problem) = found else {
+        return Ok(());
+    };
+    if let Some(last) = last_disconnect(client, id).await {
+        problem
+            .error
+            .push_str(&format!("; it disconnected at {last}"));
+    }
+    Err(problem.into())
+}
+
+fn print_client(
+    info: &ClientInfo,
+    last_disconnect: Option<String>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut lines = details(info);
+    lines.extend(last_disconnect.map(|text| ("disconnected", text)));
+    output.details(false, info, &lines)?;
+    if let Some(session) = &info.session
+        && !session.messages.is_empty()
+    {
         output.line("")?;
         output.table(&message_table(&session.messages))?;
     }

@@ -15,6 +15,7 @@ mod clients;
 mod cluster;
 mod config;
 mod config_import;
+mod diagnosis;
 mod discovery;
 mod drain;
 mod duration;

@@ -34,6 +34,7 @@
 //! - `packet_order`: a client's packets take effect in the order in which it sent them.
 //! - `quic_listener`: MQTT over QUIC.
 //! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
+//! - `diagnosis`: what `quorate client show` finds for broken clients.
 //! - `monitoring`: the status, readiness and metrics that a node reports.
 //! - `observability`: traces, searches, alarms and client events across the nodes of a cluster.
 //! - `operations`: backup, recovery, drain, rebalancing and live configuration.
@@ -60,6 +61,7 @@ mod corruption;
 mod crash_points;
 mod data_dir;
 mod dev;
+mod diagnosis;
 mod external_ca;
 mod message_log;
 mod monitoring;

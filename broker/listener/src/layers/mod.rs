@@ -284,6 +284,12 @@ impl Layers {
         self.rate_limiter.as_mut()?.begin_throttle(now)
     }
 
+    pub fn is_throttled(&self) -> bool {
+        self.rate_limiter
+            .as_ref()
+            .is_some_and(RateLimiter::is_throttled)
+    }
+
     pub fn end_throttle(&mut self) {
         if let Some(rate_limiter) = &mut self.rate_limiter {
             rate_limiter.end_throttle();

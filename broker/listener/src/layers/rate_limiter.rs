@@ -138,6 +138,10 @@ impl RateLimiter {
         self.has_delayed_packets
     }
 
+    pub(super) const fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
+
     /// Called when the time returned by `begin_throttle` is reached.
     pub(super) fn end_throttle(&mut self) {
         self.is_throttled = false;

@@ -27,6 +27,7 @@ use quorate_mqtt::version::Version;
 use super::client_id;
 use super::refusal::{Applicant, recorded_part};
 use super::waiting::OVERLOADED;
+use crate::clients::presence;
 use crate::messaging::authorization::is_banned;
 use crate::shared::Shared;
 use crate::state::connection::{
@@ -35,6 +36,7 @@ use crate::state::connection::{
 use crate::state::mailbox::ReactorEvent;
 use crate::state::session::{Sessions, trace_packet};
 use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::incidents::{IncidentKind, Occurrence};
 use crate::telemetry::refusals::{self, RefusalCause};
 use crate::telemetry::trace::TraceKind;
 use crate::util::ids::{ConnectionKey, SessionKey};
@@ -431,7 +433,10 @@ impl HandshakeHandler<'_> {
         if let Some(reason) = reason {
             return self.refuse_login(key, reason, &detail);
         }
-        let refusal = refusals::Refusal::before_connect(RefusalCause::ConnectTimeout, &detail);
+        let mut refusal = refusals::Refusal::before_connect(RefusalCause::ConnectTimeout, &detail);
+        if let Phase::Authenticating(login) = &connection.phase {
+            refusal.client = Some(login.pending.params.client_id.as_str());
+        }
         self.connections.record_refusal(key, refusal, now);
         self.connections.remove(key);
     }
@@ -448,7 +453,13 @@ impl HandshakeHandler<'_> {
             Phase::Connected(session) if is_unknown_version => {
                 self.disconnect(session, ReasonCode::ProtocolError);
             }
-            Phase::Connected(session) => self.disconnect(session, error.reason()),
+            Phase::Connected(session) => {
+                let kind = IncidentKind::Disconnect(presence::cause(Some(error.reason())));
+                let detail = error.to_string();
+                self.sessions
+                    .record_incident(session, kind, Occurrence::explanation(&detail));
+                self.disconnect(session, error.reason());
+            }
             // Clients rely on an MQTT 3.1.1 CONNACK to retry with another protocol level.
             Phase::AwaitingConnect { .. } if is_unknown_version => {
                 let applicant = Applicant {

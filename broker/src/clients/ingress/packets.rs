@@ -22,6 +22,7 @@ use crate::state::connection::{
 use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::health::Pressure;
+use crate::telemetry::incidents::{Occurrence, RequestFailure};
 use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 
 /// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
@@ -290,9 +291,12 @@ impl PacketHandler<'_> {
         };
         let negotiated = self.sessions[session].session.negotiated();
         let mut refused = Vec::new();
+        let mut first_filters = Vec::new();
         self.connections.retain_queued(key, |frame| {
             let (packet_id, filter_count) = match decode(negotiated.version, frame) {
                 Ok(Packet::Subscribe(request)) => {
+                    let first = request.requests.iter().next();
+                    first_filters.extend(first.map(|first| first.filter.to_owned()));
                     (request.packet_id, request.requests.iter().count())
                 }
                 // In MQTT 3, an UNSUBACK cannot report a failure.
@@ -318,6 +322,11 @@ impl PacketHandler<'_> {
                 Packet::SubAck(ack)
             };
             self.connections.send(key, negotiated, &packet);
+        }
+        for filter in first_filters {
+            let occurrence = Occurrence::once(&filter, "the node has no lease");
+            self.sessions
+                .record_incident(session, RequestFailure::SubscriptionRefused, occurrence);
         }
         true
     }

@@ -119,6 +119,7 @@ impl LifecycleHandler<'_> {
             self.turn.emit(Effect::ReviewObjects(handle));
         }
         presence::on_disconnected(entry, self.shared, self.turn);
+        presence::record_abnormal_end(session, self.sessions);
         self.drive(session, Input::Closed);
         if self.sessions.contains(handle) {
             // The session outlives the connection, so schedule its next timeout, such as expiry.

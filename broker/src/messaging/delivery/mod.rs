@@ -34,6 +34,7 @@ use crate::state::routing::{
 };
 use crate::state::session::{LogStamp, Loss, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
+use crate::telemetry::incidents::{DeliveryFailure, Occurrence};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 
@@ -404,6 +405,9 @@ impl DeliveryHandler<'_> {
             }
             let outcome = DeliveryOutcome::Dropped(DropReason::NotAuthorized);
             self.trace(session, message, outcome);
+            let occurrence = Occurrence::once(message.topic, "");
+            self.sessions
+                .record_incident(session, DeliveryFailure::Denied, occurrence);
             return outcome;
         }
         if message.meta.retain
@@ -456,6 +460,9 @@ impl DeliveryHandler<'_> {
         }
         if outcome != DeliveryOutcome::Sent {
             self.trace(session, message, outcome);
+            if outcome == DeliveryOutcome::Dropped(DropReason::TooLarge) {
+                self.record_oversized(session, message);
+            }
         }
         if evicted > 0 {
             self.sessions.record_loss(session, Loss::QueueFull, evicted);
@@ -496,6 +503,16 @@ impl DeliveryHandler<'_> {
         self.shared
             .tracer
             .record(kind, subject, || detail.to_owned());
+    }
+
+    #[cold]
+    fn record_oversized(&mut self, session: SessionKey, message: &MessageRef<'_>) {
+        let limit = self.sessions[session].session.negotiated().max_packet_bytes;
+        let bytes = message.payload.len();
+        let detail = format!("payload of {bytes} bytes; the client's limit is {limit} per packet");
+        let occurrence = Occurrence::once(message.topic, &detail);
+        self.sessions
+            .record_incident(session, DeliveryFailure::TooLarge, occurrence);
     }
 
     #[inline]

@@ -40,6 +40,7 @@ use crate::state::connection::Connections;
 use crate::state::mailbox::{ReactorEvent, StreamReadId};
 use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
+use crate::telemetry::incidents::{DeliveryFailure, Occurrence};
 use crate::telemetry::reader_lag::LagGauge;
 use crate::util::handler;
 
@@ -353,6 +354,15 @@ impl StreamHandler<'_> {
         self.streams.clock_offset = outlet::clock_offset(self.shared);
         let missed = mem::take(&mut part.missed);
         if missed > 0 {
+            if let StreamReadId::Reader(id) = read
+                && let Some(reader) = self.streams.readers.get(&OutletId(id))
+                && self.sessions.contains(reader.outlet.session)
+            {
+                let session = reader.outlet.session.key;
+                let occurrence = Occurrence::times(missed);
+                self.sessions
+                    .record_incident(session, DeliveryFailure::StreamGap, occurrence);
+            }
             let total = self
                 .shared
                 .metrics

@@ -59,6 +59,7 @@ use crate::state::mailbox::PublishReply;
 use crate::state::routing::{GroupSelection, Router};
 use crate::state::session::Sessions;
 use crate::state::turn::{Effect, Turn};
+use crate::telemetry::incidents::{Occurrence, RequestFailure};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
 use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
@@ -189,7 +190,7 @@ impl PublishHandler<'_> {
         // `inbound.topic()` has any topic alias resolved.
         let (topic, due) = match self.split_delay(inbound.topic()) {
             Ok(split) => split,
-            Err(reason) => return self.reject(session, inbound, reason),
+            Err(reason) => return self.reject_topic(session, inbound, reason),
         };
         let entry = &mut self.sessions[session];
         let publish = &inbound.publish;
@@ -210,7 +211,7 @@ impl PublishHandler<'_> {
         let limits = self.sessions.limits();
         let client = entry.session.client_id();
         if let Err(reason) = admit(self.shared, limits, client, topic, is_authorized, self.turn) {
-            return self.reject(session, inbound, reason);
+            return self.reject_topic(session, inbound, reason);
         }
         let expiry_s = publish.properties.expiry_s;
         let meta = MessageMeta {
@@ -239,6 +240,37 @@ impl PublishHandler<'_> {
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
+    }
+
+    /// Rejects a publish whose topic is denied or invalid.
+    fn reject_topic(
+        &mut self,
+        session: SessionKey,
+        inbound: &InboundPublish<'_>,
+        reason: ReasonCode,
+    ) {
+        let failure = match reason {
+            ReasonCode::NotAuthorized => RequestFailure::PublishDenied,
+            _ => RequestFailure::PublishInvalid,
+        };
+        let occurrence = Occurrence::once(inbound.topic(), "");
+        self.sessions.record_incident(session, failure, occurrence);
+        self.reject(session, inbound, reason);
+    }
+
+    /// Remembers for the publisher's diagnosis that its message did not go everywhere.
+    #[cold]
+    fn record_refusal(&mut self, topic: &str, origin: &PublishOrigin, refusal: Refusal) {
+        let Some(session) = origin.session else {
+            return;
+        };
+        let failure = if origin.can_be_refused() {
+            RequestFailure::PublishRefused
+        } else {
+            RequestFailure::PublishNotStored
+        };
+        let occurrence = Occurrence::once(topic, refusal.description());
+        self.sessions.record_incident(session, failure, occurrence);
     }
 
     /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
@@ -323,6 +355,9 @@ impl PublishHandler<'_> {
             Err(refusal) => {
                 let shards = self.shards_proving_acceptance(message, origin, &router);
                 drop(router);
+                if shards.is_empty() {
+                    self.record_refusal(message.topic, origin, refusal);
+                }
                 self.refuse(origin, refusal, &shards);
             }
         }
@@ -505,7 +540,14 @@ impl PublishHandler<'_> {
             RetainAction::NotRequested => self.confirm_locally(publisher),
             // The result of the retain command completes the publish.
             RetainAction::Propose => {}
-            RetainAction::OverQuota | RetainAction::Overloaded => self.on_not_retained(publisher),
+            RetainAction::OverQuota => {
+                self.record_refusal(message.topic, origin, Refusal::OverRetainedQuota);
+                self.on_not_retained(publisher);
+            }
+            RetainAction::Overloaded => {
+                self.record_refusal(message.topic, origin, Refusal::Temporary);
+                self.on_not_retained(publisher);
+            }
         }
     }
 
@@ -729,7 +771,20 @@ impl PublishHandler<'_> {
             None | Some(Reply::Rejected(Rejection::ClaimLost { .. })) => {
                 self.on_retain_failed(publisher, ReasonCode::ServerBusy);
             }
-            Some(Reply::Rejected(_)) => self.on_not_retained(publisher),
+            Some(Reply::Rejected(rejection)) => {
+                if let Some(Publisher { session, .. }) = publisher
+                    && self.sessions.contains(session)
+                {
+                    let detail = format!("not retained: {rejection}");
+                    let failure = RequestFailure::PublishNotStored;
+                    self.sessions.record_incident(
+                        session.key,
+                        failure,
+                        Occurrence::once("", &detail),
+                    );
+                }
+                self.on_not_retained(publisher);
+            }
             Some(_) => {
                 if let Some(forwarded_to) = forwarded_to {
                     self.forwarder.record_retained(*forwarded_to);

@@ -157,7 +157,8 @@ impl PublishHandler<'_> {
         }
         match refusal {
             Some(refusal) if origin.can_be_refused() => return Err(refusal),
-            Some(_) => {
+            Some(refusal) => {
+                self.record_refusal(message.topic, origin, refusal);
                 _ = self
                     .shared
                     .metrics

@@ -63,6 +63,7 @@ use crate::state::routing::Subscriber;
 use crate::state::session::Sessions;
 use crate::state::session::trace_packet;
 use crate::state::turn::{Effect, ObjectChange, Timer, Turn};
+use crate::telemetry::incidents::{Occurrence, RequestFailure};
 use crate::telemetry::trace::TraceKind;
 use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::util::{Slab, handler};
@@ -96,6 +97,37 @@ impl Subscriptions {
             let waiters = mem::take(&mut self.barrier_waiters);
             turn.propose(Command::Barrier, Continuation::Barrier(waiters));
         }
+    }
+}
+
+/// Remembers the refused filters of a SUBSCRIBE for its client's diagnosis.
+fn record_refusals(pending: &PendingSubscribe, sessions: &mut Sessions) {
+    // The Reason String is about the first filter that a stream or queue refused.
+    let mut reason_string = pending.reason_string.as_deref();
+    for refused in pending.filters.iter().filter(|filter| !filter.is_granted()) {
+        if !sessions.contains(pending.session) {
+            return;
+        }
+        let reason = ReasonCode::from_byte(refused.reason_code);
+        let failure = match reason {
+            Some(ReasonCode::NotAuthorized) => RequestFailure::SubscriptionDenied,
+            _ => RequestFailure::SubscriptionRefused,
+        };
+        let general = match reason {
+            Some(ReasonCode::NotAuthorized) => "",
+            Some(ReasonCode::QuotaExceeded) => "over a quota, or a limit on subscriptions",
+            Some(ReasonCode::TopicFilterInvalid) => "the filter is invalid, reserved or too deep",
+            Some(ReasonCode::SharedSubscriptionsNotSupported) => "mqtt.shared_subscription is off",
+            Some(ReasonCode::WildcardSubscriptionsNotSupported) => {
+                "mqtt.wildcard_subscription is off"
+            }
+            _ => "the cluster did not confirm it",
+        };
+        let is_by_object =
+            refused.filter.is_for_object() && reason != Some(ReasonCode::QuotaExceeded);
+        let detail = reason_string.take_if(|_| is_by_object).unwrap_or(general);
+        let occurrence = Occurrence::once(refused.filter.as_str(), detail);
+        sessions.record_incident(pending.session.key, failure, occurrence);
     }
 }
 
@@ -632,6 +664,7 @@ impl SubscribeHandler<'_> {
             ReasonCode::UnspecifiedError
         };
         codes.resize(pending.filter_count, unhandled.byte());
+        record_refusals(pending, self.sessions);
         let entry = self.sessions.resolve(session);
         let wants_reason =
             entry.is_some_and(|entry| entry.session.negotiated().problem_information);

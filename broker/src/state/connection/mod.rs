@@ -184,6 +184,21 @@ impl Connection {
         self.pause.is_some()
     }
 
+    /// Whether reads are paused for longer than the rest of a turn.
+    pub(crate) const fn has_backpressure(&self) -> bool {
+        !matches!(
+            self.pause,
+            None | Some(PauseReason::Yielded | PauseReason::HungUp)
+        )
+    }
+
+    /// Whether reads wait for the listener's rate limits.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.layers
+            .as_ref()
+            .is_some_and(|layers| layers.is_throttled())
+    }
+
     pub(crate) const fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Closing { .. })
     }

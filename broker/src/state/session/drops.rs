@@ -10,6 +10,8 @@ use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::session::{DropReason, Session};
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::state::connection::Identity;
+use crate::telemetry::incidents::{DeliveryFailure, Occurrence, SessionIncidents};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::{Subject, TraceKind, Tracer};
 use crate::util::LogThrottle;
@@ -61,6 +63,17 @@ impl Loss {
         }
     }
 
+    pub(crate) const fn failure(self) -> DeliveryFailure {
+        match self {
+            Self::QueueFull => DeliveryFailure::QueueFull,
+            Self::Expired => DeliveryFailure::Expired,
+            Self::TooLarge => DeliveryFailure::TooLarge,
+            Self::NotAuthorized => DeliveryFailure::Denied,
+            Self::MemoryLimit => DeliveryFailure::MemoryLimit,
+            Self::Disconnected | Self::SessionExpired => DeliveryFailure::SessionEnded,
+        }
+    }
+
     /// The other losses are part of normal operation.
     const fn is_logged(self) -> bool {
         !matches!(self, Self::NotAuthorized | Self::Disconnected)
@@ -89,8 +102,22 @@ impl Drops {
         }
     }
 
-    pub(super) fn record(&mut self, session: &Session, loss: Loss, messages: usize) {
+    pub(super) fn record(
+        &mut self,
+        (session, identity): (&Session, &Identity),
+        loss: Loss,
+        messages: usize,
+        incidents: &mut SessionIncidents,
+    ) {
         if messages > 0 {
+            let source = (identity.address, identity.user());
+            let occurrence = Occurrence::times(messages as u64);
+            incidents.record(
+                session.client_id(),
+                source,
+                loss.failure().into(),
+                occurrence,
+            );
             let detail = || format!("{}: {messages} held by the session", loss.name());
             self.tracer.record(
                 TraceKind::Dropped,
@@ -101,7 +128,7 @@ impl Drops {
         }
     }
 
-    /// Like `record`, for a loss that has already been traced.
+    /// Like `record`, for a loss that has already been traced and recorded as an incident.
     pub(super) fn count(&mut self, session: &Session, loss: Loss, messages: usize) {
         let messages = messages as u64;
         self.uncounted[loss as usize] += messages;

@@ -60,6 +60,7 @@ pub(crate) use withheld::Decided;
 use crate::internode::proposals::Continuation;
 use crate::state::connection::{Connections, Identity, NullOutbox, PauseReason};
 use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::incidents::{IncidentKind, Occurrence, SessionIncidents};
 use crate::telemetry::trace::{TraceKind, Tracer};
 use crate::util::Slab;
 use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
@@ -285,6 +286,7 @@ pub(crate) struct Sessions {
     /// Equals `Turn::is_fenced`.
     is_fenced: bool,
     pub(crate) drops: Drops,
+    incidents: SessionIncidents,
     tracer: Arc<Tracer>,
 }
 
@@ -318,6 +320,7 @@ impl Sessions {
             due_announcements: Vec::new(),
             is_fenced: false,
             drops: Drops::new(Arc::clone(&tracer)),
+            incidents: SessionIncidents::default(),
             tracer,
         }
     }
@@ -381,8 +384,10 @@ impl Sessions {
         } else {
             Loss::SessionExpired
         };
+        let client = (&entry.session, entry.access.identity());
+        let messages = entry.session.volatile_messages();
         self.drops
-            .record(&entry.session, loss, entry.session.volatile_messages());
+            .record(client, loss, messages, &mut self.incidents);
         let hash = self.hasher.hash_one(entry.session.client_id());
         if let Ok(occupied) =
             self.by_client[table_of(hash)].find_entry(hash, |candidate| *candidate == key)
@@ -394,13 +399,38 @@ impl Sessions {
 
     /// Counts and logs messages that the session will never get.
     pub(crate) fn record_loss(&mut self, key: SessionKey, loss: Loss, messages: usize) {
+        let entry = &self.entries[key.0];
+        let client = (&entry.session, entry.access.identity());
         self.drops
-            .record(&self.entries[key.0].session, loss, messages);
+            .record(client, loss, messages, &mut self.incidents);
     }
 
     /// Like `record_loss`, for one message whose delivery has already been traced.
     pub(crate) fn count_loss(&mut self, key: SessionKey, loss: Loss) {
         self.drops.count(&self.entries[key.0].session, loss, 1);
+        // The delivery records the other losses with their topic, even if it tries another member.
+        if matches!(loss, Loss::QueueFull | Loss::Expired) {
+            self.record_incident(key, loss.failure(), Occurrence::times(1));
+        }
+    }
+
+    /// Remembers a failure for the diagnosis of the session's client.
+    pub(crate) fn record_incident(
+        &mut self,
+        key: SessionKey,
+        kind: impl Into<IncidentKind>,
+        occurrence: Occurrence<'_>,
+    ) {
+        let entry = &self.entries[key.0];
+        let client = entry.session.client_id();
+        let identity = entry.access.identity();
+        let source = (identity.address, identity.user());
+        self.incidents
+            .record(client, source, kind.into(), occurrence);
+    }
+
+    pub(crate) const fn incidents(&self) -> &SessionIncidents {
+        &self.incidents
     }
 
     pub(crate) fn get(&self, key: SessionKey) -> Option<&SessionEntry> {
@@ -485,6 +515,7 @@ impl Sessions {
             connection,
             persistent,
             traffic,
+            access,
             ..
         } = &mut self.entries[key.0];
         let context = Context {
@@ -496,8 +527,10 @@ impl Sessions {
         let format = (negotiated.version, negotiated.max_packet_bytes);
         if matches!(input, Input::Closed) {
             let loss = self.drops.close_reason;
+            let client = (&*session, access.identity());
+            let messages = session.unreliable_messages();
             self.drops
-                .record(session, loss, session.unreliable_messages());
+                .record(client, loss, messages, &mut self.incidents);
         }
         let outbox = connection.and_then(|key| connections.outbox(key, format));
         let meter = &mut traffic.delivered;
@@ -518,10 +551,12 @@ impl Sessions {
             self.due_announcements.push(SessionHandle { key, number });
         }
         if let Some(late) = session.take_late_drops() {
+            let client = (&*session, access.identity());
+            let incidents = &mut self.incidents;
             self.drops
-                .record(session, Loss::Expired, late.expired as usize);
+                .record(client, Loss::Expired, late.expired as usize, incidents);
             self.drops
-                .record(session, Loss::TooLarge, late.too_large as usize);
+                .record(client, Loss::TooLarge, late.too_large as usize, incidents);
         }
         output
     }

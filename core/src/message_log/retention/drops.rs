@@ -1,11 +1,14 @@
 //! Counts and logs the messages that retention removes before their consumers have them.
 
+use std::cmp::Reverse;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_model::access::UserName;
+use quorate_model::fair_map::FairMap;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
 use tokio::time::Instant;
 
@@ -27,9 +30,16 @@ pub enum DropCause {
 #[derive(Debug, Default)]
 pub(super) struct Dropped {
     pub(super) messages: u64,
-    consumers: usize,
-    /// The consumer that lost the most, with its principal and its loss.
-    worst: Option<(ReaderId, Option<UserName>, u64)>,
+    /// Each consumer that lost some, with its principal and its loss.
+    consumers: Vec<(ReaderId, Option<UserName>, u64)>,
+}
+
+/// The messages that one session has lost to one cause.
+#[derive(Clone, Copy, Debug)]
+pub struct BacklogLoss {
+    pub messages: u64,
+    pub first: Instant,
+    pub last: Instant,
 }
 
 /// What this core has dropped, by cause.
@@ -40,6 +50,22 @@ pub(crate) struct Drops([CauseState; DropCause::ALL.len()]);
 struct CauseState {
     messages: AtomicU64,
     warned_at: Mutex<Option<Instant>>,
+    /// For the diagnosis of clients. The space is charged to their principals.
+    losses: Mutex<FairMap<ClientId, Option<UserName>, BacklogLoss>>,
+}
+
+impl CauseState {
+    fn record_loss(&self, client: &ClientId, user: Option<&UserName>, messages: u64) {
+        let now = Instant::now();
+        let mut losses = self.losses.lock();
+        let previous = losses.get(client);
+        let loss = BacklogLoss {
+            messages: messages + previous.map_or(0, |loss| loss.messages),
+            first: previous.map_or(now, |loss| loss.first),
+            last: now,
+        };
+        losses.insert(client.clone(), user.cloned(), loss);
+    }
 }
 
 impl DropCause {
@@ -88,14 +114,8 @@ impl Dropped {
             return;
         }
         self.messages += messages;
-        self.consumers += 1;
-        if self
-            .worst
-            .as_ref()
-            .is_none_or(|(.., most)| messages > *most)
-        {
-            self.worst = Some((consumer.clone(), user.cloned(), messages));
-        }
+        self.consumers
+            .push((consumer.clone(), user.cloned(), messages));
     }
 }
 
@@ -104,26 +124,61 @@ impl Drops {
         self.0[cause as usize].messages.load(Relaxed)
     }
 
+    pub(crate) fn losses_of(&self, client: &ClientId) -> Vec<(DropCause, BacklogLoss)> {
+        let loss_to = |cause: DropCause| {
+            let losses = self.0[cause as usize].losses.lock();
+            losses.get(client).map(|loss| (cause, *loss))
+        };
+        DropCause::ALL.into_iter().filter_map(loss_to).collect()
+    }
+
     pub(super) fn record(&self, cause: DropCause, dropped: &Dropped) {
         if dropped.messages == 0 {
             return;
         }
         let state = &self.0[cause as usize];
         let total = state.messages.fetch_add(dropped.messages, Relaxed) + dropped.messages;
+        for (consumer, user, messages) in &dropped.consumers {
+            if let ReaderId::Session(client) = consumer {
+                state.record_loss(client, user.as_ref(), *messages);
+            }
+        }
         let mut warned_at = state.warned_at.lock();
         if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return;
         }
         *warned_at = Some(Instant::now());
-        let worst = dropped.worst.as_ref();
+        let consumers = &dropped.consumers;
+        let worst = consumers
+            .iter()
+            .min_by_key(|(.., messages)| Reverse(*messages));
         tracing::warn!(
             messages = dropped.messages,
-            sessions = (dropped.consumers > 0).then_some(dropped.consumers),
+            sessions = (!consumers.is_empty()).then_some(consumers.len()),
             client = worst.map(|(consumer, ..)| consumer.name()),
             user = worst.and_then(|(_, user, _)| user.as_ref().map(UserName::as_str)),
             total,
             "{}",
             cause.warning()
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_add_up_for_each_session() {
+        let [small, large] = ["small", "large"].map(|id| ClientId::new(id).unwrap());
+        let mut dropped = Dropped::default();
+        dropped.add(&ReaderId::Session(small.clone()), None, 2);
+        dropped.add(&ReaderId::Session(large), None, 100);
+        let drops = Drops::default();
+        drops.record(DropCause::BacklogQuota, &dropped);
+        drops.record(DropCause::BacklogQuota, &dropped);
+        let losses = drops.losses_of(&small).into_iter();
+        let losses: Vec<_> = losses.map(|(cause, loss)| (cause, loss.messages)).collect();
+        assert_eq!(losses, [(DropCause::BacklogQuota, 4)]);
     }
 }

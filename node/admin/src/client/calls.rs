@@ -467,6 +467,16 @@ impl AdminClient {
             .await
     }
 
+    pub async fn diagnose_client(
+        &self,
+        id: &str,
+        address: Option<&str>,
+    ) -> Result<Diagnosis, ClientError> {
+        let parameters = [("client", Some(id)), ("address", address)];
+        self.get(&with_parameters("/api/v1/diagnosis", &parameters))
+            .await
+    }
+
     pub async fn find_sessions(
         &self,
         search: Option<&str>,

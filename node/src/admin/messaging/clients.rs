@@ -86,7 +86,7 @@ async fn list_clients(
     params(("id" = String, Path, description = "MQTT client ID")),
     responses((status = OK, body = ClientInfo), Problem)
 )]
-async fn show_client(
+pub(super) async fn show_client(
     State(node): HandlerState,
     PathParam(id): PathParam<String>,
 ) -> Result<Json<ClientInfo>, Problem> {
@@ -243,6 +243,14 @@ async fn list_disconnects(
         .map(ClientId::new)
         .transpose()
         .map_err(Problem::usage)?;
+    Ok(Json(recent_disconnects(&node, client, limit).await))
+}
+
+pub(super) async fn recent_disconnects(
+    node: &LocalNode,
+    client: Option<String>,
+    limit: u32,
+) -> DisconnectList {
     let members = &node.members;
     let query = Query::Disconnects { client, limit };
     let responses = members
@@ -255,10 +263,10 @@ async fn list_disconnects(
         .collect();
     disconnects.sort_by(|a, b| (&b.time, b.epoch).cmp(&(&a.time, a.epoch)));
     disconnects.truncate(limit as usize);
-    Ok(Json(DisconnectList {
+    DisconnectList {
         disconnects,
         unreachable: responses.unreachable,
-    }))
+    }
 }
 
 /// Fetches up to `limit` client IDs, starting at `from`, and the node that owns each.

@@ -2,6 +2,7 @@
 
 mod bans;
 pub(super) mod clients;
+pub(super) mod diagnosis;
 pub(super) mod publish;
 pub(super) mod retained;
 pub(super) mod routes;
@@ -16,6 +17,7 @@ pub(super) fn router() -> Router {
     Router::new()
         .merge(bans::router())
         .merge(clients::router())
+        .merge(diagnosis::router())
         .merge(publish::router())
         .merge(retained::router())
         .merge(routes::router())

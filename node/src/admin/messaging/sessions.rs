@@ -160,7 +160,7 @@ async fn list_sessions_by_backlog(
     params(("client" = String, Path, description = "MQTT client ID")),
     responses((status = OK, body = PersistentSessionInfo), Problem)
 )]
-async fn show_session(
+pub(super) async fn show_session(
     State(node): HandlerState,
     PathParam(client): PathParam<String>,
 ) -> Result<Json<PersistentSessionInfo>, Problem> {

@@ -55,6 +55,8 @@ async fn check_listings(admin: &AdminClient, cluster: &Cluster) {
     assert!(session.connected && session.subscriptions == 1, "{page:?}");
     let info = admin.show_client("op/2").await.unwrap();
     assert_eq!(info.session.unwrap().filters, ["op/#"]);
+    let checked = admin.diagnose_client("op/2", None).await.unwrap().checked;
+    assert!(checked.iter().any(|check| check == "in-flight window"));
     // A prefix of a client ID does not match.
     assert!(admin.show_client("op/").await.is_err());
     let request = page_request("op/", 9);

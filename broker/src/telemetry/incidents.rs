@@ -1,0 +1,335 @@
+//! What has gone wrong for each client, as evidence for its diagnosis.
+//!
+//! Only failures are recorded, so a healthy client costs nothing. Repeats are counted in one
+//! [`Incident`], which outlives the client's session. See `docs/design/monitoring.md`.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quorate_model::access::UserName;
+use quorate_model::fair_map::FairMap;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::DisconnectCause;
+use tokio::time::Instant;
+
+const MAX_EXAMPLES: usize = 3;
+/// Clients choose their IDs and topics, and parts of the details.
+pub(super) const MAX_TEXT_BYTES: usize = 256;
+/// A repeat within this time is only counted, unless there is room for its example.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// An incident that recurs after this long is counted from zero.
+const MAX_GAP: Duration = Duration::from_secs(60 * 60);
+/// One message can be dropped for any number of subscribers, and an eviction costs more than a
+/// delivery. This many are allowed in each `REFRESH_INTERVAL`.
+const MAX_DROP_EVICTIONS: u32 = 1_000;
+
+/// What can go wrong for a client that has been accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IncidentKind {
+    Request(RequestFailure),
+    Delivery(DeliveryFailure),
+    Disconnect(DisconnectCause),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RequestFailure {
+    PublishDenied,
+    PublishInvalid,
+    PublishRefused,
+    /// The message was delivered, but not retained or not captured by an object.
+    PublishNotStored,
+    SubscriptionDenied,
+    SubscriptionRefused,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DeliveryFailure {
+    QueueFull,
+    Expired,
+    TooLarge,
+    Denied,
+    MemoryLimit,
+    SessionEnded,
+    StreamGap,
+}
+
+impl From<RequestFailure> for IncidentKind {
+    fn from(failure: RequestFailure) -> Self {
+        Self::Request(failure)
+    }
+}
+
+impl From<DeliveryFailure> for IncidentKind {
+    fn from(failure: DeliveryFailure) -> Self {
+        Self::Delivery(failure)
+    }
+}
+
+/// One or more failures that happened together. `topic` and `detail` are empty if unknown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Occurrence<'a> {
+    count: u64,
+    topic: &'a str,
+    detail: &'a str,
+}
+
+impl<'a> Occurrence<'a> {
+    pub(crate) fn once(topic: &'a str, detail: &'a str) -> Self {
+        Self {
+            count: 1,
+            topic: shorten(topic),
+            detail: shorten(detail),
+        }
+    }
+
+    pub(crate) const fn times(count: u64) -> Self {
+        Self {
+            count,
+            topic: "",
+            detail: "",
+        }
+    }
+
+    /// Describes a failure that another place counts.
+    pub(crate) fn explanation(detail: &'a str) -> Self {
+        Self {
+            count: 0,
+            ..Self::once("", detail)
+        }
+    }
+}
+
+/// The failures of one kind and one client.
+#[derive(Clone, Debug)]
+pub struct Incident {
+    pub count: u64,
+    pub first: Instant,
+    pub last: Instant,
+    /// As of `last`.
+    pub address: IpAddr,
+    /// Distinct pairs of topic and detail, oldest first. One of the two may be empty.
+    pub examples: Vec<(String, String)>,
+    refreshed_at: Instant,
+}
+
+impl Incident {
+    /// Also true if the occurrence has neither a topic nor a detail.
+    fn has_example(&self, Occurrence { topic, detail, .. }: Occurrence<'_>) -> bool {
+        let is_blank = topic.is_empty() && detail.is_empty();
+        let mut examples = self.examples.iter();
+        is_blank || examples.any(|example| example.0 == topic && example.1 == detail)
+    }
+}
+
+/// The incidents of each subject `K` and kind `C`.
+///
+/// A device can make up client IDs, but hardly networks or authenticated users, so those are
+/// charged for the space. The kind tells further devices apart that share an address.
+#[derive(Debug)]
+pub(super) struct Incidents<K, C> {
+    /// No key has the kind `None`, which serves as the lower bound of a subject's keys.
+    map: FairMap<(K, Option<C>), Source<C>, Incident>,
+    /// The start of the latest `REFRESH_INTERVAL` with evictions, and their number.
+    evictions: Option<(Instant, u32)>,
+    max_evictions: u32,
+}
+
+type Source<C> = (C, IpAddr, Option<UserName>);
+
+impl<K, C> Default for Incidents<K, C> {
+    fn default() -> Self {
+        Self {
+            map: FairMap::default(),
+            evictions: None,
+            max_evictions: u32::MAX,
+        }
+    }
+}
+
+impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
+    pub(super) fn record(
+        &mut self,
+        (subject, kind): (K, C),
+        (address, user): (IpAddr, Option<&UserName>),
+        occurrence: Occurrence<'_>,
+        now: Instant,
+    ) {
+        let key = (subject, Some(kind));
+        let evictions = self
+            .evictions
+            .filter(|(since, _)| now - *since < REFRESH_INTERVAL);
+        let (evicting_since, evictions) = evictions.unwrap_or((now, 0));
+        if let Some(incident) = self.map.get_mut(&key) {
+            let is_fresh = now - incident.refreshed_at < REFRESH_INTERVAL;
+            let is_full = incident.examples.len() == MAX_EXAMPLES;
+            if is_fresh && (is_full || incident.has_example(occurrence)) {
+                incident.count += occurrence.count;
+                incident.last = now;
+                incident.address = address;
+                return;
+            }
+        } else if evictions == self.max_evictions {
+            return;
+        }
+
+        let mut incident = Incident {
+            count: occurrence.count,
+            first: now,
+            last: now,
+            address,
+            examples: Vec::new(),
+            refreshed_at: now,
+        };
+        if let Some(previous) = self.map.remove(&key)
+            && now - previous.last < MAX_GAP
+        {
+            incident.count += previous.count;
+            incident.first = previous.first;
+            incident.examples = previous.examples;
+        }
+        if !incident.has_example(occurrence) {
+            if incident.examples.len() == MAX_EXAMPLES {
+                incident.examples.remove(0);
+            }
+            let example = (occurrence.topic.to_owned(), occurrence.detail.to_owned());
+            incident.examples.push(example);
+        }
+        let source = (kind, network(address), user.cloned());
+        let evicted = self.map.insert(key, source, incident);
+        if evicted.is_some_and(|evicted| now - evicted.last < MAX_GAP) {
+            self.evictions = Some((evicting_since, evictions + 1));
+        }
+    }
+
+    /// The incidents of the subjects in the range.
+    pub(super) fn select(&self, subjects: &RangeInclusive<K>) -> Vec<(C, &Incident)> {
+        let entries = self.map.range((subjects.start().clone(), None)..);
+        entries
+            .take_while(|((subject, _), _)| subjects.contains(subject))
+            .filter(|(_, incident)| incident.count > 0)
+            .filter_map(|((_, kind), incident)| Some(((*kind)?, incident)))
+            .collect()
+    }
+
+    /// Whether recent incidents have been evicted, so that their absence proves nothing.
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.evictions
+            .is_some_and(|(since, _)| since.elapsed() < MAX_GAP)
+    }
+}
+
+/// The incidents of one reactor's clients. Each class has its own space, so that a fleet that times
+/// out at once, for example, erases no denials.
+#[derive(Debug)]
+pub(crate) struct SessionIncidents {
+    requests: Incidents<ClientId, IncidentKind>,
+    deliveries: Incidents<ClientId, IncidentKind>,
+    disconnects: Incidents<ClientId, IncidentKind>,
+}
+
+impl Default for SessionIncidents {
+    fn default() -> Self {
+        Self {
+            requests: Incidents::default(),
+            deliveries: Incidents {
+                max_evictions: MAX_DROP_EVICTIONS,
+                ..Incidents::default()
+            },
+            disconnects: Incidents::default(),
+        }
+    }
+}
+
+impl SessionIncidents {
+    #[cold]
+    pub(crate) fn record(
+        &mut self,
+        client: &ClientId,
+        source: (IpAddr, Option<&UserName>),
+        kind: IncidentKind,
+        occurrence: Occurrence<'_>,
+    ) {
+        let incidents = match kind {
+            IncidentKind::Request(_) => &mut self.requests,
+            IncidentKind::Delivery(_) => &mut self.deliveries,
+            IncidentKind::Disconnect(_) => &mut self.disconnects,
+        };
+        incidents.record((client.clone(), kind), source, occurrence, Instant::now());
+    }
+
+    pub(crate) fn of(&self, client: &ClientId) -> Vec<(IncidentKind, Incident)> {
+        let subjects = client.clone()..=client.clone();
+        let classes = self.classes().into_iter();
+        classes
+            .flat_map(|incidents| incidents.select(&subjects))
+            .map(|(kind, incident)| (kind, incident.clone()))
+            .collect()
+    }
+
+    pub(crate) fn has_overflowed(&self) -> bool {
+        self.classes().into_iter().any(Incidents::has_overflowed)
+    }
+
+    const fn classes(&self) -> [&Incidents<ClientId, IncidentKind>; 3] {
+        [&self.requests, &self.deliveries, &self.disconnects]
+    }
+}
+
+/// One IPv6 host can use a whole /64.
+fn network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
+pub(super) fn shorten(text: &str) -> &str {
+    let mut end = text.len().min(MAX_TEXT_BYTES);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(network: u16, host: u16) -> (IpAddr, Option<&'static UserName>) {
+        (IpAddr::from([0xfd00, 0, 0, network, 0, 0, 0, host]), None)
+    }
+
+    #[test]
+    fn repeats_are_counted_in_one_incident_until_a_long_gap() {
+        let mut incidents = Incidents::<u16, u8>::default();
+        let mut record = |topic: &str, now| {
+            incidents.record((1, 0), host(1, 1), Occurrence::once(topic, ""), now);
+            let incident = incidents.select(&(1..=1))[0].1;
+            let topics = incident.examples.iter().map(|(topic, _)| topic.as_str());
+            format!("{} {}", incident.count, topics.collect::<String>())
+        };
+        let start = Instant::now();
+        let burst = ["a", "a", "b", "c", "d"].map(|topic| record(topic, start));
+        assert_eq!(burst, ["1 a", "2 a", "3 ab", "4 abc", "5 abc"]);
+        assert_eq!(record("e", start + REFRESH_INTERVAL), "6 bce");
+        assert_eq!(record("f", start + REFRESH_INTERVAL + MAX_GAP), "1 f");
+    }
+
+    #[test]
+    fn flood_with_changing_ids_and_addresses_erases_no_other_incident() {
+        let mut incidents = Incidents::<u16, u8>::default();
+        let once = Occurrence::times(1);
+        let now = Instant::now();
+        incidents.record((0, 0), host(1, 1), once, now);
+        // This one shares the flood's network, but not its kind.
+        incidents.record((1, 1), host(2, 1), once, now);
+        assert!(!incidents.has_overflowed());
+        for id in 2..5_000 {
+            incidents.record((id, 0), host(2, id), once, now);
+        }
+        assert_eq!(incidents.select(&(0..=1)).len(), 2);
+        assert!(incidents.select(&(2..=2)).is_empty());
+        assert!(incidents.has_overflowed());
+    }
+}

@@ -1,0 +1,154 @@
+//! The diagnosis of a client: `/api/v1/diagnosis`. This module gathers the evidence.
+//!
+//! - `findings` weighs it, without I/O.
+//! - `records` is each node's part of it.
+//! - `catalog` describes every recorded failure and its remedy.
+
+mod catalog;
+mod findings;
+mod records;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use axum::Json;
+use axum::extract::State;
+use findings::Evidence;
+use futures::future::join3;
+use quorate_admin::api::{BanInfo, Code, Diagnosis, DisconnectInfo, Problem, SessionInfo};
+use quorate_admin::{PathParam, QueryParams};
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::session::client_id::ClientId;
+use records::NodeRecords;
+pub(in crate::admin) use records::local_records;
+use serde::Deserialize;
+use utoipa_axum::routes;
+
+use super::clients::{recent_disconnects, show_client};
+use super::sessions::show_session;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+
+const MAX_DISCONNECTS: u32 = 20;
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(diagnose_client))
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DiagnosisQuery {
+    /// MQTT client ID
+    client: String,
+    /// The device's IP address, which identifies the connections that failed before their CONNECT
+    address: Option<String>,
+}
+
+/// Find out why a client cannot connect, publish or receive. It need never have been connected.
+#[utoipa::path(
+    get, path = "/api/v1/diagnosis", tag = "clients",
+    params(DiagnosisQuery),
+    responses((status = OK, body = Diagnosis), Problem)
+)]
+async fn diagnose_client(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<DiagnosisQuery>,
+) -> Result<Json<Diagnosis>, Problem> {
+    let id = query.client;
+    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
+    let given_address = query.address.as_deref().map(parse_address).transpose()?;
+
+    let (held, stored, list) = join3(
+        Box::pin(show_client(State(node.clone()), PathParam(id.clone()))),
+        Box::pin(show_session(State(node.clone()), PathParam(id.clone()))),
+        Box::pin(recent_disconnects(&node, Some(id.clone()), MAX_DISCONNECTS)),
+    )
+    .await;
+    let mut problems = held.as_ref().err().into_iter().chain(stored.as_ref().err());
+    let lookup_error = problems.find(|problem| problem.code != Code::NotFound);
+    let lookup_error = lookup_error.map(|problem| problem.error.clone());
+    let mut evidence = Evidence {
+        now: node.time_of_day(),
+        held: held.ok().map(|Json(held)| held),
+        stored: stored.ok().map(|Json(stored)| stored),
+        lookup_error,
+        disconnects: list.disconnects,
+        is_address_given: given_address.is_some(),
+        ..Evidence::default()
+    };
+    evidence.addresses = match given_address {
+        Some(address) => vec![address],
+        None => known_addresses(evidence.session(), &evidence.disconnects),
+    };
+    evidence.bans = active_bans(&node, client, &evidence)?;
+
+    let query = Query::ClientRecords {
+        client: id.clone(),
+        addresses: evidence.addresses.clone(),
+    };
+    let members = node.members.select(|_| true);
+    let responses = node
+        .members
+        .ask_all::<NodeRecords>(members, |_| query.clone())
+        .await;
+    evidence.unreachable = responses.unreachable;
+    for (member, records) in responses.received {
+        evidence.nodes.push((member.name.to_string(), records));
+    }
+    Ok(Json(evidence.diagnose(id)))
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, Problem> {
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(address.to_canonical()),
+        Err(_) => Err(Problem::usage(format!("{text:?} is not an IP address"))),
+    }
+}
+
+fn known_addresses(session: Option<&SessionInfo>, disconnects: &[DisconnectInfo]) -> Vec<IpAddr> {
+    let peer = session.and_then(|session| session.address.as_deref());
+    if let Some(Ok(peer)) = peer.map(str::parse::<SocketAddr>) {
+        return vec![peer.ip().to_canonical()];
+    }
+    // Any device can be refused under this ID, so refusals count only if nothing else is known.
+    let is_accepted = |disconnect: &DisconnectInfo| disconnect.refusal.is_none();
+    let was_never_accepted = !disconnects.iter().any(is_accepted);
+    let addresses: BTreeSet<IpAddr> = disconnects
+        .iter()
+        .filter(|disconnect| was_never_accepted || is_accepted(disconnect))
+        .filter_map(|disconnect| disconnect.address.parse().ok())
+        .collect();
+    addresses.into_iter().collect()
+}
+
+fn active_bans(
+    node: &LocalNode,
+    client: ClientId,
+    evidence: &Evidence,
+) -> Result<Vec<BanInfo>, Problem> {
+    let mut subjects = vec![BanSubject::Client(client)];
+    subjects.extend(
+        evidence
+            .user()
+            .map(|user| BanSubject::User(user.to_owned())),
+    );
+    let now = node.cluster.clock().now();
+    node.view(|view| {
+        let mut bans = Vec::new();
+        for subject in &subjects {
+            bans.extend(view.ban(subject).map(|ban| (subject.to_string(), ban)));
+        }
+        for address in &evidence.addresses {
+            let covering = view.bans_on_address(*address);
+            bans.extend(covering.map(|ban| (format!("address:{address}"), ban)));
+        }
+        bans.into_iter()
+            .filter(|(_, ban)| !ban.has_expired(now))
+            .map(|(subject, ban)| BanInfo {
+                subject,
+                reason: ban.reason.clone(),
+                until: ban.until.map(|until| view.clock_offset().format(until)),
+            })
+            .collect()
+    })
+}

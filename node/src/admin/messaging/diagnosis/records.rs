@@ -1,0 +1,113 @@
+//! What one node knows about a client.
+
+use std::net::IpAddr;
+use std::time::UNIX_EPOCH;
+
+use quorate_admin::api::{Finding, FindingExample, Occurrences, Problem};
+use quorate_broker::{Incident, IncidentKind, RequestFailure};
+use quorate_model::ids::Timestamp;
+use quorate_model::session::client_id::ClientId;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::catalog;
+use crate::admin::local_node::LocalNode;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::admin) struct NodeRecords {
+    pub(super) started: String,
+    pub(super) failures: Vec<(Stage, Finding)>,
+    /// What holds up the client's connection now; `None` unless it is connected to this node.
+    pub(super) conditions: Option<Vec<Finding>>,
+    pub(super) has_overflowed: bool,
+}
+
+/// Where a failure happened, which determines what shows that it is over.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// Before the CONNECT, so the connection may have been another client's.
+    Handshake,
+    Login,
+    Subscription,
+    Session,
+}
+
+/// Without `addresses`, the failed handshakes are the latest from any address.
+pub(in crate::admin) async fn local_records(
+    node: &LocalNode,
+    client: &str,
+    addresses: &[IpAddr],
+) -> Result<NodeRecords, Problem> {
+    let client = ClientId::new(client).map_err(Problem::usage)?;
+    let mut records = NodeRecords {
+        started: time_of(node.started_at),
+        ..NodeRecords::default()
+    };
+    if let Ok(core) = node.core() {
+        for (cause, loss) in core.backlog_losses(&client) {
+            let mut finding = catalog::backlog_loss(cause);
+            finding.occurrences = Some(Occurrences {
+                count: loss.messages,
+                first: time_of(loss.first),
+                last: time_of(loss.last),
+                node: node.config.node.name.to_string(),
+                address: None,
+            });
+            records.failures.push((Stage::Session, finding));
+        }
+    }
+    let Ok(broker) = node.broker() else {
+        return Ok(records);
+    };
+
+    let mut add = |stage: Stage, finding: Finding, incident: Incident| {
+        let finding = with_incident(node, finding, incident);
+        records.failures.push((stage, finding));
+    };
+    let refusals = &broker.metrics().refusals;
+    for (cause, incident) in refusals.failed_handshakes(addresses) {
+        add(Stage::Handshake, catalog::refusal(cause), incident);
+    }
+    for (cause, incident) in refusals.refused_logins(&client) {
+        add(Stage::Login, catalog::refusal(cause), incident);
+    }
+    let examination = broker.examine(client).await;
+    for (kind, incident) in examination.incidents {
+        let stage = match kind {
+            IncidentKind::Request(
+                RequestFailure::SubscriptionDenied | RequestFailure::SubscriptionRefused,
+            ) => Stage::Subscription,
+            _ => Stage::Session,
+        };
+        add(stage, catalog::incident(kind), incident);
+    }
+    records.conditions = examination
+        .obstacles
+        .map(|obstacles| obstacles.into_iter().map(catalog::obstacle).collect());
+    records.has_overflowed = examination.has_overflowed || refusals.has_overflowed();
+    Ok(records)
+}
+
+fn with_incident(node: &LocalNode, mut finding: Finding, incident: Incident) -> Finding {
+    finding.occurrences = Some(Occurrences {
+        count: incident.count,
+        first: time_of(incident.first),
+        last: time_of(incident.last),
+        node: node.config.node.name.to_string(),
+        address: Some(incident.address.to_string()),
+    });
+    for (topic, detail) in incident.examples.into_iter().rev() {
+        finding.examples.push(FindingExample {
+            topic: (!topic.is_empty()).then_some(topic),
+            detail: (!detail.is_empty()).then_some(detail),
+        });
+    }
+    finding
+}
+
+/// Uses this node's own clock, as do the connects and disconnects with which the time is compared.
+fn time_of(instant: Instant) -> String {
+    let since_epoch = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let since_epoch = since_epoch.saturating_sub(instant.elapsed());
+    Timestamp::new(since_epoch.as_millis() as u64).rfc3339()
+}
