@@ -629,18 +629,27 @@ impl Reactor {
     }
 
     /// Handles the queued packets of a connection that is about to end, as far as backpressure
-    /// allows. If the connection's close was deferred, also closes it.
+    /// allows. If the connection's close was deferred, also closes it, unless it waits for a will.
     fn flush_packet_queue(&mut self, key: ConnectionKey) {
         self.finish_input(key, |reactor| {
             if reactor.connections.has_queued_packets(key) {
                 reactor.connections.set_flushing(key, true);
                 reactor.drain_packet_queue(key);
                 reactor.connections.set_flushing(key, false);
-                if reactor.connections.is_close_deferred(key) {
+                let awaits_will = reactor.connections.is_queued_behind_will(key);
+                if reactor.connections.is_close_deferred(key) && !awaits_will {
                     reactor.run_effect(Effect::Close(key));
                 }
             }
         });
+    }
+
+    /// Closes a connection whose client has long gone, and drops what a flush cannot handle.
+    fn on_close_timeout(&mut self, key: ConnectionKey) {
+        self.flush_packet_queue(key);
+        if self.connections.is_close_deferred(key) {
+            self.run_effect(Effect::Close(key));
+        }
     }
 
     /// Handles the input of `client`'s current connection before a newer one takes over.
@@ -898,6 +907,7 @@ impl Reactor {
             Effect::PublishEvent(event) => self.publish_handler().publish_event(&event),
             Effect::WillSettled(id) => _ = self.releases.begin_will(id),
             Effect::WillFailed(id) => self.ownership_handler().on_will_failed(&id),
+            Effect::ResumeTakeovers(client) => self.resume_takeovers(client),
             Effect::ReviewSubscriptions(session) => {
                 // This comes first, so that a reader which loses its stream skips no withdrawn message.
                 self.object_handler().review_session(session);
@@ -956,7 +966,8 @@ impl Reactor {
                 self.connections.end_throttle(key);
                 self.resume_reads(key);
             }
-            Timer::DeferredClose(key) => self.flush_packet_queue(key),
+            Timer::DeferredClose(key) => self.on_close_timeout(key),
+            Timer::WillWait(key) => self.claim_handler().on_will_wait_timeout(key),
             Timer::QueuedChanges(key) => {
                 if self.packet_handler().refuse_overdue_changes(key) {
                     self.drain_packet_queue(key);
@@ -1533,6 +1544,14 @@ impl Reactor {
             self.on_notice(Notice::Kicked { client, epoch });
         }
         if let Some(epoch) = requested {
+            self.on_notice(Notice::HandoverRequested { client, epoch });
+        }
+    }
+
+    fn resume_takeovers(&mut self, client: ClientId) {
+        self.claim_handler().end_will_wait(&client);
+        self.run_effects();
+        if let Some(epoch) = self.ownership.take_postponed_handover(&client) {
             self.on_notice(Notice::HandoverRequested { client, epoch });
         }
     }

@@ -272,6 +272,29 @@ fn handover_closes_the_connection_and_publishes_its_will_once() {
 }
 
 #[test]
+fn handover_does_not_drop_a_publish_that_waits_for_the_will() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let _first = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    broker.control_plane.pause_commits();
+    let connect = [Packet::Connect(Connect::new(Version::V5, ID))];
+    let mut second = broker.open_and_send(Version::V5, &encode_all(Version::V5, &connect));
+    broker.control_plane.wait_for_pending_proposals(1);
+    broker.control_plane.commit_next();
+    second.expect_accepted();
+    second.publish_and_ping(&message("will", QoS::AtMostOnce, b"back"));
+    watcher.expect_message("will", b"gone");
+
+    claim_remotely(&broker);
+    watcher.expect_nothing_pending();
+    second.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    watcher.expect_message("will", b"back");
+    second.expect_disconnect(ReasonCode::SessionTakenOver);
+    wait_until(|| matches!(claim_remotely(&broker), Reply::Claimed { .. }));
+}
+
+#[test]
 fn will_stays_in_the_cluster_until_it_has_been_stored() {
     let broker = broker();
     let mut watcher = broker.watcher("will");

@@ -1,10 +1,15 @@
 //! Tests that a will precedes whatever its client publishes after reconnecting to the same node.
 
+use std::num::NonZeroU16;
+
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{TestBroker, encode_all, last_will, message, persistent_connect, wait_until};
+use crate::support::{
+    Client, TestBroker, encode_all, last_will, message, persistent_connect, wait_until,
+};
 
 #[test]
 fn publishes_of_the_next_connection_wait_until_the_will_has_been_removed() {
@@ -60,4 +65,121 @@ fn next_connection_does_not_overtake_an_addressed_will() {
     log.resume_tail();
     watcher.expect_and_ack("status", b"offline");
     watcher.expect_and_ack("status", b"online");
+}
+
+#[test]
+fn qos_0_message_does_not_overtake_a_will_on_its_way_to_a_persistent_session() {
+    let broker = TestBroker::start();
+    let log = &broker.control_plane.log;
+    broker.control_plane.enable_message_log();
+    let watcher = persistent_connect(Version::V5, "watcher");
+    let mut watcher = broker.subscriber_with(&watcher, "status", QoS::AtLeastOnce);
+    let mut bystander = broker.connect(&Connect::new(Version::V5, "bystander"));
+    let connect = device(QoS::AtLeastOnce, false);
+    let _first = broker.connect(&connect);
+
+    log.pause_tail();
+    let mut second = broker.connect(&connect);
+    second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
+    wait_until(|| !log.messages().is_empty());
+    // Each of these commits follows a removal of the will that has been proposed before it.
+    for filter in ["a", "b"] {
+        bystander.subscribe_to(filter, QoS::AtLeastOnce);
+    }
+    log.resume_tail();
+    watcher.expect_and_ack("status", b"offline");
+    watcher.expect_message("status", b"online");
+}
+
+fn device(will_qos: QoS, retain: bool) -> Connect<'static> {
+    let will = LastWill {
+        retain,
+        ..last_will("status", will_qos, b"offline")
+    };
+    Connect {
+        will: Some(will),
+        ..Connect::new(Version::V5, "device")
+    }
+}
+
+/// Takes over a connection that has a will, and sends "online", which must wait for that will.
+/// Leaves the commits paused.
+fn publish_behind_will(broker: &TestBroker, will_qos: QoS, retain: bool) -> Client {
+    let _first = broker.connect(&device(will_qos, retain));
+    let online = Publish {
+        retain,
+        ..message("status", QoS::AtMostOnce, b"online")
+    };
+    let packets = [
+        Packet::Connect(device(will_qos, retain)),
+        Packet::Publish(online),
+    ];
+    broker.control_plane.pause_commits();
+    let mut second = broker.open_and_send(Version::V5, &encode_all(Version::V5, &packets));
+    broker.control_plane.wait_for_pending_proposals(1);
+    broker.control_plane.commit_next();
+    second.expect_accepted();
+    second.expect_nothing_pending();
+    second
+}
+
+/// With one reactor, the watcher's PINGREQs show that the device's earlier packets have been read.
+fn broker_with_watcher() -> (TestBroker, Client) {
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    let watcher = broker.subscriber(Version::V5, "watcher", "status", QoS::AtMostOnce);
+    (broker, watcher)
+}
+
+#[test]
+fn disconnect_does_not_release_a_publish_that_waits_for_the_will() {
+    for (will_qos, retain) in [
+        (QoS::AtMostOnce, false),
+        (QoS::AtLeastOnce, true),
+        (QoS::ExactlyOnce, false),
+    ] {
+        let (broker, mut watcher) = broker_with_watcher();
+        let mut second = publish_behind_will(&broker, will_qos, retain);
+        second.send_disconnect();
+        watcher.expect_message("status", b"offline");
+        watcher.expect_nothing_pending();
+        watcher.expect_nothing_pending();
+        broker.control_plane.resume_commits();
+        watcher.expect_message("status", b"online");
+        second.expect_closed();
+        watcher.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn reconnect_does_not_drop_a_publish_that_waits_for_the_will() {
+    let (broker, mut watcher) = broker_with_watcher();
+    let mut second = publish_behind_will(&broker, QoS::AtMostOnce, true);
+    second.send_disconnect();
+    watcher.expect_message("status", b"offline");
+    let packets = [
+        Packet::Connect(Connect::new(Version::V5, "device")),
+        Packet::Publish(message("status", QoS::AtMostOnce, b"again")),
+    ];
+    let _third = broker.open_and_send(Version::V5, &encode_all(Version::V5, &packets));
+    watcher.expect_nothing_pending();
+    watcher.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    watcher.expect_message("status", b"online");
+    watcher.expect_message("status", b"again");
+}
+
+#[test]
+fn stuck_will_does_not_lock_its_client_out() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let watcher = persistent_connect(Version::V5, "watcher");
+    let _watcher = broker.subscriber_with(&watcher, "status", QoS::AtLeastOnce);
+    let connect = device(QoS::AtLeastOnce, false);
+    let _first = broker.connect(&connect);
+    broker.control_plane.log.pause_tail();
+    let mut second = broker.connect(&connect);
+    second.publish_and_ping(&message("status", QoS::AtMostOnce, b"online"));
+    let _third = broker.connect(&connect);
+    second.expect_disconnect(ReasonCode::SessionTakenOver);
+    broker.control_plane.log.resume_tail();
 }

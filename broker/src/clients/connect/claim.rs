@@ -50,6 +50,8 @@ use crate::util::handler;
 use crate::util::ids::{ConnectionKey, SessionKey};
 
 const NO_LEASE: &str = "the node has no lease";
+/// How long a CONNECT waits for a will that holds back the previous connection's publishes.
+const MAX_WILL_WAIT_MS: u64 = 1_000;
 
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
@@ -60,6 +62,9 @@ pub(crate) struct WaitingClaims {
     /// Each client's newest connection that waits for a handover, and the node that it waits for.
     /// An entry stays until the handover ends, even if its connection closes.
     for_handover: BTreeMap<ClientId, (ConnectionKey, Origin)>,
+    /// Each client's newest connection that would take over one whose publishes wait for a will.
+    /// If it closes, its entry stays until this node holds no will of the client.
+    for_will: BTreeMap<ClientId, ConnectionKey>,
 }
 
 /// The result of a successful claim.
@@ -298,6 +303,11 @@ impl ClaimHandler<'_> {
         if self.belongs_to_other_user(&pending) {
             return self.refuse_user_mismatch(key, &pending);
         }
+        let local_session = self.sessions.find(&pending.params.client_id);
+        let previous = local_session.and_then(|session| self.sessions[session].connection);
+        if previous.is_some_and(|previous| self.connections.is_queued_behind_will(previous)) {
+            return self.await_will(key, pending);
+        }
         let params = &pending.params;
         let client = params.client_id.clone();
         let command = if self.needs_session_claim(&pending) {
@@ -473,7 +483,7 @@ impl ClaimHandler<'_> {
     fn await_handover(
         &mut self,
         key: ConnectionKey,
-        mut pending: Box<PendingConnect>,
+        pending: Box<PendingConnect>,
         holder: Origin,
         revision: Revision,
     ) {
@@ -482,12 +492,65 @@ impl ClaimHandler<'_> {
             let expected_epoch = pending.expected_epoch;
             return self.retry(key, pending, expected_epoch);
         }
+        let rival = self
+            .claims
+            .for_handover
+            .get(&client)
+            .map(|(rival, _)| *rival);
+        if self.park(key, pending, rival) {
+            self.claims.for_handover.insert(client, (key, holder));
+        }
+    }
+
+    /// Parks a connection until its predecessor can publish what it has queued.
+    fn await_will(&mut self, key: ConnectionKey, pending: Box<PendingConnect>) {
+        let client = pending.params.client_id.clone();
+        let rival = self.claims.for_will.get(&client).copied();
+        if self.park(key, pending, rival) {
+            self.claims.for_will.insert(client, key);
+            self.turn
+                .set_timer_in(MAX_WILL_WAIT_MS, Timer::WillWait(key));
+        }
+    }
+
+    /// Gives up on the predecessor's packets, so that a stuck will does not lock its client out.
+    pub(crate) fn on_will_wait_timeout(&mut self, key: ConnectionKey) {
+        let Some(pending) = self.connections.pending_connect(key) else {
+            return;
+        };
+        let client = pending.params.client_id.clone();
+        if self.claims.for_will.get(&client) != Some(&key) {
+            return;
+        }
+        let is_successor =
+            !self.has_newer_connection(pending) && !self.belongs_to_other_user(pending);
+        if is_successor && let Some(session) = self.sessions.find(&client) {
+            let reason = DisconnectReason::new(ReasonCode::SessionTakenOver);
+            self.lifecycle_handler().disconnect(session, reason);
+        }
+        self.end_will_wait(&client);
+    }
+
+    pub(crate) fn end_will_wait(&mut self, client: &ClientId) {
+        if let Some(key) = self.claims.for_will.remove(client) {
+            self.turn.emit(Effect::Claim(key));
+        }
+    }
+
+    /// Lets a connection wait in the place of `rival`. Returns false if it was closed instead.
+    fn park(
+        &mut self,
+        key: ConnectionKey,
+        mut pending: Box<PendingConnect>,
+        rival: Option<ConnectionKey>,
+    ) -> bool {
         // Only the client's newest connection waits, because it would supersede the others.
-        if let Some(&(rival, _)) = self.claims.for_handover.get(&client)
+        if let Some(rival) = rival
             && let Some(rival_pending) = self.connections.pending_connect(rival)
         {
             if rival_pending.connect_seq > pending.connect_seq {
-                return self.close_superseded(key);
+                self.close_superseded(key);
+                return false;
             }
             self.close_superseded(rival);
         }
@@ -497,8 +560,8 @@ impl ClaimHandler<'_> {
             pending.deadline = pending.deadline.max(deadline);
             self.turn.set_timer(pending.deadline, Timer::Connect(key));
         }
-        self.claims.for_handover.insert(client, (key, holder));
         self.connections.set_phase(key, Phase::Claiming(pending));
+        true
     }
 
     /// Whether the node is suspended or down, and so will not hand over its clients.

@@ -53,6 +53,8 @@ use crate::util::ids::{SessionHandle, SessionKey};
 pub(crate) struct Ownership {
     /// The clients with a claim or reclaim in flight.
     claims: BTreeMap<ClientId, ClaimsInFlight>,
+    /// The requested handovers of connections whose publishes wait for a will that this node holds.
+    postponed_handovers: BTreeMap<ClientId, Epoch>,
     /// Commands to propose again when the retry timer fires.
     retries: Vec<Retry>,
     offline: OfflineSessions,
@@ -126,6 +128,11 @@ impl Ownership {
         requested
     }
 
+    /// The epoch of a handover request that waited for a will, which the caller must handle again.
+    pub(crate) fn take_postponed_handover(&mut self, client: &ClientId) -> Option<Epoch> {
+        self.postponed_handovers.remove(client)
+    }
+
     pub(crate) fn record_handover(&mut self, client: &ClientId, revision: Revision) {
         if let Some(claims) = self.claims.get_mut(client) {
             claims.handover_completed = Some(revision);
@@ -195,7 +202,14 @@ impl OwnershipHandler<'_> {
     fn hand_over(&mut self, session: SessionKey) {
         let entry = &self.sessions[session];
         let reason = ReasonCode::SessionTakenOver;
-        if entry.persistent.is_none() {
+        let connection = entry.connection;
+        if connection.is_some_and(|key| self.connections.is_queued_behind_will(key)) {
+            // Closing now would drop those packets, and the claim must wait for the will anyway.
+            let client = entry.session.client_id().clone();
+            self.ownership
+                .postponed_handovers
+                .insert(client, entry.epoch);
+        } else if entry.persistent.is_none() {
             self.lifecycle_handler().end_session(session, reason);
         } else if entry.connection.is_some() {
             self.lifecycle_handler()
@@ -585,18 +599,21 @@ impl OwnershipHandler<'_> {
         }
     }
 
-    /// Resumes what waited for a will: the close of its connection, and the publishes of the
-    /// client's next one.
+    /// Resumes what waited for a will: the close of its connection, the publishes of the client's
+    /// next one, and the takeovers of that.
     fn end_will(&mut self, id: &WillId) {
         if let Some(connection) = self.releases.end_will(id) {
             self.connections.close(connection, self.turn);
         }
-        if !self.releases.holds_will_of(&id.client)
-            && let Some(session) = self.sessions.find(&id.client)
+        if self.releases.holds_will_of(&id.client) {
+            return;
+        }
+        if let Some(session) = self.sessions.find(&id.client)
             && let Some(connection) = self.sessions[session].connection
         {
             self.connections.set_awaits_will(connection, false);
         }
+        self.turn.emit(Effect::ResumeTakeovers(id.client.clone()));
     }
 
     fn retry_later(&mut self, retry: Retry) {

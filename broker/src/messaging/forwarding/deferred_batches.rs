@@ -1,4 +1,4 @@
-//! Keeps a forwarded message behind the addressed will of its publisher's previous connection.
+//! Keeps a forwarded message behind the logged will of its publisher's previous connection.
 //!
 //! A will that goes through the log is followed by an empty batch that names its offset. A node
 //! defers that batch, and so its ack, until the tail has brought the will.

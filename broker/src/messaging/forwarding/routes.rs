@@ -347,6 +347,26 @@ impl Routes {
         addressees
     }
 
+    /// The nodes, including this one, whose persistent sessions read `topic` from the log.
+    pub(crate) fn log_readers(
+        &mut self,
+        shared: &Shared,
+        (router, cache): (&Router, &mut RouterCache),
+        topic: &str,
+    ) -> Box<[NodeId]> {
+        let has_local_reader = router.has_log_reader(topic, cache);
+        let mut nodes = Vec::new();
+        shared.control.view(&mut |view| {
+            nodes.extend(view.local_node().filter(|_| has_local_reader));
+            for route in view.cached_targets(topic, &mut self.cache, CachedRoute::from_target) {
+                if let CachedRoute::LogReader(node) = route {
+                    nodes.push(*node);
+                }
+            }
+        });
+        nodes.into_boxed_slice()
+    }
+
     /// Repeats the lookup of [`Self::logged_for`] for a message that has waited for its append. If
     /// it has `addressees`, adds the peers that have subscribed meanwhile.
     ///

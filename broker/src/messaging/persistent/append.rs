@@ -80,6 +80,8 @@ pub(crate) struct Append {
     pub(crate) view_revision: Option<Revision>,
     /// Such a message has no publisher to whom it could be refused.
     pub(crate) is_will_or_event: bool,
+    /// For a will, the nodes whose persistent sessions get it. They are awaited like addressees.
+    pub(crate) will_readers: Box<[NodeId]>,
     pub(crate) ack_id: Option<PendingAckId>,
 }
 
@@ -95,7 +97,7 @@ impl Append {
 pub(crate) struct Appender {
     /// Indexed by shard, and grown on demand.
     queues: Vec<AppendQueue>,
-    /// The addressees of the wills that are being written.
+    /// The addressees and readers of the wills that are being written.
     will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
     /// The pairs of `IdWaiter`s of which only one has had its outcome.
     half_finished: BTreeMap<u32, IdOutcome>,
@@ -216,7 +218,7 @@ impl Appender {
     }
 
     /// Must be called for each message whose write has ended. The result is empty unless that is
-    /// an addressed will.
+    /// a will.
     pub(crate) fn take_will_addressees(&mut self, ack_id: PendingAckId) -> BTreeSet<NodeId> {
         self.will_addressees.remove(&ack_id).unwrap_or_default()
     }
@@ -421,6 +423,7 @@ impl AppendHandler<'_> {
             && let Some(ack_id) = append.ack_id
         {
             let nodes = addressees.iter().map(|addressee| addressee.node);
+            let nodes = nodes.chain(append.will_readers.iter().copied());
             let nodes: BTreeSet<NodeId> = nodes.filter(|node| node.is_real_node()).collect();
             if !nodes.is_empty() {
                 self.appender.will_addressees.insert(ack_id, nodes);
@@ -716,6 +719,7 @@ mod tests {
             logged_groups: None,
             view_revision: None,
             is_will_or_event: false,
+            will_readers: Box::default(),
             ack_id,
         };
         appender.queue_retained("t", LoggedFor::default(), append)

@@ -5,7 +5,7 @@
 //! cluster state in place of the PUBACK. A will that fails is requested from the cluster again.
 //!
 //! The removal lets the client's next connection publish. Its messages may bypass the log, so a
-//! will that is addressed through the log also waits until each addressee has delivered it.
+//! will that goes through the log also waits until each node that reads it there has delivered it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -27,6 +27,7 @@ use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::forwarding::ForwardHandler;
 use crate::state::mailbox::{PublishRequest, SourceBatch};
+use crate::state::routing::Router;
 use crate::state::turn::Effect;
 use crate::util::handler;
 use crate::util::ids::PendingAckId;
@@ -88,7 +89,26 @@ impl PublishHandler<'_> {
         is_authorized
     }
 
-    /// Makes the addressed wills among the `waiters` of a write wait for their addressees. `end`
+    /// The nodes on which a QoS 0 message of the next connection could overtake the logged `will`.
+    /// There are none for any other kind of message.
+    pub(super) fn will_readers(
+        &mut self,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+        router: &Router,
+    ) -> Box<[NodeId]> {
+        let Some(will) = will.filter(|will| will.kind == WillKind::Client) else {
+            return Box::default();
+        };
+        if origin.is_request || self.shared.config.mqtt.keep_qos_0 {
+            return Box::default();
+        }
+        let local = (router, self.delivery.router_cache());
+        let routes = self.forwarder.routes();
+        routes.log_readers(self.shared, local, will.message.topic())
+    }
+
+    /// Makes the wills among the `waiters` of a write wait for their addressees and readers. `end`
     /// is the offset after the write, or `None` if it has failed.
     pub(crate) fn await_addressees(
         &mut self,

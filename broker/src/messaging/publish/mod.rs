@@ -490,6 +490,7 @@ impl PublishHandler<'_> {
             logged_groups: self.forwarder.routes().take_logged_groups(),
             view_revision: plan.log_revision,
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
+            will_readers: self.will_readers(origin, will, &router),
             ack_id,
         });
         let for_objects = plan.objects.as_ref().map(|objects| Append {
@@ -500,6 +501,7 @@ impl PublishHandler<'_> {
             // The keys alone say which objects have the message.
             view_revision: Some(Revision::default()),
             is_will_or_event: false,
+            will_readers: Box::default(),
             ack_id,
         });
         let mut appends = Appends {

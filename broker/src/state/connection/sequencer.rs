@@ -99,7 +99,7 @@ pub(crate) struct Sequencer {
     /// The client has disconnected. The connection ends once the queue has drained.
     is_closed: bool,
     /// The connection is ending and its queue is being *flushed*: queued packets are released in
-    /// order, without waiting for acknowledgements or `Barriers`.
+    /// order, without waiting for acknowledgements or `Barriers`. They still wait for a will.
     is_flushing: bool,
 }
 
@@ -142,8 +142,8 @@ impl Sequencer {
             } else {
                 0
             };
-            let follows_other = self.pending_changes > ignored || self.awaits_will;
-            (follows_other && !self.is_flushing) || barriers.refuses(frame)
+            let follows_change = self.pending_changes > ignored && !self.is_flushing;
+            follows_change || self.awaits_will || barriers.refuses(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unfinished_publishes)
@@ -273,10 +273,11 @@ impl Sequencer {
     /// The packet that `pop` would return.
     pub(crate) fn peek(&self, barriers: Barriers) -> Option<Frame<'_>> {
         let front = self.queue.as_ref()?.packets.front()?.frame();
-        (self.is_flushing || !self.is_blocked(front, barriers)).then_some(front)
+        let is_released = self.is_flushing && !self.awaits_will;
+        (is_released || !self.is_blocked(front, barriers)).then_some(front)
     }
 
-    /// Removes the oldest packet, unless it still has to wait. While flushing, nothing waits: the
+    /// Removes the oldest packet, unless it still has to wait. A flush waits only for a will: the
     /// caller must drop a PUBLISH that the barriers refuse.
     pub(crate) fn pop(
         &mut self,

@@ -1021,6 +1021,13 @@ impl Connections {
         }
     }
 
+    /// Whether the connection has queued packets, and a flush would not release its publishes.
+    pub(crate) fn is_queued_behind_will(&self, key: ConnectionKey) -> bool {
+        self.get(key).is_some_and(|connection| {
+            connection.sequencer.awaits_will && connection.sequencer.has_queued_packets()
+        })
+    }
+
     /// Holds back the connection's later publishes until `end_subscription_change` is called.
     pub(crate) fn begin_subscription_change(&mut self, key: ConnectionKey) {
         if let Some(connection) = lookup(&mut self.slots, key) {

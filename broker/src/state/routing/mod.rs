@@ -385,6 +385,13 @@ impl Router {
         subscriptions.any(Subscriber::is_logged)
     }
 
+    /// Returns whether any session on this node reads `topic` from the message log.
+    pub(crate) fn has_log_reader(&self, topic: &str, cache: &mut RouterCache) -> bool {
+        let matching = cache.matches(&self.index, topic).iter();
+        let mut subscriptions = matching.flat_map(|key| self.patterns[key.0].subscribers().iter());
+        subscriptions.any(Subscriber::is_logged)
+    }
+
     /// Returns the group of a shared filter, if it has members on this node.
     pub(crate) fn group_number(&self, filter: &TopicFilter) -> Option<GroupNumber> {
         self.group_by_filter(filter)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::Message;
@@ -62,6 +63,8 @@ pub(crate) enum Effect {
     WillSettled(WillId),
     /// The will may not have reached every destination. Publish it again when it is next offered.
     WillFailed(WillId),
+    /// This node holds no more wills of the client, so resume the takeovers that waited for that.
+    ResumeTakeovers(ClientId),
     /// The session's permissions have changed: check its subscriptions and its queue.
     ReviewSubscriptions(SessionHandle),
     /// One destination of a publish is settled. If it was a peer that went down, the publish now

@@ -26,6 +26,8 @@ pub(crate) enum Timer {
     RateLimit(ConnectionKey),
     /// Ends the wait for a disconnected client's queued packets to be processed.
     DeferredClose(ConnectionKey),
+    /// Ends the wait of a CONNECT for the publishes of the client's previous connection.
+    WillWait(ConnectionKey),
     /// Ends the wait of the SUBSCRIBEs and UNSUBSCRIBEs in a connection's packet queue.
     QueuedChanges(ConnectionKey),
     /// Aborts a connection whose socket has failed, if its remaining input is still being read.
