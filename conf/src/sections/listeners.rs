@@ -154,6 +154,23 @@ section! {
             name = "min_tls_version"
         )]
         pub min_version: TlsVersion,
+
+        /// Whether client certificates of X.509 version 1 are accepted. A CA in client_ca must have
+        /// signed them directly. Their validity period and revocation are checked as usual.
+        #[key(boolean(), default = false)]
+        pub allow_v1_certificates: bool,
+
+        /// The ALPN protocol names that the listener accepts, in order of preference; wss listeners
+        /// add "http/1.1". A client that offers only other names is refused. Except on quic
+        /// listeners, a client need not offer any, and an empty list ignores what it offers.
+        #[key(list("name", string(alpn_name)), default = ["mqtt"])]
+        pub alpn: Vec<String>,
+
+        /// Maximum amount of data in an encrypted TLS record to a client, from 512B to 16KB. Lower
+        /// it for devices that have a small buffer and do not ask for small records. Not available
+        /// on quic listeners.
+        #[key(size(512..=16 << 10), default = "16KB")]
+        pub max_record_size: ByteSize,
     }
 }
 
@@ -225,8 +242,8 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
             r#""0.0.0.0:8084""#,
         ),
         ListenerKind::Quic => (
-            " MQTT over QUIC (ALPN \"mqtt\", TLS 1.3), on one or several streams. Also accepts\n \
-             client_ca, crl, verify and certificate_name, like a tls listener.",
+            " MQTT over QUIC (TLS 1.3), on one or several streams. Also accepts client_ca, crl,\n \
+             verify, certificate_name, allow_v1_certificates and alpn, like a tls listener.",
             r#""0.0.0.0:14567""#,
         ),
     };
@@ -241,9 +258,17 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
         keys.extend(WebSocketConfig::keys());
     }
     if kind == ListenerKind::Quic {
-        keys.retain(|key| !matches!(key.name, "proxy_protocol" | "min_tls_version"));
+        let tcp_only = ["proxy_protocol", "min_tls_version", "max_record_size"];
+        keys.retain(|key| !tcp_only.contains(&key.name));
     }
     (doc, keys)
+}
+
+fn alpn_name(text: &str) -> Result<String, Problem> {
+    if (1..=255).contains(&text.len()) {
+        return Ok(text.to_owned());
+    }
+    Err(Problem::new("expected 1 to 255 bytes"))
 }
 
 fn url_path(text: &str) -> Result<String, Problem> {

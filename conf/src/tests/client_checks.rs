@@ -78,6 +78,14 @@ fn revocation_list_requires_client_verification() {
 }
 
 #[test]
+fn quic_listener_needs_an_alpn_name() {
+    let problems = with_tls("listeners.quic.a")
+        .set("listeners.quic.a.alpn=")
+        .problems();
+    assert!(problems[0].contains("QUIC requires ALPN"), "{problems:?}");
+}
+
+#[test]
 fn client_verification_requires_client_ca() {
     for verify in ["optional", "required"] {
         let fixture = with_tls("listeners.tls.a").set(&format!("listeners.tls.a.verify={verify}"));

@@ -40,6 +40,7 @@ struct Tls {
     /// Configuration keys and their paths.
     files: Vec<(&'static str, PathBuf)>,
     requires_version_1_3: bool,
+    verifies_clients: bool,
     identifies_clients: bool,
 }
 
@@ -314,6 +315,11 @@ impl Listener {
                 if tls.requires_version_1_3 {
                     settings.set(&section, "min_tls_version", "1.3");
                 }
+                // mosquitto ignores ALPN, and accepts every version of X.509.
+                settings.set(&section, "alpn", Vec::<String>::new());
+                if tls.verifies_clients {
+                    settings.set(&section, "allow_v1_certificates", true);
+                }
             }
         }
     }
@@ -376,7 +382,6 @@ impl Tls {
                 return Err(line.unsupported("the CA certificates must be in a `cafile`"));
             };
             files.push(("client_ca", ca.path(host)));
-            warnings.add(line, "client certificates must be X.509 version 3");
             if let Some(crl) = section.take("crlfile") {
                 files.push(("crl", crl.path(host)));
                 warnings.add(
@@ -403,6 +408,7 @@ impl Tls {
         Ok(Some(Self {
             files,
             requires_version_1_3,
+            verifies_clients: required.is_some(),
             identifies_clients: identity.is_some(),
         }))
     }

@@ -132,7 +132,11 @@ fn certificate_logs_a_client_in_only_with_use_identity_as_username() {
     let mutual = format!("{TLS};require_certificate true;crlfile crl;password_file users");
     assert_has(
         &import(&mutual).config,
-        &["['password']", "client_ca = '/m/ca';crl = '/m/crl'"],
+        &[
+            "['password']",
+            "client_ca = '/m/ca';crl = '/m/crl'",
+            "alpn = [];allow_v1_certificates = true",
+        ],
     );
     let named = import(&format!(
         "{mutual};use_identity_as_username true;allow_anonymous true"

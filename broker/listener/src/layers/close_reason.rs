@@ -13,7 +13,7 @@ pub enum LayerCloseReason {
     Closed,
     #[error(transparent)]
     Proxy(#[from] ProxyError),
-    #[error("TLS: {0}")]
+    #[error("TLS: {}", describe(.0))]
     Tls(#[from] rustls::Error),
     #[error("TLS: handshake exceeds the size limit")]
     TlsTooLong,
@@ -21,4 +21,17 @@ pub enum LayerCloseReason {
     Handshake(#[from] HandshakeError),
     #[error("WebSocket: {0}")]
     Frame(#[from] FrameError),
+}
+
+/// Like the text of rustls, but names the listener's key that would admit the client.
+fn describe(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(rustls::CertificateError::Other(cause)) => {
+            format!("invalid peer certificate: {cause}")
+        }
+        rustls::Error::NoApplicationProtocol => {
+            "none of the client's ALPN names is in the listener's alpn".to_owned()
+        }
+        other => other.to_string(),
+    }
 }

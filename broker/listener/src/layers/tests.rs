@@ -7,9 +7,11 @@ use quorate_conf::ByteSize;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
 use super::*;
+use crate::fixture::push_publish;
 use crate::proxy_protocol::ProxyError;
 use crate::websocket::frame::Opcode;
 use crate::websocket::mask::Mask;
@@ -139,6 +141,14 @@ fn layers_are_built_only_when_configured() {
 
 /// Server-side layers with TLS, and a client. Both use and trust the same self-signed certificate.
 fn tls_pair(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnection) {
+    tls_pair_with(websocket, &TLS13, None)
+}
+
+fn tls_pair_with(
+    websocket: Option<Arc<WebSocketConfig>>,
+    version: &'static SupportedProtocolVersion,
+    max_fragment_size: Option<usize>,
+) -> (Layers, ClientConnection) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["broker".to_owned()]).unwrap();
     let subject = &mut params.distinguished_name;
@@ -152,14 +162,15 @@ fn tls_pair(websocket: Option<Arc<WebSocketConfig>>) -> (Layers, ClientConnectio
     let provider = quorate_outbound::provider();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_client_cert_verifier(verifier.build().unwrap())
         .with_single_cert(vec![certificate.clone()], private_key())
         .unwrap();
+    server.max_fragment_size = max_fragment_size;
     let client = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![certificate], private_key())
@@ -222,6 +233,37 @@ fn tls_records_are_reassembled_at_any_chunk_size() {
         layers.close();
         pump(&mut layers, &mut client, chunk_size);
         assert!(client.process_new_packets().unwrap().peer_has_closed());
+    }
+}
+
+#[test]
+fn tls_records_keep_to_the_size_of_the_listener() {
+    const HEADER_BYTES: usize = 5;
+    // The tag of AES-GCM, and an explicit nonce or the content type.
+    for (version, overhead) in [(&TLS12, 24), (&TLS13, 17)] {
+        let (mut layers, mut client) = tls_pair_with(None, version, Some(512 + HEADER_BYTES));
+        pump(&mut layers, &mut client, 100);
+        let mut output = Output::default();
+        // This exceeds the send buffer.
+        let payload: Vec<u8> = (0..251).cycle().take(100_000).collect();
+        let sent = push_publish(&mut output, &payload);
+        let mut socket: Vec<u8> = Vec::new();
+        let status = layers.write(Some(&mut output), &mut socket).unwrap();
+        assert_eq!(status, WriteStatus::Complete);
+
+        let mut received = Vec::new();
+        let mut records = socket.as_slice();
+        while !records.is_empty() {
+            let length = usize::from(u16::from_be_bytes([records[3], records[4]]));
+            assert!(length <= 512 + overhead, "{version:?}: {length}");
+            let (mut record, rest) = records.split_at(HEADER_BYTES + length);
+            records = rest;
+            client.read_tls(&mut record).unwrap();
+            client.process_new_packets().unwrap();
+            let end = io::Read::read_to_end(&mut client.reader(), &mut received);
+            assert_eq!(end.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        }
+        assert!(received == sent, "{version:?}");
     }
 }
 

@@ -12,7 +12,7 @@ use rustls::{ServerConfig, ServerConnection};
 
 use super::close_reason::LayerCloseReason;
 use crate::output::MAX_SLICES;
-use crate::tls::ClientNames;
+use crate::tls::{ClientHello, ClientNames, HelloProgress};
 
 /// Limit on encrypted bytes waiting for the socket: four full records.
 const MAX_SEND_BUFFER_BYTES: usize = 64 * 1024;
@@ -22,18 +22,38 @@ const MAX_BUFFERED_INPUT_BYTES: usize = 64 * 1024;
 #[derive(Debug)]
 pub(super) struct TlsLayer {
     session: ServerConnection,
+    /// `Some` until the ClientHello is complete. Until then, `session` has had no input, so one
+    /// that suits the client can replace it.
+    hello: Option<PendingHello>,
+    /// See [`ClientHello::write_limit`].
+    write_limit: Option<usize>,
     /// Estimate of the input that rustls is buffering until the rest of a record arrives.
     buffered_bytes: usize,
     /// `poll_established` has already reported the end of the handshake.
     is_established: bool,
 }
 
+#[derive(Debug)]
+struct PendingHello {
+    listener: Arc<ServerConfig>,
+    records: Vec<u8>,
+}
+
+fn new_session(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Error> {
+    let mut session = ServerConnection::new(config)?;
+    session.set_buffer_limit(Some(MAX_SEND_BUFFER_BYTES));
+    Ok(session)
+}
+
 impl TlsLayer {
     pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
-        let mut session = ServerConnection::new(config)?;
-        session.set_buffer_limit(Some(MAX_SEND_BUFFER_BYTES));
         Ok(Self {
-            session,
+            session: new_session(Arc::clone(&config))?,
+            hello: Some(PendingHello {
+                listener: config,
+                records: Vec::new(),
+            }),
+            write_limit: None,
             buffered_bytes: 0,
             is_established: false,
         })
@@ -42,6 +62,42 @@ impl TlsLayer {
     /// Decrypts `records` and appends the result to `plaintext`. Returns a reason if the session
     /// has closed or failed.
     pub(super) fn decrypt(
+        &mut self,
+        records: &[u8],
+        plaintext: &mut Vec<u8>,
+    ) -> Option<LayerCloseReason> {
+        let Some(mut pending) = self.hello.take() else {
+            return self.feed_session(records, plaintext);
+        };
+        pending.records.extend_from_slice(records);
+        match ClientHello::read(&pending.records) {
+            HelloProgress::Incomplete => {
+                self.hello = Some(pending);
+                return None;
+            }
+            HelloProgress::Complete(hello) => {
+                if let Err(error) = self.adapt_to(&hello, &pending.listener) {
+                    return Some(error.into());
+                }
+            }
+            HelloProgress::Unreadable => {}
+        }
+        self.feed_session(&pending.records, plaintext)
+    }
+
+    fn adapt_to(
+        &mut self,
+        hello: &ClientHello,
+        listener: &ServerConfig,
+    ) -> Result<(), rustls::Error> {
+        self.write_limit = hello.write_limit(listener);
+        if let Some(config) = hello.config(listener) {
+            self.session = new_session(config)?;
+        }
+        Ok(())
+    }
+
+    fn feed_session(
         &mut self,
         mut records: &[u8],
         plaintext: &mut Vec<u8>,
@@ -88,6 +144,23 @@ impl TlsLayer {
         }
     }
 
+    /// Encrypts as much as the send buffer has room for, and returns how much that is.
+    fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut writer = self.session.writer();
+        let Some(limit) = self.write_limit else {
+            return writer.write_vectored(slices);
+        };
+        let mut total = 0;
+        for chunk in slices.iter().flat_map(|slice| slice.chunks(limit)) {
+            let written = writer.write(chunk)?;
+            total += written;
+            if written < chunk.len() {
+                break;
+            }
+        }
+        Ok(total)
+    }
+
     /// Returns `Some` exactly once, after the handshake completes. The inner value holds the names
     /// in the client's certificate, if it presented one.
     pub(super) fn poll_established(&mut self) -> Option<Option<ClientNames>> {
@@ -102,7 +175,8 @@ impl TlsLayer {
 
     #[inline]
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.buffered_bytes
+        let hello = self.hello.as_ref();
+        hello.map_or(self.buffered_bytes, |hello| hello.records.len())
     }
 
     #[inline]
@@ -156,7 +230,7 @@ impl<S: Write> Write for TlsWriter<'_, S> {
         // Encrypt nothing more until the buffered records have been sent.
         self.send_records()?;
         loop {
-            let encrypted = self.tls.session.writer().write_vectored(remaining)?;
+            let encrypted = self.tls.encrypt(remaining)?;
             total += encrypted;
             IoSlice::advance_slices(&mut remaining, encrypted);
             match self.send_records() {

@@ -9,6 +9,7 @@ use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::revocation::CertificateId;
+use super::x509_v1::V1Certificate;
 
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,15 +37,14 @@ impl ClientNames {
     }
 
     fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
-        // Not expected to fail: verification used the same parser.
-        let Ok(parsed) = EndEntityCert::try_from(certificate) else {
-            return Self::default();
-        };
-        let mut names = Self {
-            common_name: common_name(parsed.subject()).map(str::to_owned),
-            dns_name: parsed.valid_dns_names().next().map(str::to_owned),
-            ..Self::default()
-        };
+        let mut names = Self::default();
+        // Verification has used one of these two parsers.
+        if let Ok(parsed) = EndEntityCert::try_from(certificate) {
+            names.common_name = common_name(parsed.subject()).map(str::to_owned);
+            names.dns_name = parsed.valid_dns_names().next().map(str::to_owned);
+        } else if let Some(parsed) = V1Certificate::parse(certificate) {
+            names.common_name = common_name(parsed.subject()).map(str::to_owned);
+        }
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
             return names;
         };

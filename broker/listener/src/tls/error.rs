@@ -1,7 +1,9 @@
-//! Errors from loading a listener's certificate, private key, client CAs or revocation lists.
+//! Errors from loading a listener's certificate, private key, client CAs or revocation lists, and
+//! from verifying a client certificate of X.509 version 1.
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rustls_pki_types::pem;
 use thiserror::Error;
@@ -51,4 +53,23 @@ pub enum CrlError {
     Unsupported { issuer: String, extension: String },
     #[error("it revokes one of several certificates for {0} in client_ca; remove the revoked one")]
     AmbiguousCa(String),
+}
+
+#[derive(Debug, Error)]
+pub(super) enum V1Refusal {
+    #[error("it has X.509 version 1; set the listener's allow_v1_certificates to accept that")]
+    Version1NotAllowed,
+    #[error("it has X.509 version 1, so its issuer itself must be in client_ca")]
+    UnknownIssuer,
+    #[error("it has X.509 version 1, so its issuer must not have name constraints")]
+    ConstrainedIssuer,
+    #[error("its signature is not that of its issuer in client_ca, or is as weak as SHA-1")]
+    BadSignature,
+}
+
+impl From<V1Refusal> for rustls::Error {
+    fn from(refusal: V1Refusal) -> Self {
+        let cause = rustls::OtherError(Arc::new(refusal));
+        Self::InvalidCertificate(rustls::CertificateError::Other(cause))
+    }
 }

@@ -8,7 +8,6 @@ use parking_lot::RwLock;
 use quorate_conf::{ListenerTls, TlsVersion, Verify};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::Ticketer;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -16,13 +15,12 @@ use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVer
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+use super::client_hello::RECORD_HEADER_BYTES;
 use super::error::{CertificateError, CrlError};
 use super::expiry::Expiry;
 use super::revocation::Revocations;
-use super::verifier::RevocationVerifier;
+use super::verifier::ClientVerifier;
 
-/// The ALPN protocol name for MQTT (RFC 7301). Clients that do not use ALPN are served too.
-const ALPN_MQTT: &[u8] = b"mqtt";
 /// The ALPN protocol that browsers offer for a WebSocket upgrade.
 const ALPN_WEBSOCKET: &[u8] = b"http/1.1";
 
@@ -64,10 +62,7 @@ pub(super) fn load(
         .with_protocol_versions(versions)?;
     let verifies_clients = config.verify != Verify::None;
     let builder = if verifies_clients {
-        let verifier = RevocationVerifier {
-            inner: client_verifier(config, &cas, Arc::clone(&provider))?,
-            revocations: Arc::clone(in_force),
-        };
+        let verifier = client_verifier(config, &cas, Arc::clone(&provider), in_force)?;
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
@@ -75,8 +70,14 @@ pub(super) fn load(
     let certified =
         certified_key(chain, key, &provider).map_err(|cause| key_pair_error(config, cause))?;
     let mut tls = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-    tls.alpn_protocols = vec![ALPN_MQTT.to_vec()];
-    if has_websocket {
+    tls.max_fragment_size = Some(config.max_record_size.bytes() as usize + RECORD_HEADER_BYTES);
+    tls.alpn_protocols = config
+        .alpn
+        .iter()
+        .map(|name| name.as_bytes().to_vec())
+        .collect();
+    // Without any names, rustls ignores those of the client.
+    if has_websocket && !config.alpn.is_empty() {
         tls.alpn_protocols.push(ALPN_WEBSOCKET.to_vec());
     }
     // Keep no server-side session cache, so sessions can be resumed only with tickets.
@@ -141,7 +142,8 @@ fn client_verifier(
     config: &ListenerTls,
     cas: &[CertificateDer<'static>],
     provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+    revocations: &Arc<RwLock<Revocations>>,
+) -> Result<ClientVerifier, CertificateError> {
     let invalid_ca = |cause: String| CertificateError::InvalidCa {
         file: client_ca_file(config).to_owned(),
         cause,
@@ -152,14 +154,22 @@ fn client_verifier(
             .add(certificate.clone())
             .map_err(|error| invalid_ca(error.to_string()))?;
     }
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+    let roots = Arc::new(roots);
+    let algorithms = provider.signature_verification_algorithms;
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
     let builder = match config.verify {
         Verify::Optional => builder.allow_unauthenticated(),
         Verify::None | Verify::Required => builder,
     };
-    builder
+    let inner = builder
         .build()
-        .map_err(|error| invalid_ca(error.to_string()))
+        .map_err(|error| invalid_ca(error.to_string()))?;
+    Ok(ClientVerifier {
+        inner,
+        v1_cas: config.allow_v1_certificates.then_some(roots),
+        algorithms,
+        revocations: Arc::clone(revocations),
+    })
 }
 
 fn read_revocations(

@@ -3,7 +3,10 @@
 //! `load` turns a listener's settings into a rustls configuration, `reloadable` replaces it at run
 //! time, and `client_names` extracts the names from a client's certificate. `verifier` refuses the
 //! certificates in `revocation`'s index, and `expiry` says when a file must be replaced.
+//! `client_hello` adapts the configuration to a small TLS stack, and `x509_v1` verifies the
+//! certificates of version 1.
 
+mod client_hello;
 mod client_names;
 mod error;
 mod expiry;
@@ -11,7 +14,9 @@ mod load;
 mod reloadable;
 mod revocation;
 mod verifier;
+mod x509_v1;
 
+pub(crate) use client_hello::{ClientHello, HelloProgress};
 pub use client_names::ClientNames;
 pub use error::{CertificateError, CrlError};
 pub use expiry::Expiry;

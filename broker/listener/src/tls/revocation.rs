@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::EndEntityCert;
-use x509_parser::asn1_rs::{Any, FromDer, ParseResult};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 use x509_parser::revocation_list::CertificateRevocationList;
@@ -16,6 +15,7 @@ use x509_parser::x509::X509Name;
 
 use super::error::CrlError;
 use super::expiry::Expiry;
+use super::x509_v1::{V1Certificate, name_content};
 
 /// Hashes of a certificate's issuer and serial number, which identify it (RFC 5280, 4.1.2.2). A
 /// collision can only revoke too much; with 10^5 entries and 10^8 clients, its chance is 10^-6.
@@ -32,9 +32,14 @@ impl CertificateId {
         intermediates: &[CertificateDer<'_>],
     ) -> Box<[Self]> {
         let mut ids = Vec::with_capacity(1 + intermediates.len());
-        // Verification uses the same parser, so what it rejects is not part of the verified path.
+        // Verification uses the same parsers, so what they reject is not in the verified path.
         if let Ok(certificate) = EndEntityCert::try_from(end_entity) {
             ids.push(Self::of(&certificate));
+        } else if let Some(certificate) = V1Certificate::parse(end_entity) {
+            ids.push(Self {
+                issuer: hash(certificate.issuer()),
+                serial: hash(certificate.serial()),
+            });
         }
         for der in intermediates {
             // A root cannot be revoked, and simple CAs reuse its serial number for a client.
@@ -179,11 +184,8 @@ fn check_extensions(list: &CertificateRevocationList<'_>) -> Result<(), CrlError
     Ok(())
 }
 
-/// Leaves out the name's outer SEQUENCE, as webpki does.
 fn name_hash(name: &X509Name<'_>) -> u64 {
-    let raw = name.as_raw();
-    let parsed: ParseResult<'_, Any<'_>> = Any::from_der(raw);
-    hash(parsed.map_or(raw, |(_, sequence)| sequence.data))
+    hash(name_content(name))
 }
 
 fn hash(bytes: &[u8]) -> u64 {

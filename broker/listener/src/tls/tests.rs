@@ -58,6 +58,17 @@ fn valid_files_set_alpn_and_session_tickets() {
 }
 
 #[test]
+fn alpn_names_can_be_replaced_or_ignored() {
+    let mut files = TlsFiles::valid();
+    files.config.alpn = vec!["fleet".to_owned()];
+    let tls = ReloadableTls::load(&files.config, false).unwrap().current();
+    assert_eq!(tls.alpn_protocols, [b"fleet".to_vec()]);
+    files.config.alpn.clear();
+    let tls = ReloadableTls::load(&files.config, true).unwrap().current();
+    assert!(tls.alpn_protocols.is_empty());
+}
+
+#[test]
 fn errors_name_the_invalid_file() {
     let files = TlsFiles::valid();
     files.write("server.pem", "-----BEGIN CERTIFICATE-----\n***\n");

@@ -1,24 +1,33 @@
-//! Adds the listener's revocation lists to rustls' verification of client certificates.
+//! Adds revocation lists and X.509 version 1 to rustls' verification of client certificates.
 
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use super::error::V1Refusal;
 use super::revocation::{CertificateId, Revocations};
+use super::x509_v1::V1Certificate;
 
 #[derive(Debug)]
-pub(super) struct RevocationVerifier {
+pub(super) struct ClientVerifier {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
+    /// The CAs of `inner`, if the listener accepts certificates of version 1.
+    pub(super) v1_cas: Option<Arc<RootCertStore>>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
     /// Shared by all configurations of the listener. A connection keeps its configuration alive,
     /// and must not keep replaced lists alive with it.
     pub(super) revocations: Arc<RwLock<Revocations>>,
 }
 
-impl ClientCertVerifier for RevocationVerifier {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.inner.client_auth_mandatory()
     }
@@ -33,9 +42,19 @@ impl ClientCertVerifier for RevocationVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .inner
-            .verify_client_cert(end_entity, intermediates, now)?;
+        let verified = match V1Certificate::parse(end_entity) {
+            Some(certificate) => {
+                let cas = self
+                    .v1_cas
+                    .as_deref()
+                    .ok_or(V1Refusal::Version1NotAllowed)?;
+                certificate.verify(cas, &self.algorithms, now)?;
+                ClientCertVerified::assertion()
+            }
+            None => self
+                .inner
+                .verify_client_cert(end_entity, intermediates, now)?,
+        };
         let chain = CertificateId::of_chain(end_entity, intermediates);
         if self.revocations.read().contains_any(&chain) {
             return Err(CertificateError::Revoked.into());
@@ -49,7 +68,10 @@ impl ClientCertVerifier for RevocationVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, signature)
+        match V1Certificate::parse(cert) {
+            Some(cert) => cert.verify_tls12_signature(message, signature, &self.algorithms),
+            None => self.inner.verify_tls12_signature(message, cert, signature),
+        }
     }
 
     fn verify_tls13_signature(
@@ -58,7 +80,10 @@ impl ClientCertVerifier for RevocationVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, signature)
+        match V1Certificate::parse(cert) {
+            Some(cert) => cert.verify_tls13_signature(message, signature, &self.algorithms),
+            None => self.inner.verify_tls13_signature(message, cert, signature),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

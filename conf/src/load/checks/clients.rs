@@ -9,6 +9,7 @@ use crate::sections::Config;
 use crate::sections::auth::AuthMethod;
 use crate::sections::listeners::{Listener, Verify};
 use crate::sections::mqtt::MqttConfig;
+use crate::value::listener_id::ListenerKind;
 
 /// The minimum of RFC 7518 for HS256.
 const MIN_JWT_SECRET_BYTES: usize = 32;
@@ -106,6 +107,13 @@ fn check_listener(config: &Config, listener: &Listener, findings: &mut Findings<
             "a core-only node cannot serve clients",
             &format!("add replicant to node.roles, or set {section}.enabled to false"),
         );
+    }
+    if let Some(tls) = &listener.tls
+        && tls.alpn.is_empty()
+        && listener.id.kind == ListenerKind::Quic
+    {
+        let hint = "list the names that the clients offer, such as mqtt";
+        findings.reject(&format!("{section}.alpn"), "QUIC requires ALPN", hint);
     }
     if let Some(tls) = &listener.tls
         && tls.crl.is_some()
