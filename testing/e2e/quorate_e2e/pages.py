@@ -1,6 +1,7 @@
 """Runs the commands on a page of the book, and compares their output with the page.
 
-A code block that starts with a file name in a comment is saved as that file. A new Bash runs each
+A code block that starts with a file name in a comment is saved as that file. JSON has no comments,
+so the sentence before such a block ends with its name. A new Bash runs each
 `$ COMMAND` of a `console` block, including its lines that are indented by four spaces. The command
 must print the lines after it, apart from spacing and `VARIABLE`; a line `...` stands for any lines.
 A prompt can name a machine, as in `core1$`. Any other block must follow `<!-- not run -->`.
@@ -32,6 +33,7 @@ LINGER_SECONDS = 2
 BLOCK = re.compile(r"(?<!<!-- not run -->\n)^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 EXAMPLE = re.compile(r"^(\w*)\$ (.*\n(?:    .*\n)*)((?:(?!\w*\$ ).*\n)*)", re.MULTILINE)
 FILE_NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
+JSON_FILE_NAME = re.compile(r"`(\w+\.json)`:\n\n\Z")
 VARIABLE = re.compile(
     r"\b[0-9A-F]{32}\b"  # A message ID
     r"|\brep\d@"  # The node that runs a connector
@@ -117,11 +119,12 @@ class Reader:
         examples = []
         for section in f"\n{(BOOK / page).read_text()}".split("\n## "):
             heading, _, body = section.partition("\n")
-            for language, text in BLOCK.findall(body):
+            for block in BLOCK.finditer(body):
+                language, text = block.groups()
                 if language == "console" and EXAMPLE.match(text):
                     for machine, command, expected in EXAMPLE.findall(text):
                         examples.append(Example(heading, machine, command.strip(), expected))
-                elif name := FILE_NAME.match(text):
+                elif name := FILE_NAME.match(text) or JSON_FILE_NAME.search(body, 0, block.start()):
                     file = self.directory / name[1]
                     file.parent.mkdir(parents=True, exist_ok=True)
                     file.write_text(text)
