@@ -86,6 +86,11 @@ def test_clean_session_is_owed_messages_while_it_is_subscribed(script, at, check
     assert script.checks() == checks
 
 
+def test_change_that_is_not_in_force_fails(script):
+    script.missing_effects.append("core1 refuses the old password")
+    assert script.checks() == ["effect"]
+
+
 def test_lost_session_fails(script):
     script.connect(has_lost_session=True)
     assert script.checks() == ["lost"]

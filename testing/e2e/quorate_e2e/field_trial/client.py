@@ -71,6 +71,10 @@ class Client:
         self.workload = workload
         self.loop = workload.loop
         self.name = name
+        self.user = user
+        # An incident can change these two for the next connection.
+        self.password = password(user)
+        self.port = MQTT_PORT
         self.consumer = consumer or name
         self.topic_filter = topic_filter
         self.is_persistent = session_expiry > 0
@@ -88,7 +92,6 @@ class Client:
         self.absence = None
 
         self.paho = Paho(paho.CallbackAPIVersion.VERSION2, name, protocol=paho.MQTTv5)
-        self.paho.username_pw_set(user, password(user))
         # A message that waited in paho would count as a slow PUBACK.
         self.paho.max_inflight_messages = 0
         properties = Properties(PacketTypes.CONNECT)
@@ -135,7 +138,7 @@ class Client:
             stream.bind((self.source_address, next(self.source_ports)))
             self.connection.address = f"{self.source_address}:{stream.getsockname()[1]}"
             async with asyncio.timeout(HANDSHAKE_SECONDS):
-                await self.loop.sock_connect(stream, (HOST, MQTT_PORT))
+                await self.loop.sock_connect(stream, (HOST, self.port))
                 stream = self.workload.tls.wrap_socket(
                     stream, server_hostname=HOST, do_handshake_on_connect=False
                 )
@@ -147,6 +150,7 @@ class Client:
             return
         self.loop.add_reader(stream.fileno(), self.read)
         self.paho.next_socket = stream
+        self.paho.username_pw_set(self.user, self.password)
         self.paho.reconnect()
 
     def backoff(self):

@@ -1,22 +1,29 @@
 """The servers of the trial: three nodes with both roles, HAProxy, PostgreSQL and a webhook."""
 
+import base64
+import hmac
 import json
 import random
 import re
 import shutil
+import socket
+import ssl
 import time
 from contextlib import contextmanager
 
-from quorate_e2e import ROOT
+from quorate_e2e import ROOT, mqtt
 from quorate_e2e.cluster import HOST, local_cluster, wait_until
 from quorate_e2e.field_trial.ledger import DATABASE, WEBHOOK, Delivery
 from quorate_e2e.field_trial.resources import sockets_at
-from quorate_e2e.servers import Pki, Postgres, Webhook
+from quorate_e2e.servers import Pki, Postgres, Webhook, run
 
 # The trial has a network namespace to itself, so the standard port is free.
 MQTT_PORT = 8883
 WEBHOOK_SECONDS = (0.1, 0.2)
 GUIDE = ROOT / "docs/guides/load-balancer.md"
+FIRST_JWT_SECRET = "the secret with which the first tokens are signed"
+BAD_CREDENTIALS = 0x86
+BILLING_RULE = "--user=billing --action=subscribe --topic=services/billing"
 RULES = [
     "--action=publish --topic=devices/${username}/+",
     "--action=subscribe --topic=devices/${username}/command",
@@ -25,6 +32,9 @@ RULES = [
     "--user=backend --action=subscribe --topic=devices/#",
     "--user=backend --action=subscribe --topic=$stream/history",
     "--user=backend --action=subscribe --topic=$queue/jobs",
+    "--user=backend --action=publish --topic=services/+",
+    "--user=portal --action=subscribe --topic=services/portal",
+    BILLING_RULE,
 ]
 TABLE = """CREATE TABLE readings (
     id text PRIMARY KEY, number bigint NOT NULL,
@@ -33,6 +43,19 @@ TABLE = """CREATE TABLE readings (
 
 def password(user):
     return f"password of {user}"
+
+
+def token(user, secret):
+    """Returns a JSON Web Token that outlasts any trial."""
+
+    def encode(data):
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    header = {"alg": "HS256", "typ": "JWT"}
+    claims = {"sub": user, "exp": int(time.time()) + 365 * 24 * 3600}
+    signed = b".".join(encode(json.dumps(part).encode()) for part in (header, claims))
+    signature = encode(hmac.digest(secret.encode(), signed, "sha256"))
+    return (signed + b"." + signature).decode()
 
 
 class LoadBalancer:
@@ -81,6 +104,7 @@ class Deployment:
         self.wrapper = ["env", f"QUORATE_MUTANT={mutant}"] if mutant else []
         self.load_balancer = None
         self.last_row = 0
+        self.jwt_secret = FIRST_JWT_SECRET
 
     def start(self, device_names):
         users = self.cluster.directory / "users.toml"
@@ -89,8 +113,11 @@ class Deployment:
             for user in ["backend", "app", *device_names]:
                 file.write(f'[[user]]\nname = "{user}"\npassword = "{password(user)}"\n')
         for node in self.cluster.nodes:
+            node.config_file = self.cluster.directory / f"{node.name}.toml"
+            node.config_file.touch()
             node.extra_settings = {
                 "auth.file": users,
+                "auth.jwt.secret": FIRST_JWT_SECRET,
                 "listeners.tcp.default.enabled": "false",
                 "listeners.tls.default.bind": f"{HOST}:{node.mqtt_port}",
                 "listeners.tls.default.cert": self.pki.server_cert,
@@ -99,6 +126,8 @@ class Deployment:
             }
         self.cluster.start(wrapper=self.wrapper)
         leader = self.cluster.leader()
+        # Commands cannot change the password of a user in the file.
+        run(leader.command("user", "add", "billing", "--password-stdin"), input=password("billing"))
         for rule in RULES:
             leader.cli("acl", "add", "allow", *rule.split())
         self.create_objects(leader)
@@ -115,6 +144,23 @@ class Deployment:
         self.webhook.respond = respond_slowly
         rule = 'SELECT payload.number AS number FROM "devices/+/alert"'
         node.cli("sink", "create", WEBHOOK, "--to", self.webhook.url, "--sql", rule)
+
+    def rule_id(self, topic):
+        rules = self.cluster.nodes[0].query("acl", "list")["rules"]
+        [rule] = [rule for rule in rules if rule["topic"] == topic]
+        return str(rule["id"])
+
+    def refuses(self, node, user, secret):
+        """Whether the node refuses a login for its password or token."""
+        tls = ssl.create_default_context(cafile=self.pki.ca)
+        with socket.create_connection((HOST, node.mqtt_port), mqtt.TIMEOUT) as plain:
+            source = plain.getsockname()[1]
+            plain.sendall(f"PROXY TCP4 {HOST} {HOST} {source} {MQTT_PORT}\r\n".encode())
+            with tls.wrap_socket(plain, server_hostname=HOST) as stream:
+                stream.sendall(mqtt.encode_connect("login-probe", user, secret))
+                connack = stream.recv(1024)
+        _, flags_offset = mqtt.decode_length(connack, 1)
+        return connack[flags_offset + 1] == BAD_CREDENTIALS
 
     def take_deliveries(self):
         """Yields what the sinks have delivered since the previous call."""

@@ -112,6 +112,7 @@ class Judge:
             *self.missing_wills(),
             *self.wrong_statuses(),
             *(Finding("stuck", f"waited in vain until {text}") for text in self.ledger.timeouts),
+            *(Finding("effect", f"expected that {text}") for text in self.ledger.missing_effects),
         ]
         # A starved machine is a fault of all nodes, which can cause any of these.
         service = [

@@ -162,3 +162,5 @@ class Ledger:
     stalls: list[Stall] = field(default_factory=list)
     # The conditions for which the trial waited in vain.
     timeouts: list[str] = field(default_factory=list)
+    # What a successful command should have brought about, but did not.
+    missing_effects: list[str] = field(default_factory=list)

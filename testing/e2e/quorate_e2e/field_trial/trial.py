@@ -17,6 +17,7 @@ CALM_SECONDS = 3
 # For drains and rebalances. The guarantees assume spare CPU, and each move costs a login.
 MOVES_PER_CPU_SECOND = 15
 CUT_BATCH = 100
+BACKLOG_PAIRS = 25
 POLL_SECONDS = 0.25
 # Some alarms cover the last minute.
 PATIENCE_SECONDS = 120
@@ -130,6 +131,34 @@ class Trial:
         """A timeout fails the incident, which continues so that the other checks can say why."""
         if not self.poll(condition):
             self.ledger.timeouts.append(description)
+
+    def expect(self, description, holds):
+        """Checks that a change is in force."""
+        if not holds:
+            self.ledger.missing_effects.append(description)
+
+    def expect_refusal(self, user, secret):
+        for node in self.nodes:
+            is_refused = self.deployment.refuses(node, user, secret)
+            self.expect(f"{node.name} refuses the old credentials of {user}", is_refused)
+
+    def administer(self, *command, stdin=""):
+        """Runs a command on any node. Without a terminal, it fails if it needs confirmation."""
+        run(self.random.choice(self.nodes).command(*command), input=stdin)
+
+    @contextmanager
+    def absence(self, backend):
+        """Keeps a backend offline during the block, with a backlog in its session."""
+        workload = self.workload
+        self.wait_until(f"{backend.name} is online", lambda: backend.is_online)
+        workload.call(backend.leave)
+        self.wait_until(f"{backend.name} has left", backend.closed.is_set)
+        for _ in range(BACKLOG_PAIRS):
+            workload.call(workload.send_commands, backend)
+        self.wait_until("the backlog is stored", lambda: workload.commander.is_idle)
+        yield
+        workload.call(workload.spawn, backend.run())
+        self.wait_until(f"{backend.name} is back", lambda: backend.is_online)
 
     def wait_for_alarm(self, alarm):
         now = monotonic()

@@ -13,6 +13,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from quorate_e2e.field_trial.client import Client
+from quorate_e2e.field_trial.deployment import FIRST_JWT_SECRET, token
 from quorate_e2e.field_trial.ledger import (
     DATABASE,
     QUEUE,
@@ -149,8 +150,14 @@ class Workload:
 
         expiry = SESSION_EXPIRY_SECONDS
         self.commander = Client(self, "commander", "backend", session_expiry=expiry)
+        # These two have users and rules of their own, and get messages only from incidents.
+        self.billing = Client(self, "billing", "billing", "services/billing", expiry)
+        self.portal = Client(self, "portal", "portal", "services/portal", expiry)
+        self.portal.password = token("portal", FIRST_JWT_SECRET)
         self.backends = [
             self.commander,
+            self.billing,
+            self.portal,
             Client(self, REGISTRY, "backend", "devices/+/status", expiry),
             Client(self, HISTORIAN, "backend", "$stream/history@earliest", expiry),
             *(Client(self, name, "backend", "devices/+/reading") for name in DASHBOARDS),

@@ -75,8 +75,12 @@ class Worker:
         (self.directory / file).write_text(text)
 
     def start(self):
-        # The port is for Node-RED's editor.
-        environment = self.reader.environment | {"PORT": str(free_port())}
+        environment = self.reader.environment | {
+            # For Node-RED's editor.
+            "PORT": str(free_port()),
+            # Saves CPU time while Java compiles the recipe.
+            "JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1",
+        }
         # Several programs that start at once must not starve the nodes.
         command = ["nice", *self.command]
         self.process = self.reader.cluster.spawn(
