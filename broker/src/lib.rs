@@ -47,8 +47,9 @@ pub use internode::log_driver::{LogCall, LogCallback, LogDriver};
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, Expiry, ListenerError, MemoryStream};
 pub use runtime::{
-    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Examination, GroupLoad, ListenerReport,
-    Monitor, Obstacle, StartError, SteppedBroker, SteppedHandle, SteppedReactor, SubscriptionReport,
+    Broker, BrokerAdmin, ClientLoad, ClientReport, Configurator, Examination, GroupLoad,
+    ListenerReport, Monitor, Obstacle, StartError, SteppedBroker, SteppedHandle, SteppedReactor,
+    SubscriptionReport,
 };
 pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
 use quorate_broker::{BrokerConfig, Configurator, ListenerError, StartError};
-use quorate_conf::{Config, ConfigError, LoadedConfig, REDACTED, SessionsConfig, Sources, is_sealed};
+use quorate_conf::{
+    Config, ConfigError, LoadedConfig, REDACTED, SessionsConfig, Sources, is_sealed,
+};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
 use quorate_wiring::ClusterHandle;

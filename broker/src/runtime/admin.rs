@@ -20,7 +20,6 @@ use quorate_model::session::report::SubscriptionSelector;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
-use quorate_model::topic::reserved::object_topic;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{Message, MessageMeta};

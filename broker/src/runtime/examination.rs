@@ -31,6 +31,8 @@ pub enum Obstacle {
     Unacknowledged {
         inflight: usize,
     },
+    /// Stored messages wait for a right that the client has lost.
+    Withheld,
     SocketFull,
     RateLimited,
     Backpressure,
@@ -63,12 +65,18 @@ fn find_obstacles(entry: &SessionEntry, connection: &Connection, is_fenced: bool
         obstacles.push(Obstacle::Fenced);
     } else if !connection.has_capacity() {
         obstacles.push(Obstacle::SocketFull);
-    } else if inflight >= usize::from(session.negotiated().send_quota.get()) {
+    } else if inflight >= session.next_send_quota() {
         obstacles.push(Obstacle::WindowFull { inflight });
     } else if inflight > 0 && session.has_unsent_messages() {
         obstacles.push(Obstacle::WindowBlocked { inflight });
     } else if inflight > 0 {
         obstacles.push(Obstacle::Unacknowledged { inflight });
+    }
+    if let Some(persistent) = &entry.persistent
+        && let Some(withheld) = persistent.withheld()
+        && withheld.is_waiting()
+    {
+        obstacles.push(Obstacle::Withheld);
     }
     if connection.is_throttled() {
         obstacles.push(Obstacle::RateLimited);

@@ -401,6 +401,14 @@ impl Session {
             .map_or(0, |outbound| outbound.queued_count())
     }
 
+    /// The send quota for the next queued message, or else for one at QoS 1.
+    pub fn next_send_quota(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        let qos = outbound.and_then(|outbound| outbound.next_qos());
+        self.negotiated()
+            .send_quota_for(qos.unwrap_or(QoS::AtLeastOnce))
+    }
+
     /// Whether queued messages or retransmissions are waiting to be sent.
     pub fn has_unsent_messages(&self) -> bool {
         let outbound = self.outbound.as_ref();

@@ -532,6 +532,11 @@ impl Outbound {
         self.inflight.quota_used() < quota && !sender.is_fenced && sender.outbox.has_room()
     }
 
+    /// The QoS of the first QoS 1 or 2 message in the queue.
+    pub(super) fn next_qos(&self) -> Option<QoS> {
+        self.queue.next_reliable().map(|next| next.qos)
+    }
+
     pub(super) fn has_unsent_messages(&self) -> bool {
         self.queued_count() > 0 || !self.inflight.is_fully_retransmitted()
     }

@@ -102,8 +102,8 @@ async fn set_config(
         return Err(Problem::usage("the request sets no key"));
     }
     let version = node.read(|state| state.view().cluster_version()).await?;
-    for key in request.values.keys() {
-        v3::check_key(key, version)?;
+    for (key, value) in &request.values {
+        v3::check_key(key, value, version)?;
     }
     let pairs = request
         .values
@@ -172,17 +172,14 @@ async fn change(
     let values = Vec::from_iter(values);
     // An error that all nodes would find is reported without a node's name.
     let draft = values.clone();
-    in_background(node, move |config| config.preview(&draft).map(drop)).await?;
+    let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
+    let limits = in_background(node, preview).await?;
     let checks = check_everywhere(node, &values).await?;
     for (key, _) in &values {
         if !before.contains_key(key) {
             require_effect(key, &values, &checks)?;
         }
     }
-
-    let draft = values.clone();
-    let preview = move |config: &LiveConfig| Ok(config.preview(&draft)?.config.sessions);
-    let limits = in_background(node, preview).await?;
     discard::check(caller, discard::of_limits(node, &limits)).await?;
 
     let command = seal(current.revision, values);
@@ -446,15 +443,48 @@ mod v3 {
         "max_message_size",
     ];
 
-    /// A node that is rolled back would ignore the others, and admit the clients that they refuse.
-    pub(super) fn check_key(key: &str, cluster_version: u16) -> Result<(), Problem> {
-        let concerns_access = key.starts_with("auth.") || key.starts_with("listeners.");
-        let name = key.rsplit('.').next().unwrap_or_default();
-        if cluster_version > 3 || !concerns_access || LIVE_NAMES.contains(&name) {
+    fn is_followed(key: &str, value: &str) -> bool {
+        match key.split_once('.') {
+            Some(("auth" | "listeners", rest)) => {
+                LIVE_NAMES.contains(&rest.rsplit('.').next().unwrap_or_default())
+            }
+            Some(("mqtt", "max_inflight_by_user")) => false,
+            // The value may be in quotes.
+            Some(("mqtt", "max_inflight")) => !value.contains("auto"),
+            _ => true,
+        }
+    }
+
+    /// Refuses a setting that a node would ignore after a rollback. It might then admit the clients
+    /// that the setting refuses.
+    pub(super) fn check_key(key: &str, value: &str, cluster_version: u16) -> Result<(), Problem> {
+        if cluster_version > 3 || is_followed(key, value) {
             return Ok(());
         }
-        let message = format!("{key} can be set for the cluster once its upgrade is finalized");
+        let message =
+            format!("{key}: this value can be set for the cluster once its upgrade is finalized");
         let hint = "until then, set it in each node's file and run `quorate config reload`";
         Err(Problem::new(Code::Conflict, message).with_hint(hint))
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use super::check_key;
+
+        #[test]
+        fn new_settings_wait_for_finalization() {
+            for (key, value, is_new) in [
+                ("mqtt.max_inflight", "64", false),
+                ("mqtt.max_inflight", "auto", true),
+                ("mqtt.max_inflight_by_user", "['a=1']", true),
+                ("listeners.tls.a.max_connections", "1", false),
+                ("listeners.tls.a.max_inflight", "1", true),
+                ("listeners.tls.a.alpn", "[]", true),
+                ("auth.allow_anonymous", "false", true),
+            ] {
+                assert_eq!(check_key(key, value, 3).is_err(), is_new, "{key}={value}");
+                assert_eq!(check_key(key, value, 4), Ok(()));
+            }
+        }
     }
 }

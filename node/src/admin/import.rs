@@ -213,7 +213,12 @@ pub(crate) async fn apply_access_file(
     let (digest, users, old, rules) = blocking(move || {
         let users = BTreeMap::from_iter(users);
         let old = BTreeMap::from_iter(old.into_iter().map(|(name, user)| (name, user.password)));
-        Ok((digest(&users, &old, &rules, may_discard)?, users, old, rules))
+        Ok((
+            digest(&users, &old, &rules, may_discard)?,
+            users,
+            old,
+            rules,
+        ))
     })
     .await?;
     if current_policy(node).await?.settings().file_digest == Some(digest) {

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Applied, DiscardOptions, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport, UserInfo,
-    UserPage, UserUpdate, UsersImported,
+    Applied, DiscardOptions, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport,
+    UserInfo, UserPage, UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};

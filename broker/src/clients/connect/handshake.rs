@@ -386,7 +386,7 @@ impl HandshakeHandler<'_> {
 
     fn start_claim(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>) {
         let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
-        let of_listener = listener.config.common.max_inflight;
+        let of_listener = listener.config().common.max_inflight;
         let user = pending.identity.user();
         let limits = &self.shared.limits;
         let max_inflight = limits.key(|mqtt| mqtt.max_inflight_for(user, of_listener));

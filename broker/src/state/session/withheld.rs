@@ -117,6 +117,11 @@ impl Withheld {
         id.offset >= self.frontier[usize::from(id.shard)] || self.released_hold(id, topic).is_some()
     }
 
+    /// Whether any hold has yet to be released.
+    pub(crate) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Whether messages were withheld under other permissions than those with this fingerprint.
     pub(super) fn is_release_due(&self, fingerprint: u64) -> bool {
         let mut waiting = self.waiting.iter();

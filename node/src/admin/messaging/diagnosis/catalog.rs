@@ -311,7 +311,8 @@ pub(super) fn obstacle(obstacle: Obstacle) -> Finding {
                 messages(inflight as u64)
             ),
             "Have the application acknowledge sooner. If it acknowledges in batches, raise its \
-             Receive Maximum and `mqtt.max_inflight`.",
+             Receive Maximum, and the first limit that applies: `mqtt.max_inflight_by_user`, the \
+             listener's `max_inflight` or `mqtt.max_inflight`. It must then reconnect.",
         ),
         Obstacle::WindowBlocked { inflight } => finding(
             "window_full",
@@ -328,7 +329,13 @@ pub(super) fn obstacle(obstacle: Obstacle) -> Finding {
             Info,
             &format!("It has yet to acknowledge {}", messages(inflight as u64)),
             "If this lasts, check its application. A queue sends it no more jobs than its \
-             prefetch.",
+             prefetch, which `quorate queue update NAME --prefetch N` raises.",
+        ),
+        Obstacle::Withheld => finding(
+            "messages_withheld",
+            Critical,
+            "Stored messages are withheld until it regains the right to receive them",
+            CHECK_SUBSCRIBE_RULES,
         ),
         Obstacle::SocketFull => finding(
             "socket_full",
