@@ -1677,10 +1677,26 @@ impl Reactor {
         {
             self.shed(session);
         }
+        self.review_window_budget();
         self.sessions.drops.report(now);
         health.answer_probe(self.turn.reactor());
         if health.pressure() < Pressure::Critical {
             self.unpause(PauseReason::MemoryLow);
+        }
+    }
+
+    /// Fits the budget to the memory limit, and keeps offline sessions from using it up.
+    fn review_window_budget(&mut self) {
+        let reactors = self.shared.mailboxes.len() as u64;
+        let memory = self.shared.metrics.health.memory();
+        let windows = &mut self.sessions.wide_windows;
+        windows.fit_to(memory.map(|usage| usage.limit / reactors));
+        for key in windows.holders_if_scarce() {
+            self.sessions.update_window_charge(key);
+            let entry = &self.sessions[key];
+            if entry.connection.is_none() && entry.session.deferrable_bytes() > 0 {
+                self.shed(self.sessions.handle(key));
+            }
         }
     }
 

@@ -35,6 +35,7 @@ mod tests;
 mod timers;
 mod transmit;
 mod will;
+mod window_budget;
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -59,6 +60,7 @@ use quorate_model::stable_hash::ClientHash;
 use timers::{Timer, Timers};
 use transmit::{OutboundAliases, SendContext};
 pub use will::Will;
+pub use window_budget::WindowBudget;
 
 use crate::limits::Limits;
 use crate::message::{Message, SessionNumber};
@@ -131,6 +133,7 @@ pub struct Context<'a> {
     pub limits: &'a Limits,
     /// Another node may be serving the session, so its QoS 1 and 2 messages wait.
     pub is_fenced: bool,
+    pub window_budget: WindowBudget,
 }
 
 impl Session {
@@ -449,6 +452,13 @@ impl Session {
             + outbound.map_or(0, |outbound| outbound.memory_size())
     }
 
+    /// What the session uses of the [`WindowBudget`].
+    #[inline]
+    pub fn wide_window_bytes(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or(0, |outbound| outbound.wide_window_bytes())
+    }
+
     /// Number of queued QoS 0 messages that are dropped when the connection ends.
     pub fn unreliable_messages(&self) -> usize {
         let outbound = self.outbound.as_ref();
@@ -558,6 +568,7 @@ impl Session {
             negotiated: &self.negotiated,
             limits: context.limits,
             is_fenced: context.is_fenced,
+            window_budget: context.window_budget,
             is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,
         };
@@ -599,6 +610,7 @@ impl Session {
             negotiated: &self.negotiated,
             limits: context.limits,
             is_fenced: context.is_fenced,
+            window_budget: context.window_budget,
             is_rolled_back: self.persistence == Persistence::RolledBack,
             outbox,
         });

@@ -27,6 +27,7 @@ use super::log_progress::{LogPosition, LogProgress};
 use super::output::Outbox;
 use super::queue::{PushOutcome, Queue};
 use super::transmit::{OutboundAliases, SendContext};
+use super::window_budget::{BASE_WINDOW, WindowBudget};
 use crate::limits::Limits;
 use crate::message::MessageRef;
 use crate::packet::{Acknowledgement, Packet};
@@ -47,6 +48,8 @@ pub(super) struct Outbound {
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
+    /// Whether the client has acknowledged a message on the current connection.
+    has_acked: bool,
     pub(super) late_drops: LateDrops,
 }
 
@@ -58,6 +61,7 @@ impl Outbound {
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
             has_deferred: false,
+            has_acked: false,
             late_drops: LateDrops::default(),
         }
     }
@@ -102,6 +106,15 @@ impl Outbound {
 
     pub(super) fn memory_size(&self) -> usize {
         self.queue.bytes() + self.inflight.bytes() + self.aliases.bytes()
+    }
+
+    #[inline]
+    pub(super) fn wide_window_bytes(&self) -> usize {
+        if self.inflight.len() > BASE_WINDOW {
+            self.inflight.bytes()
+        } else {
+            0
+        }
     }
 
     pub(super) fn unreliable_count(&self) -> usize {
@@ -523,8 +536,14 @@ impl Outbound {
             && self.inflight.awaiting_client() < quota
             && self.inflight.len() < sender.send_window(qos)
             && self.inflight.bytes() < sender.limits.max_inflight_bytes
+            && self.is_within(sender.window_budget)
             && !sender.is_fenced
             && sender.outbox.has_room()
+    }
+
+    fn is_within(&self, budget: WindowBudget) -> bool {
+        self.inflight.awaiting_client() < BASE_WINDOW
+            || self.inflight.bytes() < budget.allowance(self.has_acked)
     }
 
     fn may_retransmit(&self, qos: QoS, sender: &SendContext<'_, impl Outbox>) -> bool {
@@ -634,6 +653,7 @@ impl Outbound {
         if self.inflight.awaiting(id) == Some(Awaiting::PubAck)
             && let Some(entry) = self.inflight.remove(id)
         {
+            self.has_acked = true;
             if reason.is_error() {
                 entry.outbound.reject_lease(reason);
             }
@@ -670,6 +690,7 @@ impl Outbound {
 
     pub(super) fn on_pubcomp(&mut self, id: PacketId) {
         if self.inflight.awaiting(id) == Some(Awaiting::PubComp) {
+            self.has_acked = true;
             self.remove_inflight(id);
         }
     }
@@ -678,6 +699,7 @@ impl Outbound {
     /// in-flight messages for retransmission.
     pub(super) fn disconnect(&mut self) {
         self.inflight.disconnect();
+        self.has_acked = false;
         self.aliases = OutboundAliases::default();
         self.queue.take_unless(OutboundMessage::is_reliable);
     }

@@ -10,6 +10,7 @@ use quorate_model::retained::QoS;
 use super::connect::NegotiatedLimits;
 use super::delivery::{Delivery, DropReason};
 use super::output::Outbox;
+use super::window_budget::WindowBudget;
 use crate::codec::PublishHead;
 use crate::limits::Limits;
 use crate::packet_id::PacketId;
@@ -21,6 +22,7 @@ pub(super) struct SendContext<'a, O> {
     pub(super) negotiated: &'a NegotiatedLimits,
     pub(super) limits: &'a Limits,
     pub(super) is_fenced: bool,
+    pub(super) window_budget: WindowBudget,
     pub(super) is_rolled_back: bool,
     pub(super) outbox: &'a mut O,
 }

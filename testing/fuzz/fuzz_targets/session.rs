@@ -18,7 +18,7 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
     Accepted, AckToken, ConnectParams, Context, Delivery, DeliverySource, DisconnectReason,
-    GroupIdentity, GroupNumber, Input, Outbox, Output, Session,
+    GroupIdentity, GroupNumber, Input, Outbox, Output, Session, WindowBudget,
 };
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
@@ -152,6 +152,7 @@ impl<'a> Driver<'a> {
             now: self.now,
             limits: &self.limits,
             is_fenced: false,
+            window_budget: WindowBudget::UNLIMITED,
         };
         match session.handle(context, input, &mut self.outbox) {
             Output::Publish(publish) => self.pending_acks.extend(publish.ack_token),

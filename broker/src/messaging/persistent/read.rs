@@ -165,6 +165,7 @@ impl LogReader {
         };
         persistent.assume_sent(&self.dispatched, now);
         let deferred = entry.session.defer_inflight();
+        sessions.update_window_charge(session);
         self.rewind(session, &deferred, sessions);
     }
 

@@ -15,6 +15,7 @@ mod replay_window;
 mod retained_cursor;
 mod target;
 mod traffic;
+mod wide_windows;
 mod withheld;
 
 use std::collections::BTreeMap;
@@ -55,6 +56,7 @@ pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 pub(crate) use traffic::ClientTraffic;
 use traffic::MeteredOutbox;
+use wide_windows::WideWindows;
 pub(crate) use withheld::Decided;
 
 use crate::internode::proposals::Continuation;
@@ -126,6 +128,8 @@ pub(crate) struct SessionEntry {
     match_stamp: u32,
     /// This session's position in that message's list of recipients.
     target_index: u32,
+    /// The bytes that `Sessions::wide_windows` counts for this session.
+    window_charge: usize,
 }
 
 impl SessionEntry {
@@ -285,6 +289,7 @@ pub(crate) struct Sessions {
     due_announcements: Vec<SessionHandle>,
     /// Equals `Turn::is_fenced`.
     is_fenced: bool,
+    pub(crate) wide_windows: WideWindows,
     pub(crate) drops: Drops,
     incidents: SessionIncidents,
     tracer: Arc<Tracer>,
@@ -319,6 +324,7 @@ impl Sessions {
             rotation: 0,
             due_announcements: Vec::new(),
             is_fenced: false,
+            wide_windows: WideWindows::new(),
             drops: Drops::new(Arc::clone(&tracer)),
             incidents: SessionIncidents::default(),
             tracer,
@@ -359,6 +365,7 @@ impl Sessions {
             next_timer: MonotonicTime::NEVER,
             match_stamp: 0,
             target_index: 0,
+            window_charge: 0,
         });
         let key = SessionKey(key);
         let entries = &self.entries;
@@ -378,7 +385,8 @@ impl Sessions {
     }
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
-        let entry = self.entries.remove(key.0);
+        let mut entry = self.entries.remove(key.0);
+        self.wide_windows.update(key, &mut entry.window_charge, 0);
         let loss = if entry.session.is_attached() {
             self.drops.close_reason
         } else {
@@ -516,12 +524,14 @@ impl Sessions {
             persistent,
             traffic,
             access,
+            window_charge,
             ..
         } = &mut self.entries[key.0];
         let context = Context {
             now,
             limits: &self.limits,
             is_fenced: self.is_fenced && persistent.is_some(),
+            window_budget: self.wide_windows.budget_for(*window_charge),
         };
         let negotiated = session.negotiated();
         let format = (negotiated.version, negotiated.max_packet_bytes);
@@ -546,6 +556,8 @@ impl Sessions {
         if let Some(key) = *connection {
             connections.schedule_write(key);
         }
+        self.wide_windows
+            .update(key, window_charge, session.wide_window_bytes());
         if session.needs_announcement() {
             let number = session.number();
             self.due_announcements.push(SessionHandle { key, number });
@@ -559,6 +571,14 @@ impl Sessions {
                 .record(client, Loss::TooLarge, late.too_large as usize, incidents);
         }
         output
+    }
+
+    /// Accounts for messages in flight that were freed outside [`Self::drive`].
+    pub(crate) fn update_window_charge(&mut self, key: SessionKey) {
+        let entry = &mut self.entries[key.0];
+        let bytes = entry.session.wide_window_bytes();
+        self.wide_windows
+            .update(key, &mut entry.window_charge, bytes);
     }
 
     pub(crate) const fn has_due_announcements(&self) -> bool {

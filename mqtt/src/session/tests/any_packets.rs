@@ -14,7 +14,9 @@ use crate::limits::Limits;
 use crate::message::{MessageRef, SessionNumber};
 use crate::packet::{Connect, Packet};
 use crate::reason::ReasonCode::{self, NotAuthorized, QuotaExceeded, Success};
-use crate::session::{AckToken, Context, DisconnectReason, Input, Outbox, Output, Session};
+use crate::session::{
+    AckToken, Context, DisconnectReason, Input, Outbox, Output, Session, WindowBudget,
+};
 use crate::time::MonotonicTime;
 use crate::version::Version;
 
@@ -205,6 +207,7 @@ impl Fixture {
             now: self.now,
             limits: &self.limits,
             is_fenced: false,
+            window_budget: WindowBudget::UNLIMITED,
         };
         let output = session.handle(context, input, &mut self.outbox);
         session.validate();

@@ -32,7 +32,7 @@ use crate::reason::ReasonCode;
 use crate::session::delivery::OutboundMessage;
 use crate::session::{
     Accepted, AckToken, ConnectParams, ConnectRefusal, Context, Delivery, DeliverySource,
-    DisconnectReason, GroupIdentity, GroupNumber, Input, Output, Session,
+    DisconnectReason, GroupIdentity, GroupNumber, Input, Output, Session, WindowBudget,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -61,6 +61,7 @@ pub(super) struct Client {
     pub(super) now: MonotonicTime,
     /// The tokens of the client's publishes that await a result, oldest first.
     ack_tokens: Vec<AckToken>,
+    pub(super) window_budget: WindowBudget,
 }
 
 /// A message to deliver to the client, with builder methods for its options.
@@ -220,6 +221,7 @@ impl ClientBuilder {
             outbox: RecordingOutbox::new(),
             now,
             ack_tokens: Vec::new(),
+            window_budget: WindowBudget::UNLIMITED,
         }
     }
 }
@@ -240,6 +242,7 @@ impl Client {
             now: self.now,
             limits: &self.config.limits,
             is_fenced: false,
+            window_budget: self.window_budget,
         };
         let output = session.handle(context, input, &mut self.outbox);
         session.validate();

@@ -20,6 +20,7 @@ use crate::packet::{Connect, Disconnect, Packet};
 use crate::reason::ReasonCode;
 use crate::session::{
     AckToken, Context, DeliveryOutcome, DisconnectReason, Input, Output, Redispatch, Session,
+    WindowBudget,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -221,6 +222,7 @@ impl Fixture {
             now: self.now,
             limits: &self.limits,
             is_fenced: false,
+            window_budget: WindowBudget::UNLIMITED,
         };
         self.oracle.now_ms = self.now.millis();
         let is_delivery = matches!(input, Input::Delivery(_));

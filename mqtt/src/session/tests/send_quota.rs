@@ -41,6 +41,26 @@ fn default_quota_follows_the_receive_maximum_and_is_smaller_at_qos_2() {
 }
 
 #[test]
+fn silent_clients_leave_half_of_the_window_budget_to_those_that_acknowledge() {
+    let mut client = v5().open();
+    client.window_budget.limit = 2_000_000;
+    client.window_budget.used_by_others = 1_000_000;
+    client.deliver_all(&["a"; 32], 1);
+    for topic in ["b", "c"] {
+        assert_eq!(client.deliver(topic, 1), "queued");
+    }
+    assert_eq!(client.session().wide_window_bytes(), 0);
+    assert_eq!(client.puback(1), "PUBLISH b q1 #33; PUBLISH c q1 #34");
+    assert!(client.session().wide_window_bytes() > 0);
+
+    // Without any budget, the base window remains.
+    client.window_budget.used_by_others = 2_000_000;
+    assert_eq!(client.deliver("d", 1), "queued");
+    assert_eq!(client.puback(2), "");
+    assert_eq!(client.puback(3), "PUBLISH d q1 #35");
+}
+
+#[test]
 fn quota_respects_broker_max_inflight() {
     for builder in [v3(), v5()] {
         let mut client = builder
