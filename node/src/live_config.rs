@@ -248,6 +248,11 @@ impl LiveConfig {
             }
         }
         let config = broker_config(&new.config);
+        if let Some(listener) = broker.exposed(&broker_config(&old.config), &config) {
+            let message = format!("listener {} would accept anonymous clients", listener.id);
+            let hint = "first set auth.allow_anonymous, or the listener's own, to true or false";
+            return Err(unchanged(code, &[message]).with_hint(hint));
+        }
         let known = self.problems();
         let mut failures = Vec::from_iter(broker.check(&config).iter().map(ToString::to_string));
         failures.retain(|failure| !known.contains(failure));

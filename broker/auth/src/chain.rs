@@ -13,6 +13,7 @@ pub struct Chain {
     steps: Vec<AuthMethod>,
     /// `None` allows anonymous clients until the cluster's first user is added.
     allow_anonymous: Option<bool>,
+    is_protected: bool,
 }
 
 /// What the chain comes to for one login. Only the HTTP backend can pass on after a slow step:
@@ -52,7 +53,13 @@ impl Chain {
         Self {
             steps,
             allow_anonymous: explicit.or(is_protected.then_some(false)),
+            is_protected,
         }
+    }
+
+    /// Whether a key other than `allow_anonymous` asks for credentials.
+    pub const fn is_protected(&self) -> bool {
+        self.is_protected
     }
 
     pub fn allows_anonymous(&self, policy: &Policy) -> bool {
@@ -186,6 +193,7 @@ mod tests {
         Chain {
             steps: steps.to_vec(),
             allow_anonymous: Some(allow_anonymous),
+            is_protected: true,
         }
     }
 

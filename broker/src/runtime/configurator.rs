@@ -108,6 +108,23 @@ impl Configurator {
         errors
     }
 
+    /// Finds a listener that `new` would open to anonymous clients as a side effect: it loses its
+    /// last authenticator, or is added to a node whose listeners all require credentials.
+    pub fn exposed<'a>(&self, old: &BrokerConfig, new: &'a BrokerConfig) -> Option<&'a Settings> {
+        let policy = self.shared.policy.get();
+        let was_private = |listener: &Settings| !old.chain(listener).allows_anonymous(&policy);
+        new.listeners.iter().find(|listener| {
+            let explicit = listener.common.allow_anonymous.or(new.auth.allow_anonymous);
+            if explicit.is_some() || !new.chain(listener).allows_anonymous(&policy) {
+                return false;
+            }
+            match old.listeners.iter().find(|before| before.id == listener.id) {
+                Some(before) => was_private(before) && old.chain(before).is_protected(),
+                None => !old.listeners.is_empty() && old.listeners.iter().all(was_private),
+            }
+        })
+    }
+
     /// Describes which clients `config` would disconnect, or newly admit without credentials.
     pub fn consequences(&self, config: &BrokerConfig) -> Vec<String> {
         let policy = self.shared.policy.get();

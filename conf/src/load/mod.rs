@@ -71,6 +71,7 @@ impl LoadedConfig {
     /// conflict with the file of a node that was down when the value was set.
     ///
     /// A listener with such a value is disabled, because the value may be what protects it.
+    /// Likewise, an authenticator that is left out still ends anonymous access.
     pub fn with_valid_overrides(&self, overrides: &[(String, String)]) -> (Self, Vec<Problem>) {
         if let Ok(effective) = self.with_overrides(overrides) {
             return (effective, Vec::new());
@@ -92,8 +93,13 @@ impl LoadedConfig {
                 }
             });
         }
-        let rejected = groups.iter().flatten();
-        let disabling = Vec::from_iter(rejected.filter_map(|(path, _)| live::disabling(path)));
+        let mut disabling = Vec::new();
+        for (path, _) in groups.iter().flatten() {
+            disabling.extend(live::disabling(path));
+            if path.starts_with("auth.") && effective.config.auth.allow_anonymous.is_none() {
+                disabling.push((String::from("auth.allow_anonymous"), String::from("false")));
+            }
+        }
         let effective = effective.with_overrides(&disabling).unwrap_or(effective);
         (effective, problems)
     }

@@ -115,6 +115,14 @@ fn conflicting_cluster_value_closes_only_its_own_listener() {
 }
 
 #[test]
+fn conflicting_authenticator_still_ends_anonymous_access() {
+    let values = owned(&[("auth.jwt.cert", "/lacks-a-key"), ("auth.jwt.secret", "s")]);
+    let (effective, _) = loaded(&[]).with_valid_overrides(&values);
+    assert!(!effective.config.auth_jwt.is_enabled());
+    assert_eq!(effective.config.auth.allow_anonymous, Some(false));
+}
+
+#[test]
 fn cluster_secrets_are_applied_but_not_shown() {
     let base = loaded(&["auth.http.url=https://backend"]);
     let values = [

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroU32;
 
 use quinn::TransportConfig;
-use quorate_conf::ListenerName;
+use quorate_conf::{AuthMethod, ListenerName};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -73,4 +73,23 @@ fn listener_that_cannot_move_stays_as_it_was() {
         );
     }
     broker.client(Version::V5, "late").expect_nothing_pending();
+}
+
+#[test]
+fn anonymous_access_is_no_side_effect() {
+    let broker = TestBroker::start();
+    let configurator = broker.broker().configurator();
+    let open = TestBroker::default_config();
+    let mut protected = open.clone();
+    protected.listeners[0].common.authenticators = vec![AuthMethod::Password];
+    let mut extra = tcp_listener();
+    extra.id.name = ListenerName::new("extra").unwrap();
+    let mut extended = protected.clone();
+    extended.listeners.push(extra);
+    for mut new in [open.clone(), extended] {
+        assert!(configurator.exposed(&open, &new).is_none());
+        assert!(configurator.exposed(&protected, &new).is_some());
+        new.auth.allow_anonymous = Some(true);
+        assert!(configurator.exposed(&protected, &new).is_none());
+    }
 }

@@ -161,6 +161,8 @@ fn listener_is_added_everywhere_or_nowhere_and_stops_no_late_node() {
     core.cli("config set auth.jwt.secret another")
         .expect_success();
     assert!(!accepts_token(late.mqtt_address()));
+    let unset = core.cli("config unset auth.jwt");
+    assert!(unset.expect_failure(64).contains("would accept anonymous"));
     core.cli("config unset listeners.tcp.extra")
         .expect_success();
     assert!(TcpStream::connect(address).is_err());
