@@ -26,7 +26,7 @@ mod value;
 
 pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
-pub use load::{LoadedConfig, Sources, is_sealed, load, resolve_secret};
+pub use load::{LoadedConfig, Sources, is_sealed, load, masked, resolve_secret};
 pub use sections::Config;
 pub use sections::admin::AdminConfig;
 pub use sections::auth::{

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use quorate_admin::api::{Code, ConfigEntry, ConfigReloaded, Problem};
 use quorate_broker::{BrokerConfig, Configurator, ListenerError, StartError};
-use quorate_conf::{
-    Config, ConfigError, LoadedConfig, REDACTED, SessionsConfig, Sources, is_sealed,
-};
+use quorate_conf::{Config, ConfigError, LoadedConfig, SessionsConfig, Sources};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
 use quorate_wiring::ClusterHandle;
@@ -361,9 +359,4 @@ fn changed_entries(old: &LoadedConfig, new: &LoadedConfig) -> Vec<ConfigEntry> {
 pub(crate) fn is_within(key: &str, path: &str) -> bool {
     let rest = key.strip_prefix(path);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-}
-
-/// A cluster-wide value as it may be shown, logged and stored in views.
-pub(crate) fn masked<'a>(key: &str, value: &'a str) -> &'a str {
-    if is_sealed(key) { REDACTED } else { value }
 }

@@ -13,6 +13,7 @@ use crate::diagnostics::{Problem, ValueOrigin};
 use crate::sections::declare::Key;
 use crate::sections::schema::{self, PathKind};
 use crate::value::listener_id::ListenerId;
+use crate::value::secret::REDACTED;
 use crate::value::syntax::ValueType;
 
 /// The valid values of all sources, before the defaults that depend on other keys are derived.
@@ -162,6 +163,18 @@ impl<'a> Target<'a> {
         schema::listener_at(self.section())
     }
 
+    /// The form in which `config show` prints `text`, if that is valid.
+    fn canonical(&self, text: &str) -> Option<Value> {
+        let mut scratch = Layers::default();
+        self.assign(&mut scratch, text);
+        let value = scratch.value(&self.parts.join("."))?;
+        let canonical = self.key.syntax.canonical(&value).ok()?;
+        match &self.entry {
+            Some(entry) => canonical.get(entry.as_str()).cloned(),
+            None => Some(canonical),
+        }
+    }
+
     fn assign(&self, layers: &mut Layers, text: &str) {
         let origin = ValueOrigin::CLUSTER;
         if self.listener().is_some() {
@@ -180,9 +193,28 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether the cluster-wide value of `path` is a secret, which must not be shown or logged.
+/// Whether the cluster-wide value of `path` can hold a secret, which must not be shown or logged.
 pub fn is_sealed(path: &str) -> bool {
     Target::find(path).is_ok_and(|target| target.key.is_sealed)
+}
+
+/// A cluster-wide value as it may be shown, logged and stored in views. It either is unchanged or
+/// contains [`REDACTED`].
+pub fn masked(path: &str, text: &str) -> String {
+    let target = match Target::find(path) {
+        Ok(target) if target.key.is_sealed => target,
+        _ => return text.to_owned(),
+    };
+    let shown = match target.canonical(text) {
+        Some(Value::String(shown)) => shown,
+        Some(table @ Value::Table(_)) => table.to_string(),
+        _ => REDACTED.to_owned(),
+    };
+    if shown.contains(REDACTED) {
+        shown
+    } else {
+        text.to_owned()
+    }
 }
 
 /// Groups the values that apply together or not at all: those of one listener or authenticator.

@@ -93,7 +93,7 @@ section! {
         pub extra_public_keys: Vec<PathBuf>,
 
         /// URL of a JSON Web Key Set (JWKS) with the keys that verify tokens. Unset by default.
-        #[key(string(http_url).optional(), example = "https://id.example.com/jwks")]
+        #[key(url().optional(), example = "https://id.example.com/jwks", sealed = true)]
         pub jwks_url: Option<String>,
 
         /// Interval at which the key set is fetched. A token with an unknown key ID also causes a
@@ -151,8 +151,9 @@ section! {
     /// `${peerhost}`, `${peerport}`, `${peername}`, `${cert_common_name}` and `${cert_subject}`.
     #[derive(PartialEq, Eq)]
     pub struct HttpAuthConfig {
-        /// URL that is requested for each login. Unset by default.
-        #[key(string(http_url).optional(), example = "https://auth.example.com/mqtt")]
+        /// URL that is requested for each login. Fixed values in its query are treated as secrets.
+        /// Unset by default.
+        #[key(url().optional(), example = "https://auth.example.com/mqtt", sealed = true)]
         pub url: Option<String>,
 
         /// "post" sends the body as JSON, or as a form if the content-type header says so. "get"
@@ -168,10 +169,12 @@ section! {
         )]
         pub headers: BTreeMap<String, Secret>,
 
-        /// Fields of the request. By default, they are username, password and clientid.
+        /// Fields of the request. Fixed values are treated as secrets. By default, the fields are
+        /// username, password and clientid.
         #[key(
-            Syntax::new(ValueType::Table, strings),
-            example = { "user" = "${username}", "pass" = "${password}" }
+            Syntax::new(ValueType::Table, templates),
+            example = { "user" = "${username}", "pass" = "${password}" },
+            sealed = true
         )]
         pub body: BTreeMap<String, String>,
 
@@ -260,9 +263,47 @@ fn non_empty(text: &str) -> Result<String, Problem> {
     }
 }
 
+fn url() -> Syntax<String> {
+    Syntax::scalar(ValueType::String, http_url, |url: &String| {
+        Value::from(mask_query(url))
+    })
+}
+
+fn mask_query(url: &str) -> String {
+    let Some((address, query)) = url.split_once('?') else {
+        return url.to_owned();
+    };
+    let fields = query.split('&').map(|field| match field.split_once('=') {
+        // A bare token in Base64 can end in `=`.
+        Some((name, value)) if !field.ends_with('=') => format!("{name}={}", mask_template(value)),
+        _ => mask_template(field).to_owned(),
+    });
+    format!("{address}?{}", Vec::from_iter(fields).join("&"))
+}
+
+/// Anything but a lone placeholder may be a secret.
+fn mask_template(text: &str) -> &str {
+    match text
+        .strip_prefix("${")
+        .and_then(|rest| rest.split_once('}'))
+    {
+        Some((_, "")) => text,
+        _ => REDACTED,
+    }
+}
+
+fn reject_mask(text: &str) -> Result<(), Problem> {
+    if !text.contains(REDACTED) {
+        return Ok(());
+    }
+    let message = format!("`{REDACTED}` is the placeholder that `config show` prints");
+    Err(Problem::new(message).with_hint("replace it with the actual value"))
+}
+
 /// The server must be fixed: a placeholder in it would let a client choose where to be checked.
 /// Errors do not quote the URL, which may hold a secret.
 fn http_url(text: &str) -> Result<String, Problem> {
+    reject_mask(text)?;
     let host_start = text.find("://").map_or(0, |index| index + "://".len());
     let path_start = text[host_start..].find(['/', '?']);
     let server = &text[..path_start.map_or(text.len(), |index| host_start + index)];
@@ -282,6 +323,16 @@ fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigErr
     Ok((entries.collect(), value.clone()))
 }
 
+fn templates(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigError> {
+    let (entries, _) = strings(value)?;
+    let mut canonical = Table::new();
+    for (name, text) in &entries {
+        reject_mask(text)?;
+        canonical.insert(name.clone(), Value::from(mask_template(text)));
+    }
+    Ok((entries, Value::Table(canonical)))
+}
+
 fn secret_list(value: &Value) -> Result<(Vec<Secret>, Value), ConfigError> {
     let texts = match value.as_str() {
         Some("") => Vec::new(),
@@ -297,11 +348,7 @@ fn secrets(value: &Value) -> Result<(BTreeMap<String, Secret>, Value), ConfigErr
     let mut entries = BTreeMap::new();
     let mut canonical = Table::new();
     for (name, text) in strings(value)?.0 {
-        if text == REDACTED {
-            let message = format!("`{REDACTED}` is the placeholder that `config show` prints");
-            let problem = Problem::new(message).with_hint("replace it with the actual value");
-            return Err(problem.into());
-        }
+        reject_mask(&text)?;
         canonical.insert(name.clone(), Value::from(REDACTED));
         entries.insert(name, Secret::new(text));
     }

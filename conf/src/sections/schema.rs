@@ -237,7 +237,12 @@ mod tests {
     #[test]
     fn live_key_is_sealed_if_it_is_shown_redacted() {
         for (path, key) in all_keys("a").into_iter().filter(|(_, key)| key.is_live) {
-            let sample: toml::Value = key.example.or(key.default).unwrap().parse().unwrap();
+            let sample = match key.name {
+                "url" | "jwks_url" => "'https://host?key=secret'",
+                "body" => "{ key = 'secret' }",
+                _ => key.example.or(key.default).unwrap(),
+            };
+            let sample: toml::Value = sample.parse().unwrap();
             let shown = key.syntax.canonical(&sample).unwrap().to_string();
             assert_eq!(key.is_sealed, shown.contains("<redacted>"), "{path}");
         }

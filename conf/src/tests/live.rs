@@ -1,6 +1,6 @@
 //! Changes to the configuration of a running node.
 
-use crate::{LoadedConfig, Sources, is_sealed, load};
+use crate::{LoadedConfig, Sources, is_sealed, load, masked};
 
 fn loaded(flags: &[&str]) -> LoadedConfig {
     let overrides = flags.iter().map(ToString::to_string).collect();
@@ -120,6 +120,25 @@ fn conflicting_authenticator_still_ends_anonymous_access() {
     let (effective, _) = loaded(&[]).with_valid_overrides(&values);
     assert!(!effective.config.auth_jwt.is_enabled());
     assert_eq!(effective.config.auth.allow_anonymous, Some(false));
+}
+
+#[test]
+fn fixed_values_in_queries_and_bodies_are_masked() {
+    let base = loaded(&["auth.http.url=https://backend"]);
+    for (key, text) in [
+        ("auth.http.url", "https://a/b?user=${username}&key=hunter2"),
+        ("auth.jwt.jwks_url", "https://a/b?hunter2"),
+        ("auth.http.body.key", "hunter2"),
+        ("auth.http.body", r#"{ key = "hunter2" }"#),
+    ] {
+        let mask = masked(key, text);
+        assert_eq!(mask, text.replace("hunter2", "<redacted>"));
+        assert!(with(&base, &[(key, mask.as_str())]).is_err(), "{key}");
+        let shown = with(&base, &[(key, text)]).unwrap().show(true);
+        assert!(!shown.contains("hunter2"), "{shown}");
+    }
+    assert_eq!(masked("auth.http.url", "https://a/b"), "https://a/b");
+    assert_eq!(masked("auth.http.body.id", "${clientid}"), "${clientid}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use quorate_admin::api::{
     ClusterConfig, Code, ConfigApplied, ConfigReloaded, DiscardOptions, NodeConfig, Problem,
 };
 use quorate_admin::{JsonBody, PathParam, QueryParams};
-use quorate_conf::{REDACTED, is_sealed};
+use quorate_conf::{REDACTED, is_sealed, masked};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::Options;
 use quorate_model::state::ClusterState;
@@ -26,7 +26,7 @@ use super::caller::Caller;
 use super::discard;
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::members::{NodeAction, Query, Responses};
-use crate::live_config::{self, ConfigCheck, LiveConfig, is_within, masked};
+use crate::live_config::{self, ConfigCheck, LiveConfig, is_within};
 
 /// How long a node waits for a change to reach its view. Shorter than the timeout of a query.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,10 +115,16 @@ async fn set_config(
         .take(MAX_AUDITED_CHARS)
         .collect();
     let edit = |values: &mut BTreeMap<String, String>| {
+        // An entry that was set by itself would override that of a new table.
+        let is_replaced = |set: &str| request.values.keys().any(|key| is_within(set, key));
+        values.retain(|set, _| request.values.contains_key(set) || !is_replaced(set));
         for (key, value) in request.values {
-            if !is_sealed(&key) || !value.contains(REDACTED) {
+            if !is_mask(&key, &value) {
                 values.insert(key, value);
-            } else if value != REDACTED || !values.contains_key(&key) {
+            } else if values
+                .get(&key)
+                .is_none_or(|old| masked(&key, old) != value)
+            {
                 return Err(Problem::usage(format!(
                     "{key}: `{REDACTED}` only stands for a secret; give its value"
                 )));
@@ -275,9 +281,10 @@ async fn revert(
 fn seal(expected: Revision, mut values: Vec<(String, String)>) -> Command {
     let mut secrets = Options::default();
     for (key, value) in &mut values {
-        if is_sealed(key) {
+        let mask = masked(key, value);
+        if mask != *value {
             secrets.set(key, value);
-            REDACTED.clone_into(value);
+            *value = mask;
         }
     }
     if secrets == Options::default() {
@@ -288,6 +295,10 @@ fn seal(expected: Revision, mut values: Vec<(String, String)>) -> Command {
         values,
         secrets,
     }))
+}
+
+fn is_mask(key: &str, value: &str) -> bool {
+    is_sealed(key) && value.contains(REDACTED)
 }
 
 /// Serves `Query::CheckConfig`.
@@ -354,7 +365,7 @@ async fn sync(node: &LocalNode) -> Result<(), Problem> {
     let Some(sealed) = node.live_config.pending(&node.cluster) else {
         return Ok(());
     };
-    let has_secrets = sealed.values.iter().any(|(key, _)| is_sealed(key));
+    let has_secrets = sealed.values.iter().any(|(key, value)| is_mask(key, value));
     let values: Vec<(String, String)> = if has_secrets {
         let revision = sealed.revision.get();
         node.members

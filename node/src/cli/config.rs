@@ -5,7 +5,7 @@ use std::io::{BufRead, Read};
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterConfig, ConfigApplied, NodeConfig, Problem};
-use quorate_conf::{LoadedConfig, example, is_sealed};
+use quorate_conf::{LoadedConfig, REDACTED, example, is_sealed, masked};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
@@ -15,7 +15,6 @@ use super::prompt::Consent;
 use crate::access_file::AccessFile;
 use crate::config::load;
 use crate::declarations_file::DeclarationsFile;
-use crate::live_config::masked;
 use crate::mqtt;
 use crate::process::block_on;
 use crate::terminal::{Failure, Output, escape_controls, one_line};
@@ -89,8 +88,8 @@ pub(super) fn run(
 async fn with_cluster_values(loaded: LoadedConfig, client: &AdminClient) -> LoadedConfig {
     let mut values = Vec::from_iter(client.cluster_config().await.unwrap_or_default().values);
     for (_, mask) in values.iter_mut().filter(|(key, _)| is_sealed(key)) {
-        // Unlike the mask, this is valid as a secret and as a table of them. It is not shown.
-        *mask = String::from("{}");
+        // Unlike the mask, this is valid as a secret. It is not shown.
+        *mask = mask.replace(REDACTED, "secret");
     }
     loaded.with_valid_overrides(&values).0
 }
