@@ -92,16 +92,27 @@ pub(crate) async fn watch<F: WatchedFile>(node: Arc<LocalNode>) {
             Ok(file) => {
                 if let Err(error) = file.apply(&node, cluster).await {
                     tracing::warn!(%error, "cannot apply the {}; will retry", F::NAME);
+                    // An outage has its own alarms.
+                    if !matches!(
+                        error.code,
+                        Code::TryAgain | Code::Unavailable | Code::NoQuorum
+                    ) {
+                        node.files.set_refused(F::NAME, &error);
+                    }
+                    // A part may have been applied, so a return to the old content is a change.
+                    handled = None;
                     sleep(retry_delay).await;
                     retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
                     continue;
                 }
+                node.files.set_applied(F::NAME);
                 if let Err(error) = fs::write(&record, fingerprint) {
                     tracing::warn!(%error, "the {} will be applied again after a restart", F::NAME);
                 }
             }
             Err(error) => {
                 tracing::warn!(%error, "{} is invalid; keeping the old {}", F::NAME, F::CONTENT);
+                node.files.set_refused(F::NAME, &error);
             }
         }
         handled = Some(seen);

@@ -35,6 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer description of a change is cut off in the audit log.
 const MAX_AUDITED_CHARS: usize = 512;
+const CONFIG_FILE: &str = "configuration file";
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -425,10 +426,15 @@ pub(crate) async fn reload_on_signal(node: &LocalNode) {
 }
 
 async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Problem> {
-    let limits = in_background(node, LiveConfig::limits_after_reload).await?;
-    discard::check(caller, discard::of_limits(node, &limits)).await?;
-
-    let reloaded = in_background(node, LiveConfig::reload).await?;
+    let attempt = async {
+        let limits = in_background(node, LiveConfig::limits_after_reload).await?;
+        discard::check(caller, discard::of_limits(node, &limits)).await?;
+        in_background(node, LiveConfig::reload).await
+    };
+    let reloaded = attempt
+        .await
+        .inspect_err(|problem| node.files.set_refused(CONFIG_FILE, problem))?;
+    node.files.set_applied(CONFIG_FILE);
     for warning in &reloaded.warnings {
         tracing::warn!("{warning}");
     }

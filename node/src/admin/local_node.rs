@@ -29,6 +29,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::access::{confirm, try_again};
 use super::caller::Caller;
+use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
 use super::problems;
 use super::publish_tally::PublishTally;
@@ -64,6 +65,7 @@ pub(crate) struct LocalNode {
     pub(super) config_change: Mutex<()>,
     /// Held while this node applies it, so that older values cannot replace newer ones.
     pub(super) config_sync: Arc<Mutex<()>>,
+    pub(crate) files: FileStatus,
     pub(super) started_at: Instant,
     pub(super) members: Members,
     pub(super) publishes: PublishTally,
@@ -117,6 +119,7 @@ impl LocalNode {
             live_config,
             config_change: Mutex::default(),
             config_sync: Arc::default(),
+            files: FileStatus::default(),
             started_at: Instant::now(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),

@@ -14,7 +14,7 @@
 //! `queries` dispatches on that node. `quorum` tells whether the view's keys are current.
 //!
 //! `local_node` is what the handlers act on, and `problems` converts errors for operators. `users`
-//! and `acl` share `access`, `import` and `rule_info`.
+//! and `acl` share `access`, `import` and `rule_info`. `file_status` remembers refused files.
 
 mod access;
 mod acl;
@@ -29,6 +29,7 @@ mod console;
 mod discard;
 mod discovery;
 mod drain;
+mod file_status;
 mod gateway;
 mod import;
 mod key_secret;

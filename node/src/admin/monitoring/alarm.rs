@@ -20,6 +20,29 @@ pub(super) fn alarm(
     }
 }
 
+pub(super) fn refused_file_alarm((file, reason): (&str, String)) -> Alarm {
+    alarm(
+        "file_refused",
+        Severity::Warning,
+        format!("The {file} is not in force: {reason}"),
+        "Correct the file before the node restarts. For the configuration file, then run \
+         `quorate config reload` on the node.",
+    )
+    .about(file)
+}
+
+pub(super) fn locked_users_alarm(count: usize) -> Option<Alarm> {
+    (count > 0).then(|| {
+        alarm(
+            "users_locked",
+            Severity::Warning,
+            format!("Users that the access file lacks are locked, to keep their messages: {count}"),
+            "`quorate user list` marks them. Declare them again, or remove them with their \
+             sessions by starting the file with `discard_messages = true`.",
+        )
+    })
+}
+
 /// `None` for the other alarms of the message log, which the nodes' reports show.
 pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
     let LogAlarm::LargeBacklog(backlog) = raised else {

@@ -18,8 +18,9 @@ use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
-use super::alarm::backlog_alarm;
+use super::alarm::{backlog_alarm, locked_users_alarm, refused_file_alarm};
 use super::{connectors, expiry, local_alarms};
+use crate::admin::access::local_policy;
 use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
@@ -79,7 +80,7 @@ pub(super) struct CoreReport {
     pub(super) awaited_cores: u16,
     /// The percentage in use of each quota, by name.
     pub(super) quotas: BTreeMap<String, u64>,
-    /// The alarms that name the largest backlogs.
+    /// The alarms that name the largest backlogs, and that for users locked because of theirs.
     pub(super) backlog_alarms: Vec<Alarm>,
     pub(super) findings: Findings,
     /// By the number of each shard that this core leads.
@@ -124,6 +125,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let is_leader = status.leader == Some(status.node);
     alarms.extend(local_alarms::clock(&node.cluster, is_leader));
     alarms.extend(connectors::local_alarms(node));
+    alarms.extend(node.files.refusals().into_iter().map(refused_file_alarm));
     alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     let mut report = Report {
@@ -235,6 +237,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         backlogs.insert(measured.shard, Backlog { messages, bytes });
     }
     let objects = core.object_tables();
+    let locked_users = local_policy(node).map_or(0, |policy| node.files.locked_users(&policy));
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
             let ceiling = state.view().quotas().ceiling(resource).max(1);
@@ -253,7 +256,12 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
                 .into_iter()
                 .map(percent)
                 .collect(),
-            backlog_alarms: state.view().alarms().filter_map(backlog_alarm).collect(),
+            backlog_alarms: state
+                .view()
+                .alarms()
+                .filter_map(backlog_alarm)
+                .chain(locked_users_alarm(locked_users))
+                .collect(),
             findings,
             backlogs,
         }

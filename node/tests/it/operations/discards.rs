@@ -13,7 +13,7 @@ use crate::support::mqtt::{
     connect_with, expect_numbers, incompressible_payload, offline_session, publish_numbers, resume,
 };
 use crate::support::node::{FAST_TIMING, Node};
-use crate::support::wait::{ensure, wait_until};
+use crate::support::wait::{ensure, wait_for_text, wait_until};
 
 #[track_caller]
 fn assert_asks(node: &Node, line: &str, loss: &str) {
@@ -134,6 +134,7 @@ fn backlog_survives_a_kick_a_transfer_and_an_incomplete_access_file() {
 
     declare("", &["ann"]);
     wait_for_users(|users| users.contains("locked"));
+    wait_for_text(&["are locked"], || Ok(node.cli("cluster alarms").stdout));
     assert_cannot_resume(&node, "bob");
     declare("", &["ann", "bob"]);
     wait_for_users(|users| !users.contains("locked"));

@@ -190,6 +190,8 @@ fn sighup_reloads_the_file() {
     fs::write(&file, "mqtt.receive_maximum = 8\nmqtt.max_qos = 3\n").unwrap();
     node.send_sighup();
     node.wait_for_log("configuration not reloaded");
+    let alarms = || node.cli("cluster alarms").stdout;
+    wait_for_text(&["configuration file is not in force"], || Ok(alarms()));
     assert!(
         node.cli("config reload")
             .expect_failure(78)
@@ -212,6 +214,7 @@ fn sighup_reloads_the_file() {
     fs::write(&file, format!("listeners.tcp.extra.bind = '{address}'\n")).unwrap();
     node.cli("config reload").expect_success();
     Client::open(address, Version::V5).connect(&Connect::new(Version::V5, "new"));
+    wait_for_value("the alarm", false, || alarms().contains("is not in force"));
 }
 
 #[test]
