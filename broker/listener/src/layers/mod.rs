@@ -169,6 +169,12 @@ impl Layers {
         self.close_reason.as_ref()
     }
 
+    /// Whether a ClientHello has begun a TLS handshake that has neither completed nor failed.
+    pub fn is_mid_tls_handshake(&self) -> bool {
+        matches!(self.close_reason, None | Some(LayerCloseReason::Closed))
+            && self.tls.as_ref().is_some_and(|tls| tls.is_mid_handshake())
+    }
+
     /// The names in the client's certificate, if this node or the proxy has verified one.
     pub fn client_names(&self) -> Option<&ClientNames> {
         self.client_names.as_deref()

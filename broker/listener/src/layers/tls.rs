@@ -161,6 +161,10 @@ impl TlsLayer {
         Ok(total)
     }
 
+    pub(super) const fn is_mid_handshake(&self) -> bool {
+        self.hello.is_none() && !self.is_established
+    }
+
     /// Returns `Some` exactly once, after the handshake completes. The inner value holds the names
     /// in the client's certificate, if it presented one.
     pub(super) fn poll_established(&mut self) -> Option<Option<ClientNames>> {

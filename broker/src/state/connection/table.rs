@@ -364,6 +364,19 @@ impl Connections {
         }
     }
 
+    /// Called when a client has hung up. Many TLS stacks reject a certificate without an alert. A
+    /// TCP health check sends no ClientHello, and so is not recorded.
+    fn record_abandoned_handshake(&self, key: ConnectionKey, now: MonotonicTime) {
+        let connection = self.get(key).filter(|connection| !connection.is_closing());
+        let layers = connection.and_then(|connection| connection.layers.as_ref());
+        if layers.is_some_and(|layers| layers.is_mid_tls_handshake()) {
+            let detail = "TLS: the client left during the handshake; it may not trust the \
+                          listener's certificate";
+            let refusal = Refusal::before_connect(RefusalCause::TlsHandshake, &detail);
+            self.record_refusal(key, refusal, now);
+        }
+    }
+
     pub(crate) fn pending_connect(&self, key: ConnectionKey) -> Option<&PendingConnect> {
         match &self.get(key)?.phase {
             Phase::Claiming(pending) => Some(pending),
@@ -543,6 +556,7 @@ impl Connections {
     /// so the socket of a client with a session is read until EOF or a timeout. Repeated calls do
     /// not extend that time.
     fn on_socket_error(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        self.record_abandoned_handshake(key, turn.now());
         let connection = lookup(&mut self.slots, key);
         let Some(connection) = connection.filter(|connection| connection.session().is_some())
         else {
@@ -703,6 +717,7 @@ impl Connections {
             }
             Err(error) if is_transient(&error) => return None,
             _ => {
+                self.record_abandoned_handshake(key, turn.now());
                 turn.emit(Effect::Abort(key));
                 return None;
             }
@@ -860,6 +875,7 @@ impl Connections {
                 let refusal = Refusal::before_connect(cause, reason);
                 self.metrics.refusals.record(peer.ip(), refusal, turn.now());
             }
+            self.record_abandoned_handshake(key, turn.now());
             return true;
         }
         if let Some(resume_at) = throttled_until {

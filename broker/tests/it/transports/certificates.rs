@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 
 use quinn::TransportConfig;
 use quorate_conf::{AuthMethod, CertificateName, ListenerTls, TlsVersion, Verify};
@@ -214,6 +214,22 @@ fn listener_can_demand_both_certificate_and_password() {
     ] {
         let code = try_connect(&certified(&ca, "alice"), broker.address, &connect);
         assert_eq!(code, reason.byte());
+    }
+}
+
+#[test]
+fn abandoned_handshake_is_a_refusal_but_a_tcp_probe_is_not() {
+    let ca = TestCa::generate();
+    let broker = tls_broker(server_config(&ca));
+    for (sends_hello, expected) in [(false, 0), (true, 1)] {
+        let mut stream = wrap_tls(connect(broker.address), &ca.client_config());
+        if sends_hello {
+            stream.conn.write_tls(&mut stream.sock).unwrap();
+        }
+        stream.sock.shutdown(Shutdown::Write).unwrap();
+        stream.sock.read_to_end(&mut Vec::new()).unwrap();
+        let totals = broker.broker().metrics().refusals.totals();
+        assert!(totals.contains(&("tls_handshake", expected)), "{totals:?}");
     }
 }
 

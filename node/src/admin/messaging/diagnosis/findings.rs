@@ -425,7 +425,7 @@ impl Evidence {
                     "whose handshakes failed: they have no client ID, so give the device's address",
                 );
             }
-            add("connections that reach no node, or that the device closes before its CONNECT");
+            add("connections that reach no node, or that the device closes without using them");
         }
         add("whether its topics match those of other clients, and what its application does");
         unchecked
