@@ -30,7 +30,11 @@ impl Server {
         timeout: Duration,
         keys: &ConfigKeys,
     ) -> Result<Self, SetupError> {
-        let client = HttpClient::new(url, tls, &Proxies::from_env());
+        let proxies = Proxies::from_env();
+        proxies
+            .check(url)
+            .map_err(|error| SetupError::new(keys.url, error))?;
+        let client = HttpClient::new(url, tls, &proxies);
         let client = client.map_err(|error| SetupError::new(keys.at_fault(&error), error))?;
         if client.is_proxied() {
             tracing::info!(key = keys.url, server = %client, "using a forward proxy");

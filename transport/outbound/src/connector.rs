@@ -23,9 +23,9 @@ use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
 use crate::tls::TlsOptions;
 
-/// For connecting to a proxy and opening a tunnel. Shorter than the default timeout of a sink,
-/// whose error would not name the proxy.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(20);
+/// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
+/// default timeout, whose errors would not name the proxy.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -98,6 +98,17 @@ impl Connector {
     }
 
     pub(crate) async fn open(&self) -> Result<Box<dyn Stream>, HttpError> {
+        if !self.is_proxied() {
+            return self.open_stream().await;
+        }
+        let result = timeout(PROXY_TIMEOUT, self.open_stream()).await;
+        result.map_err(|elapsed| HttpError::Connect {
+            server: self.to_string(),
+            source: elapsed.into(),
+        })?
+    }
+
+    async fn open_stream(&self) -> Result<Box<dyn Stream>, HttpError> {
         let stream = self
             .open_route()
             .await
@@ -121,8 +132,8 @@ impl Connector {
         let stream = match &self.route {
             Route::Unix(socket) => return Ok(Box::new(UnixStream::connect(socket).await?)),
             Route::Direct => open_tcp(&self.url).await?,
-            Route::Forwarded(proxy) => timeout(PROXY_TIMEOUT, open_tcp(proxy.uri())).await??,
-            Route::Tunnel(proxy) => timeout(PROXY_TIMEOUT, open_tunnel(proxy, &self.url)).await??,
+            Route::Forwarded(proxy) => open_tcp(proxy.uri()).await?,
+            Route::Tunnel(proxy) => open_tunnel(proxy, &self.url).await?,
             Route::Unusable(error) => return Err(io::Error::other(*error)),
         };
         Ok(Box::new(stream))

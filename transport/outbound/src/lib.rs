@@ -20,5 +20,5 @@ mod tls;
 
 pub use self::client::{Body, HttpClient, HttpFuture};
 pub use self::error::HttpError;
-pub use self::proxy::Proxies;
+pub use self::proxy::{InvalidProxy, Proxies};
 pub use self::tls::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, provider};

@@ -22,7 +22,7 @@ struct Variable {
     "{variable} must look like http://[USER:PASSWORD@]HOST:PORT, with special characters in the \
      credentials percent-encoded"
 )]
-pub(crate) struct InvalidProxy {
+pub struct InvalidProxy {
     variable: &'static str,
 }
 
@@ -47,6 +47,11 @@ impl Proxies {
             https: read("HTTPS_PROXY").or_else(|| read("https_proxy")),
             exempt: read("NO_PROXY").or_else(|| read("no_proxy")),
         }
+    }
+
+    /// Fails if no connection to `url` could succeed, because it needs a proxy that is unusable.
+    pub fn check(&self, url: &Uri) -> Result<(), InvalidProxy> {
+        self.select(url).map(drop)
     }
 
     /// `None` means a direct connection. An unusable proxy is an error, so that a typing mistake
@@ -76,14 +81,19 @@ impl Proxies {
         let Some(Variable { value, .. }) = &self.exempt else {
             return false;
         };
+        let entries = value.split(',').flat_map(str::split_whitespace);
+        let entries = entries.map(|entry| entry.trim_matches(['[', ']']).trim_end_matches('.'));
+        let entries = Vec::from_iter(entries);
         // The matcher applies `*` to names, but not to addresses.
-        if value.split(',').any(|entry| entry.trim() == "*") {
+        if entries.contains(&"*") {
             return true;
         }
-        let list = value.replace("*.", ".");
+        let list = entries.join(",").replace("*.", ".");
         // The matcher evaluates the list only together with a valid proxy, and any will do.
         let matcher = Matcher::builder().all("http://proxy").no(list).build();
-        matcher.intercept(url).is_none()
+        let host = url.host().unwrap_or_default().trim_end_matches('.');
+        let url = format!("http://{host}").parse::<Uri>();
+        url.is_ok_and(|url| matcher.intercept(&url).is_none())
     }
 }
 
@@ -95,7 +105,7 @@ pub(crate) fn bare_host(url: &Uri) -> &str {
 fn is_loopback(host: &str) -> bool {
     match host.parse::<IpAddr>() {
         Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
-        Err(_) => host.eq_ignore_ascii_case("localhost"),
+        Err(_) => host.trim_end_matches('.').eq_ignore_ascii_case("localhost"),
     }
 }
 
@@ -162,10 +172,19 @@ mod tests {
             ("10.0.0.0/8", "192.0.2.1", false),
             ("*.example", "x.example", true),
             ("*", "192.0.2.1", true),
+            ("[fd00::1]", "[fd00::1]:1", true),
+            ("[fd00::1]", "[fd00::2]", false),
+            ("a.example.", "a.example", true),
+            ("a.example", "x.a.example.", true),
+            ("a b.example, c", "b.example", true),
         ] {
-            let variables = format!("HTTP_PROXY=proxy:1 no_proxy={list}");
-            let selected = route(&variables, &format!("http://{host}"));
-            assert_eq!(selected == "direct", is_direct, "{list} {host}");
+            let proxies = Proxies::from_variables(&|name| match name {
+                "HTTP_PROXY" => Some("proxy:1".to_owned()),
+                "no_proxy" => Some(list.to_owned()),
+                _ => None,
+            });
+            let selected = proxies.select(&format!("http://{host}").parse().unwrap());
+            assert_eq!(selected.unwrap().is_none(), is_direct, "{list} {host}");
         }
     }
 

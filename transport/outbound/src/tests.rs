@@ -173,6 +173,7 @@ async fn unusable_proxy_is_not_bypassed() {
     let proxies = Proxies::from_variables(&|_| Some("socks5://proxy:1".to_owned()));
     let url = "http://server.test".parse().unwrap();
     let client = HttpClient::new(&url, &TlsOptions::default(), &proxies).unwrap();
+    assert!(proxies.check(&url).is_err());
     let error = client.connect().await.unwrap_err().to_string();
     assert!(error.contains("HTTP_PROXY must look like"), "{error}");
 }
