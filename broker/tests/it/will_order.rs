@@ -91,6 +91,29 @@ fn qos_0_message_does_not_overtake_a_will_on_its_way_to_a_persistent_session() {
     watcher.expect_message("status", b"online");
 }
 
+#[test]
+fn qos_0_message_does_not_overtake_a_will_in_the_queue_of_a_persistent_session() {
+    let (broker, mut prompt) = broker_with_watcher();
+    broker.control_plane.enable_message_log();
+    let slow = Connect {
+        receive_maximum: NonZeroU16::new(1),
+        ..persistent_connect(Version::V5, "slow")
+    };
+    let mut slow = broker.subscriber_with(&slow, "#", QoS::AtLeastOnce);
+    let connect = device(QoS::AtLeastOnce, true);
+    let mut first = broker.connect(&connect);
+    first.publish(&message("data", QoS::AtLeastOnce, b"1"));
+    let unacknowledged = slow.expect_message("data", b"1");
+
+    let mut second = broker.connect(&connect);
+    second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
+    prompt.expect_message("status", b"offline");
+    prompt.expect_message("status", b"online");
+    slow.acknowledge(&unacknowledged.as_publish());
+    slow.expect_message("status", b"offline");
+    slow.expect_message("status", b"online");
+}
+
 fn device(will_qos: QoS, retain: bool) -> Connect<'static> {
     let will = LastWill {
         retain,

@@ -191,6 +191,9 @@ pub(super) struct OutboundMessage {
     /// Set for a queued QoS 2 message whose packet ID the client may hold. It must not expire: the
     /// client would take the next message with that ID for a duplicate.
     pub(super) resumes_exchange: bool,
+    /// The queue numbers its reliable messages from 1. An unreliable one has the number of the
+    /// message that it must follow, or 0.
+    pub(super) turn: u64,
 }
 
 /// A shared subscription message whose recipient has left, and which must go to another member of
@@ -212,6 +215,7 @@ impl OutboundMessage {
             source: delivery.source.clone(),
             is_redelivery: delivery.is_redelivery,
             resumes_exchange: false,
+            turn: 0,
         };
         if store_message {
             outbound.message = Some(delivery.message.to_shared());
@@ -231,6 +235,7 @@ impl OutboundMessage {
             source: log_position.map_or(DeliverySource::Live, DeliverySource::SessionLog),
             is_redelivery: true,
             resumes_exchange: false,
+            turn: 0,
         }
     }
 

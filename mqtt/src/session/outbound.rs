@@ -177,8 +177,12 @@ impl Outbound {
                 // messages or pending retransmissions.
                 let is_next_in_order = if delivery.source.is_reliable() {
                     !self.queue.has_reliable() && self.inflight.is_fully_retransmitted()
+                } else if sender.is_fenced {
+                    self.flush_unreliable(sender);
+                    !self.queue.has_unreliable()
                 } else {
                     !self.queue.has_unreliable()
+                        && self.queue.leader(delivery.message.topic).is_none()
                 };
                 is_next_in_order && sender.outbox.has_room()
             }
@@ -564,20 +568,27 @@ impl Outbound {
     /// messages.
     pub(super) fn flush(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
         self.retransmit(sender);
-        while sender.outbox.has_room()
-            && let Some(outbound) = self.queue.pop_unreliable()
-        {
-            self.send_queued(outbound, sender);
-        }
+        self.flush_unreliable(sender);
         while let Some(next) = self.queue.next_reliable()
             && self.may_send_new(next.qos, sender)
             && self.is_sendable(next.qos, next.log_position())
             && let Some(outbound) = self.queue.pop_reliable()
         {
             self.send_queued(outbound, sender);
+            self.flush_unreliable(sender);
         }
         if sender.is_rolled_back {
             self.release_packet_ids(sender);
+        }
+    }
+
+    /// QoS 0 must flow during an outage, so it does not wait for a message that needs the lease.
+    fn flush_unreliable(&mut self, sender: &mut SendContext<'_, impl Outbox>) {
+        while sender.outbox.has_room()
+            && (sender.is_fenced || !self.queue.awaits_leader())
+            && let Some(outbound) = self.queue.pop_unreliable()
+        {
+            self.send_queued(outbound, sender);
         }
     }
 

@@ -3,7 +3,9 @@
 //! When it is full, the oldest *unreliable* messages (ordinary QoS 0 ones) are evicted. If that
 //! cannot make room, the new message is rejected.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_model::stable_hash::stable_hash;
 
 use super::delivery::OutboundMessage;
 use super::lease::DeliveryLease;
@@ -14,7 +16,8 @@ use crate::time::MonotonicTime;
 ///
 /// Unreliable messages wait only for space in the connection's send buffer, whereas reliable ones
 /// also wait for send quota (the client's Receive Maximum). Unreliable messages may therefore
-/// overtake reliable ones, but each class stays in order.
+/// overtake reliable ones, but each class stays in order. They do not overtake one on their own
+/// topic, their *leader*, because that may be the will of their publisher's previous connection.
 ///
 /// The jobs of work queues take turns with the other reliable messages, so that a replay or a
 /// backlog does not hold them back.
@@ -28,6 +31,10 @@ pub(super) struct Queue {
     earliest_expiry: MonotonicTime,
     /// Whether the latest reliable message to be popped was a job.
     was_job_last: bool,
+    last_turn: u64,
+    /// By topic hash, the turn of the last reliable message. Built on demand, because few queues
+    /// mix the two classes.
+    leaders: Option<BTreeMap<u64, u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +59,8 @@ impl Queue {
             reliable: SubQueue::default(),
             earliest_expiry: MonotonicTime::NEVER,
             was_job_last: false,
+            last_turn: 0,
+            leaders: None,
         }
     }
 
@@ -69,7 +78,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn push(&mut self, message: OutboundMessage, limits: &Limits) -> PushOutcome {
+    pub(super) fn push(&mut self, mut message: OutboundMessage, limits: &Limits) -> PushOutcome {
         let size = message.memory_size();
         if !self.reliable.has_room(size, limits) {
             // Evicting every unreliable message would still not make room.
@@ -87,11 +96,43 @@ impl Queue {
             self.reliable.bytes += size;
             self.reliable.messages.insert(position, message);
         } else if message.is_reliable() {
+            self.last_turn += 1;
+            message.turn = self.last_turn;
+            if let Some(leaders) = &mut self.leaders {
+                leaders.extend(leader_entry(&message));
+            }
             self.reliable.push(message);
         } else {
+            let stored = message.message.as_ref();
+            let leader = stored.and_then(|stored| self.leader(stored.topic()));
+            message.turn = leader.unwrap_or_default();
             self.unreliable.push(message);
         }
         PushOutcome::Queued { dropped }
+    }
+
+    /// The turn of the message that an unreliable one on `topic` must follow.
+    pub(super) fn leader(&mut self, topic: &str) -> Option<u64> {
+        if !self.has_reliable() {
+            return None;
+        }
+        let leaders = self.leaders.get_or_insert_with(|| {
+            let mut leaders = BTreeMap::new();
+            leaders.extend(self.reliable.messages.iter().filter_map(leader_entry));
+            leaders
+        });
+        leaders.get(&topic_hash(topic)).copied()
+    }
+
+    /// Whether the next unreliable message must wait for a reliable one.
+    pub(super) fn awaits_leader(&self) -> bool {
+        let Some(next) = self.unreliable.messages.front() else {
+            return false;
+        };
+        let mut numbered = self
+            .reliable()
+            .filter(|message| message.job_lease().is_none());
+        next.turn > 0 && numbered.next().is_some_and(|first| first.turn <= next.turn)
     }
 
     /// Behind the jobs that are waiting, and behind one other message if a job was sent last.
@@ -131,6 +172,14 @@ impl Queue {
 
     pub(super) fn pop_reliable(&mut self) -> Option<OutboundMessage> {
         let message = self.reliable.pop()?;
+        if !self.has_reliable() {
+            self.leaders = None;
+        } else if let Some(leaders) = &mut self.leaders
+            && let Some((hash, turn)) = leader_entry(&message)
+            && leaders.get(&hash) == Some(&turn)
+        {
+            leaders.remove(&hash);
+        }
         let job_lease = message.job_lease();
         self.was_job_last = job_lease.is_some();
         if let Some(lease) = job_lease {
@@ -181,6 +230,7 @@ impl Queue {
         &mut self,
         keep: impl Fn(&OutboundMessage) -> bool,
     ) -> Vec<OutboundMessage> {
+        self.leaders = None;
         let mut removed = self.reliable.take_unless(&keep);
         removed.extend(self.unreliable.take_unless(&keep));
         removed
@@ -236,6 +286,17 @@ impl SubQueue {
         let bytes: usize = self.messages.iter().map(OutboundMessage::memory_size).sum();
         assert_eq!(bytes, self.bytes);
     }
+}
+
+/// `None` for a message of a stream or work queue, which has no order with live ones.
+fn leader_entry(outbound: &OutboundMessage) -> Option<(u64, u64)> {
+    let message = outbound.message.as_ref()?;
+    (!outbound.source.is_object()).then(|| (topic_hash(message.topic()), outbound.turn))
+}
+
+/// A collision only makes a message wait.
+fn topic_hash(topic: &str) -> u64 {
+    stable_hash(0, topic.as_bytes())
 }
 
 /// Whether a message of `size` bytes fits into a queue with the given contents. An empty queue

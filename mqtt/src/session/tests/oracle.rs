@@ -207,6 +207,8 @@ impl Oracle {
             "message {seq} sent out of order, after {previous:?}"
         );
         if !head.duplicate {
+            let qos0 = self.last_new_seq.get(&(topic.to_owned(), 0)).copied();
+            assert!(qos0 < Some(seq), "QoS 0 message {qos0:?} overtook {seq}");
             let previous = self.last_new_seq.insert(key, seq);
             assert!(
                 previous < Some(seq),

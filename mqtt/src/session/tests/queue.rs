@@ -61,6 +61,35 @@ fn qos0_overtakes_messages_waiting_for_send_quota() {
 }
 
 #[test]
+fn qos0_waits_for_queued_messages_on_its_topic_and_stays_in_order() {
+    let mut client = open_with_connect(|connect| connect.receive_maximum = 1.try_into().ok());
+    client.deliver_all(&["a", "b", "c"], 1);
+    assert_eq!(client.deliver("a", 0), "PUBLISH a q0");
+    assert_eq!(client.deliver_all(&["b", "d"], 0), "queued; queued");
+    assert_eq!(
+        client.puback(1),
+        "PUBLISH b q1 #2; PUBLISH b q0; PUBLISH d q0"
+    );
+    assert_eq!(client.deliver_all(&["b", "c"], 0), "PUBLISH b q0; queued");
+    assert_eq!(client.puback(2), "PUBLISH c q1 #3; PUBLISH c q0");
+}
+
+#[test]
+fn waiting_qos0_is_evictable_and_outlives_an_expired_leader() {
+    let mut client = blocked_with_message_limit(3);
+    let soon = client.time_after_s(1);
+    client.deliver_message(&test_message("a", 1).expires(soon));
+    client.deliver_all(&["a", "b"], 0);
+    assert_eq!(client.deliver("a", 0), "queued after evicting 1");
+    client.wait_s(1);
+    assert_eq!(client.deliver("a", 1), "queued");
+    assert_eq!(
+        client.unblock(),
+        "PUBLISH b q0; PUBLISH a q0; PUBLISH a q1 #1"
+    );
+}
+
+#[test]
 fn queue_drains_only_up_to_outbox_capacity() {
     let mut client = blocked_client(|_| {});
     client.deliver_all(&["a", "b"], 0);

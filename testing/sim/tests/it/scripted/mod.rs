@@ -14,6 +14,7 @@ mod sessions;
 mod shared_subscriptions;
 mod suspension;
 mod visibility;
+mod withholding;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};

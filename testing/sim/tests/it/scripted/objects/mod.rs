@@ -28,9 +28,9 @@ use quorate_test_support::client::{Client, ReceivedPacket};
 use crate::script::Script;
 
 /// Long enough for a checkpoint, and for every node to learn of a change.
-const SETTLE_MS: u64 = 600;
+pub(super) const SETTLE_MS: u64 = 600;
 
-fn commit(sim: &Script, command: Command) {
+pub(super) fn commit(sim: &Script, command: Command) {
     let node = sim.node(1);
     let committed = sim.block_on(1, async move { node.propose(vec![command]).await });
     let replies = committed.unwrap().replies;
@@ -75,7 +75,7 @@ fn delete(sim: &Script, id: ObjectId) {
 }
 
 /// A denial precedes all allowing rules.
-fn add_rule(sim: &Script, permission: Permission, action: Action, filter: &str) {
+pub(super) fn add_rule(sim: &Script, permission: Permission, action: Action, filter: &str) {
     let priority = i32::from(permission == Permission::Allow);
     let rule = Rule::new(permission, action, RuleTopic::filter(filter).unwrap());
     let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
