@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::error::V1Refusal;
 use super::revocation::{CertificateId, Revocations};
-use super::x509_v1::V1Certificate;
+use super::x509_v1::{V1Certificate, predates_v3};
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -42,12 +42,11 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match V1Certificate::parse(end_entity) {
-            Some(certificate) => {
-                let cas = self
-                    .v1_cas
-                    .as_deref()
-                    .ok_or(V1Refusal::Version1NotAllowed)?;
+        if self.v1_cas.is_none() && predates_v3(end_entity) {
+            return Err(V1Refusal::Version1NotAllowed.into());
+        }
+        let verified = match V1Certificate::parse(end_entity).zip(self.v1_cas.as_deref()) {
+            Some((certificate, cas)) => {
                 certificate.verify(cas, &self.algorithms, now)?;
                 ClientCertVerified::assertion()
             }

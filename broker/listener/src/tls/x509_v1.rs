@@ -6,8 +6,10 @@
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore};
-use rustls_pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
-use webpki::RawPublicKeyEntity;
+use rustls_pki_types::{
+    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::asn1_rs::{Any, FromDer, ParseResult};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::{X509Name, X509Version};
@@ -19,6 +21,9 @@ pub(super) struct V1Certificate<'a>(X509Certificate<'a>);
 impl<'a> V1Certificate<'a> {
     /// Returns `None` for anything else, which is left to webpki.
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+        if !predates_v3(der) {
+            return None;
+        }
         let (rest, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let is_v1 = certificate.version() == X509Version::V1 && certificate.extensions().is_empty();
         (is_v1 && rest.is_empty()).then_some(Self(certificate))
@@ -99,6 +104,15 @@ impl<'a> V1Certificate<'a> {
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature_with_raw_key(message, &self.key(), signed, algorithms)
     }
+}
+
+/// Asks only webpki, so that a listener without version 1 shows no other parser unverified input.
+pub(super) fn predates_v3(der: &[u8]) -> bool {
+    let der = CertificateDer::from(der);
+    matches!(
+        EndEntityCert::try_from(&der),
+        Err(webpki::Error::UnsupportedCertVersion)
+    )
 }
 
 /// Tries those of `algorithms` that are for this type of key.
