@@ -46,7 +46,7 @@ use crate::clients::ownership::{
 use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
-use crate::internode::peers::{ReceivedBatch, read_entries_while};
+use crate::internode::peers::{ReceivedBatch, read_entries_while, split_marker};
 use crate::internode::proposals::{Continuation, FailedRetains, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
@@ -988,6 +988,7 @@ impl Reactor {
             Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
             Timer::Subscribe => self.subscribe_handler().on_timer(),
             Timer::DeferredBatches => self.inbox.on_timer(&self.shared, &mut self.turn),
+            Timer::TailQueries => self.publish_handler().on_tail_query_timer(),
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
@@ -1365,6 +1366,10 @@ impl Reactor {
 
     fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
+        if let Some(marker) = split_marker(&batch.messages).0 {
+            self.publish_handler().on_tail_marker(&batch.key, marker);
+            self.run_effects();
+        }
         // A batch that has arrived during this turn must not get a longer expiry interval.
         batch.received_at = batch.received_at.min(self.turn.now());
         let result = read_entries_while(&batch.messages, batch.received_at, |received| {

@@ -15,7 +15,7 @@
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
-//! tail     15 | shard: 1 | offset up to which the receiver must first deliver that shard: 8
+//! tail     15 (barrier), 47 (query) or 79 (report) | shard: 1 | end offset: 8
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
@@ -44,8 +44,10 @@ pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
-// This is not valid as a message's flags, because there is no QoS 3.
-const TAG_TAIL: u8 = 0b1111;
+// These are not valid as a message's flags, because there is no QoS 3.
+const TAG_BARRIER: u8 = 0b1111;
+const TAG_QUERY: u8 = 0b10_1111;
+const TAG_REPORT: u8 = 0b100_1111;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
@@ -77,12 +79,21 @@ pub(crate) enum Frame {
     Members(Vec<(TopicFilter, u32)>),
 }
 
-/// What the receiver waits for before it delivers a batch, and the later ones of that peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Precondition {
+/// A node has *reached* this once it has delivered the messages of `shard` that precede `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TailPosition {
     pub(crate) shard: u8,
-    /// The receiver has delivered the messages of `shard` that precede this offset.
     pub(crate) end: Offset,
+}
+
+/// What a batch says about the tail of the log. Queries and reports need cluster version 4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TailMarker {
+    /// The receiver defers this batch, and the peer's later ones, until it reaches the position.
+    Barrier(TailPosition),
+    /// The receiver defers nothing, and sends a report once it reaches the position.
+    Query(TailPosition),
+    Report(TailPosition),
 }
 
 /// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
@@ -145,12 +156,16 @@ impl BatchAcks {
 }
 
 impl BatchWriter {
-    /// Starts a batch that the receiver defers until `precondition` holds.
-    pub(crate) fn after(precondition: Precondition) -> Self {
+    pub(crate) fn with_marker(marker: TailMarker) -> Self {
+        let (tag, position) = match marker {
+            TailMarker::Barrier(position) => (TAG_BARRIER, position),
+            TailMarker::Query(position) => (TAG_QUERY, position),
+            TailMarker::Report(position) => (TAG_REPORT, position),
+        };
         let mut writer = Self::default();
         writer.reserve_header();
-        writer.bytes.extend([TAG_TAIL, precondition.shard]);
-        writer.bytes.extend(precondition.end.get().to_le_bytes());
+        writer.bytes.extend([tag, position.shard]);
+        writer.bytes.extend(position.end.get().to_le_bytes());
         writer
     }
 
@@ -299,7 +314,7 @@ impl Frame {
 
 /// Copies a locally encoded batch frame, leaving out its QoS 0 messages.
 pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
-    let mut reader = Reader(split_precondition(&frame[HEADER_BYTES..]).1);
+    let mut reader = Reader(split_marker(&frame[HEADER_BYTES..]).1);
     let mut kept = frame[..frame.len() - reader.0.len()].to_vec();
     while !reader.0.is_empty() {
         let rest = reader.0;
@@ -312,11 +327,11 @@ pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
     kept.into()
 }
 
-/// Splits a batch into its precondition, if any, and its entries.
-pub(crate) fn split_precondition(bytes: &[u8]) -> (Option<Precondition>, &[u8]) {
+/// Splits a batch into its marker, if any, and its entries.
+pub(crate) fn split_marker(bytes: &[u8]) -> (Option<TailMarker>, &[u8]) {
     let mut reader = Reader(bytes);
-    match reader.read_precondition() {
-        Ok(precondition) => (Some(precondition), reader.0),
+    match reader.read_marker() {
+        Ok(marker) => (Some(marker), reader.0),
         Err(_) => (None, bytes),
     }
 }
@@ -342,7 +357,7 @@ pub(crate) fn read_entries_while(
     now: MonotonicTime,
     mut on_entry: impl FnMut(ReceivedMessage<'_>) -> bool,
 ) -> Result<usize, BatchError> {
-    let mut reader = Reader(split_precondition(bytes).1);
+    let mut reader = Reader(split_marker(bytes).1);
     while !reader.0.is_empty() && on_entry(reader.read_entry(now)?) {}
     Ok(bytes.len() - reader.0.len())
 }
@@ -395,14 +410,17 @@ impl<'a> Reader<'a> {
         self.take(length as usize)
     }
 
-    fn read_precondition(&mut self) -> Result<Precondition, BatchError> {
-        match self.read_u8()? {
-            TAG_TAIL => Ok(Precondition {
-                shard: self.read_u8()?,
-                end: Offset::new(self.read_u64()?),
-            }),
-            flags => Err(BatchError::InvalidFlags(flags)),
-        }
+    fn read_marker(&mut self) -> Result<TailMarker, BatchError> {
+        let marker: fn(TailPosition) -> TailMarker = match self.read_u8()? {
+            TAG_BARRIER => TailMarker::Barrier,
+            TAG_QUERY => TailMarker::Query,
+            TAG_REPORT => TailMarker::Report,
+            flags => return Err(BatchError::InvalidFlags(flags)),
+        };
+        Ok(marker(TailPosition {
+            shard: self.read_u8()?,
+            end: Offset::new(self.read_u64()?),
+        }))
     }
 
     #[inline]
@@ -557,6 +575,24 @@ mod tests {
             if let Ok(Frame::Batch { messages, .. }) = Frame::decode(&bytes.into()) {
                 let _ = read_entries(&messages, NOW, |_| ());
             }
+        }
+    }
+
+    #[test]
+    fn markers_keep_their_encoding_and_are_not_messages() {
+        let position = TailPosition {
+            shard: 2,
+            end: Offset::new(9),
+        };
+        for (tag, marker) in [
+            (15_u8, TailMarker::Barrier(position)),
+            (47, TailMarker::Query(position)),
+            (79, TailMarker::Report(position)),
+        ] {
+            let bytes = BatchWriter::with_marker(marker).into_messages();
+            assert_eq!(bytes[..], [tag, 2, 9, 0, 0, 0, 0, 0, 0, 0]);
+            assert_eq!(split_marker(&bytes).0, Some(marker));
+            read_entries(&bytes, NOW, |entry| panic!("{entry:?}")).unwrap();
         }
     }
 

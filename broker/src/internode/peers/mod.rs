@@ -24,8 +24,8 @@ mod sender;
 mod window;
 
 pub(crate) use batch::{
-    BatchWriter, Frame, MAX_HOPS, Precondition, ReceivedMessage, read_entries, read_entries_while,
-    split_precondition,
+    BatchWriter, Frame, MAX_HOPS, ReceivedMessage, TailMarker, TailPosition, read_entries,
+    read_entries_while, split_marker,
 };
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};

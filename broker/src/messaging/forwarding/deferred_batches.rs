@@ -1,6 +1,6 @@
-//! Keeps a forwarded message behind the logged will of its publisher's previous connection.
+//! Keeps a forwarded message behind the addressed will of its publisher's previous connection.
 //!
-//! A will that goes through the log is followed by an empty batch that names its offset. A node
+//! Such a will is followed by an empty batch that names its offset. A node
 //! defers that batch, and so its ack, until the tail has brought the will.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_model::ids::NodeId;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::peers::{Precondition, ReceivedBatch, split_precondition};
+use crate::internode::peers::{ReceivedBatch, TailMarker, TailPosition, split_marker};
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
 
@@ -72,10 +72,10 @@ impl DeferredBatches {
 }
 
 fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
-    match split_precondition(&batch.messages).0 {
-        None => true,
+    match split_marker(&batch.messages).0 {
+        None | Some(TailMarker::Query(_) | TailMarker::Report(_)) => true,
         // A draining node has no subscribers left, and its tail stops with its first reactor.
-        Some(Precondition { shard, end }) => {
+        Some(TailMarker::Barrier(TailPosition { shard, end })) => {
             turn.is_draining() || shared.log.poll_delivered(shard, end)
         }
     }

@@ -39,8 +39,8 @@ use routes::Routes;
 pub(crate) use routes::{Destinations, object_fill};
 
 use crate::internode::peers::{
-    BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Precondition, Queued, ReceivedMessage,
-    UnackedBatch, read_entries,
+    BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage, TailMarker,
+    TailPosition, UnackedBatch, read_entries,
 };
 use crate::internode::proposals::ForwardedTo;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
@@ -284,18 +284,18 @@ impl ForwardHandler<'_> {
         }
     }
 
-    /// Sends an empty batch, whose ack confirms `ack_ids` once `precondition` holds on the peer.
+    /// Sends an empty batch, whose ack confirms `ack_ids` once the peer has reached `position`.
     pub(crate) fn send_barrier(
         &mut self,
         node: NodeId,
-        precondition: Precondition,
+        position: TailPosition,
         ack_ids: Vec<PendingAckId>,
     ) {
         // The messages collected so far need not wait behind it.
         self.send_batches();
         self.forwarder.batches.push(PeerBatch {
             node,
-            writer: BatchWriter::after(precondition),
+            writer: BatchWriter::with_marker(TailMarker::Barrier(position)),
             full_bytes: MIN_BATCH_BYTES,
             ack_ids,
         });

@@ -13,7 +13,7 @@
 //! IDs carry the session's epoch, and the log ignores entries with an outdated one. A *lookup*
 //! entry asks whether an ID is unreleased.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Revision};
@@ -80,7 +80,7 @@ pub(crate) struct Append {
     pub(crate) view_revision: Option<Revision>,
     /// Such a message has no publisher to whom it could be refused.
     pub(crate) is_will_or_event: bool,
-    /// For a will, the nodes whose persistent sessions get it. They are awaited like addressees.
+    /// For a will, the nodes whose persistent sessions get it.
     pub(crate) will_readers: Box<[NodeId]>,
     pub(crate) ack_id: Option<PendingAckId>,
 }
@@ -92,13 +92,21 @@ impl Append {
     }
 }
 
+/// Why a node gets a will from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WillRecipient {
+    /// Only for its persistent sessions.
+    Reader,
+    Addressee,
+}
+
 /// The appends that are held back to preserve their order.
 #[derive(Debug, Default)]
 pub(crate) struct Appender {
     /// Indexed by shard, and grown on demand.
     queues: Vec<AppendQueue>,
     /// The addressees and readers of the wills that are being written.
-    will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
+    will_recipients: BTreeMap<PendingAckId, BTreeMap<NodeId, WillRecipient>>,
     /// The pairs of `IdWaiter`s of which only one has had its outcome.
     half_finished: BTreeMap<u32, IdOutcome>,
     last_pair: u32,
@@ -219,8 +227,11 @@ impl Appender {
 
     /// Must be called for each message whose write has ended. The result is empty unless that is
     /// a will.
-    pub(crate) fn take_will_addressees(&mut self, ack_id: PendingAckId) -> BTreeSet<NodeId> {
-        self.will_addressees.remove(&ack_id).unwrap_or_default()
+    pub(crate) fn take_will_recipients(
+        &mut self,
+        ack_id: PendingAckId,
+    ) -> BTreeMap<NodeId, WillRecipient> {
+        self.will_recipients.remove(&ack_id).unwrap_or_default()
     }
 
     /// Records the outcome of one release or lookup. Returns that of its `pair`, or `None` while the
@@ -422,11 +433,18 @@ impl AppendHandler<'_> {
         if append.is_will_or_event
             && let Some(ack_id) = append.ack_id
         {
-            let nodes = addressees.iter().map(|addressee| addressee.node);
-            let nodes = nodes.chain(append.will_readers.iter().copied());
-            let nodes: BTreeSet<NodeId> = nodes.filter(|node| node.is_real_node()).collect();
+            let mut nodes = BTreeMap::new();
+            for node in &append.will_readers {
+                nodes.insert(*node, WillRecipient::Reader);
+            }
+            nodes.extend(
+                addressees
+                    .iter()
+                    .map(|addressee| (addressee.node, WillRecipient::Addressee)),
+            );
+            nodes.retain(|node, _| node.is_real_node());
             if !nodes.is_empty() {
-                self.appender.will_addressees.insert(ack_id, nodes);
+                self.appender.will_recipients.insert(ack_id, nodes);
             }
         }
         let source = append.source;

@@ -16,7 +16,9 @@ mod read;
 mod record;
 mod withholding;
 
-pub(crate) use append::{Append, AppendHandler, AppendSource, Appender, fits_into_log};
+pub(crate) use append::{
+    Append, AppendHandler, AppendSource, Appender, WillRecipient, fits_into_log,
+};
 pub(crate) use checkpoint::{CheckpointHandler, Checkpoints};
 pub(crate) use echoes::EchoPaths;
 pub(crate) use groups::{GroupConsumers, GroupHandler};

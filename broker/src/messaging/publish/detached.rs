@@ -21,11 +21,12 @@ use quorate_mqtt::reason::ReasonCode;
 use super::plan::{Plan, RetainAction};
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::message_log::LogWaiter;
-use crate::internode::peers::Precondition;
+use crate::internode::peers::{BatchKey, TailMarker, TailPosition};
 use crate::internode::proposals::ClientWill;
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::forwarding::ForwardHandler;
+use crate::messaging::persistent::WillRecipient;
 use crate::state::mailbox::{PublishRequest, SourceBatch};
 use crate::state::routing::Router;
 use crate::state::turn::Effect;
@@ -116,18 +117,19 @@ impl PublishHandler<'_> {
         waiters: &[LogWaiter],
         end: Option<Offset>,
     ) {
-        let mut wills_by_node = BTreeMap::<NodeId, Vec<PendingAckId>>::new();
+        let mut wills_by_node = BTreeMap::<(NodeId, WillRecipient), Vec<PendingAckId>>::new();
         for waiter in waiters {
             if let LogWaiter::Message(ack_id) = *waiter {
-                for node in self.appender.take_will_addressees(ack_id) {
-                    wills_by_node.entry(node).or_default().push(ack_id);
+                for recipient in self.appender.take_will_recipients(ack_id) {
+                    wills_by_node.entry(recipient).or_default().push(ack_id);
                 }
             }
         }
         let Some(end) = end else {
             return;
         };
-        for (node, ack_ids) in wills_by_node {
+        let position = TailPosition { shard, end };
+        for ((node, recipient), ack_ids) in wills_by_node {
             for ack_id in &ack_ids {
                 self.publishes.pending_acks.require(*ack_id, 1);
             }
@@ -137,11 +139,16 @@ impl PublishHandler<'_> {
                     end,
                     ack_ids,
                 });
+            } else if recipient == WillRecipient::Reader {
+                let queries = &mut self.publishes.tail_queries;
+                for ack_id in queries.ask(node, position, ack_ids, self.shared, self.turn) {
+                    self.confirm(ack_id);
+                }
             } else {
                 handler!(self => ForwardHandler {
                     shared, turn, connections, sessions, delivery, forwarder
                 })
-                .send_barrier(node, Precondition { shard, end }, ack_ids);
+                .send_barrier(node, position, ack_ids);
             }
         }
     }
@@ -150,6 +157,29 @@ impl PublishHandler<'_> {
     pub(crate) fn confirm_delivered_wills(&mut self) {
         for wills in mem::take(&mut self.publishes.undelivered_wills) {
             self.confirm_once_delivered(wills);
+        }
+        self.publishes.tail_queries.answer(self.shared, self.turn);
+    }
+
+    pub(crate) fn on_tail_marker(&mut self, batch: &BatchKey, marker: TailMarker) {
+        let queries = &mut self.publishes.tail_queries;
+        match marker {
+            // The inbox has deferred the batch.
+            TailMarker::Barrier(_) => {}
+            TailMarker::Query(position) => {
+                queries.on_query(batch, position, self.shared, self.turn)
+            }
+            TailMarker::Report(position) => {
+                for ack_id in queries.on_report(batch.receiver.node, position) {
+                    self.confirm(ack_id);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn on_tail_query_timer(&mut self) {
+        for ack_id in self.publishes.tail_queries.on_timer(self.shared, self.turn) {
+            self.confirm(ack_id);
         }
     }
 

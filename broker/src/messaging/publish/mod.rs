@@ -18,6 +18,7 @@ mod objects;
 mod packet_ids;
 mod pending_acks;
 mod plan;
+mod tail_queries;
 
 use std::mem;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, AckToken, DeliveryLease, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ReadGuard;
+use tail_queries::TailQueries;
 
 use crate::internode::message_log::LogWaiter;
 use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
@@ -71,6 +73,7 @@ pub(crate) struct Publishes {
     properties: Vec<u8>,
     unconfirmed_events: usize,
     undelivered_wills: Vec<UndeliveredWills>,
+    tail_queries: TailQueries,
 }
 
 /// A publish whose ack waits for confirmations, or a detached message.
@@ -93,6 +96,7 @@ impl Publishes {
             properties: Vec::new(),
             unconfirmed_events: 0,
             undelivered_wills: Vec::new(),
+            tail_queries: TailQueries::new(),
         }
     }
 }

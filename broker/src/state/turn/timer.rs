@@ -39,8 +39,10 @@ pub(crate) enum Timer {
     ResyncRetry,
     /// Continues the pending SUBSCRIBEs whose wait has timed out.
     Subscribe,
-    /// Checks whether the preconditions of the peers' deferred batches hold.
+    /// Checks whether the peers' deferred batches can be delivered.
     DeferredBatches,
+    /// Gives up on the tail queries that have timed out, or whose peer has failed.
+    TailQueries,
     /// Retries removing subscriptions from the cluster state.
     UnsubscribeRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.

@@ -14,6 +14,7 @@ mod sessions;
 mod shared_subscriptions;
 mod suspension;
 mod visibility;
+mod will_order;
 mod withholding;
 
 use quorate_model::retained::QoS;
