@@ -37,11 +37,16 @@ impl PacketId {
     /// Each shard cycles through its own range of IDs, so two messages share an ID only if they are
     /// in the same shard and their offsets differ by a multiple of the size of that range.
     pub fn for_log_message(shard: u8, shard_count: u8, offset: Offset) -> Self {
+        let ids_per_shard = Self::ids_per_shard(shard_count);
         let shard_count = u16::from(shard_count).max(1);
-        let ids_per_shard = LOG_ID_COUNT / shard_count;
         let base = MAX_SEQUENTIAL_ID + 1 + ids_per_shard * (u16::from(shard) % shard_count);
         let index = offset.get() % u64::from(ids_per_shard);
         Self::new(base + index as u16).unwrap_or(Self::FIRST)
+    }
+
+    /// The number of offsets after which the IDs of a shard's messages repeat.
+    pub(crate) fn ids_per_shard(shard_count: u8) -> u16 {
+        LOG_ID_COUNT / u16::from(shard_count).max(1)
     }
 
     /// Derives the ID of a persistent session's retained message from its number in the replay.

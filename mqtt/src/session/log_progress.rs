@@ -16,6 +16,8 @@
 //! After a restore or recovery, the list is not complete. Such a *rolled back* session releases the
 //! packet ID of each QoS 2 message, and announces the message once the PUBCOMP has arrived.
 //!
+//! A *withheld* message is still owed, so no checkpoint may suggest that the client has had it.
+//!
 //! The retained messages for the session's new subscriptions are tracked in the same way, as if
 //! they were one more shard.
 
@@ -71,6 +73,17 @@ pub(super) struct LogProgress {
     /// checkpoint known to be committed, or in any later one.
     /// The value is the sequence number from which on the checkpoints omit the message, if they do.
     maybe_committed: BTreeMap<LogPosition, Option<u32>>,
+    /// Unconfirmed messages that were withheld, and whose PUBCOMP is outstanding. They hold back
+    /// the cursor, behind which the next node would take them for abandoned.
+    releasing: BTreeMap<PacketId, LogPosition>,
+    /// By shard, until the cursor has passed it.
+    last_withheld: BTreeMap<u8, LastWithheld>,
+}
+
+#[derive(Debug)]
+struct LastWithheld {
+    offset: Offset,
+    ids_per_shard: u16,
 }
 
 impl LogProgress {
@@ -141,6 +154,37 @@ impl LogProgress {
             packet_id: PacketId::FIRST,
         };
         self.received.range(cursor..position).count() < MAX_RECEIVED
+    }
+
+    pub(super) fn on_withheld(&mut self, position: LogPosition, shard_count: u8) {
+        let last = LastWithheld {
+            offset: position.offset,
+            ids_per_shard: PacketId::ids_per_shard(shard_count),
+        };
+        self.last_withheld.insert(position.shard, last);
+    }
+
+    /// Whether listing this message could make a withheld one that the cursor has not passed seem
+    /// finished. See [`Self::is_superseded`].
+    pub(super) fn may_supersede_withheld(&self, position: LogPosition) -> bool {
+        self.last_withheld.get(&position.shard).is_some_and(|last| {
+            let cursor = self.resume_offset(position.shard, position.offset);
+            let distance = position.offset.get() - cursor.get();
+            cursor <= last.offset && distance >= u64::from(last.ids_per_shard)
+        })
+    }
+
+    pub(super) fn begin_withheld_release(&mut self, position: LogPosition) {
+        self.releasing.insert(position.packet_id, position);
+    }
+
+    pub(super) fn on_pubcomp(&mut self, id: PacketId) {
+        // A message that has been queued again stays listed, because it is about to be sent.
+        if let Some(position) = self.releasing.remove(&id)
+            && !self.outstanding.contains(&position)
+        {
+            self.unconfirmed.remove(&position);
+        }
     }
 
     /// Lists a queued QoS 2 message from checkpoint `seq` on.
@@ -274,7 +318,7 @@ impl LogProgress {
         cursors
     }
 
-    /// The offset at which the session would resume `shard`: its oldest outstanding message, or
+    /// The offset at which the session would resume `shard`: its oldest unfinished message, or
     /// else `end_offset`, where reading stopped.
     pub(super) fn resume_offset(&self, shard: u8, end_offset: Offset) -> Offset {
         let start = LogPosition {
@@ -283,8 +327,11 @@ impl LogProgress {
             packet_id: PacketId::FIRST,
         };
         let oldest = self.outstanding.range(start..).next();
-        let oldest = oldest.filter(|position| position.shard == shard);
-        oldest.map_or(end_offset, |oldest| oldest.offset.min(end_offset))
+        let unfinished = self.releasing.values().chain(oldest);
+        let in_shard = unfinished.filter(|position| position.shard == shard);
+        in_shard
+            .map(|position| position.offset)
+            .fold(end_offset, Ord::min)
     }
 
     /// Builds the cursor of a shard that has been read up to `end_offset`, and forgets the received
@@ -297,6 +344,8 @@ impl LogProgress {
         let next = self.resume_offset(shard, end_offset);
         self.received
             .retain(|position| position.shard != shard || position.offset >= next);
+        self.last_withheld
+            .retain(|other, last| *other != shard || last.offset >= next);
         let mut unconfirmed = self.unconfirmed.clone();
         unconfirmed.extend(self.announced.keys());
         Cursor {

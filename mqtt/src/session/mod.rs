@@ -344,6 +344,12 @@ impl Session {
         self.outbound().release_unsent(position);
     }
 
+    /// Records that a log message is passed over but still owed. If the client may hold its packet
+    /// ID, frees that for later messages. Follow with [`Input::Writable`].
+    pub fn withhold(&mut self, position: LogPosition, shard_count: u8) {
+        self.outbound().withhold(position, shard_count);
+    }
+
     pub const fn client_id(&self) -> &ClientId {
         &self.client_id
     }

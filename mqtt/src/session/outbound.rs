@@ -428,7 +428,9 @@ impl Outbound {
     }
 
     fn may_announce(&self, position: LogPosition) -> bool {
-        self.is_packet_id_ready(position) && self.log_progress.is_below_received_limit(position)
+        self.is_packet_id_ready(position)
+            && self.log_progress.is_below_received_limit(position)
+            && !self.log_progress.may_supersede_withheld(position)
     }
 
     pub(super) fn has_announced_in(&self, seq: u32) -> bool {
@@ -703,6 +705,7 @@ impl Outbound {
         if self.inflight.awaiting(id) == Some(Awaiting::PubComp) {
             self.has_acked = true;
             self.remove_inflight(id);
+            self.log_progress.on_pubcomp(id);
         }
     }
 
@@ -806,6 +809,15 @@ impl Outbound {
             && self.is_packet_id_available(position)
         {
             self.restore(position);
+        }
+    }
+
+    /// Unlike `release_unsent`, does not count the message as received.
+    pub(super) fn withhold(&mut self, position: LogPosition, shard_count: u8) {
+        self.log_progress.on_withheld(position, shard_count);
+        if self.log_progress.is_unconfirmed(position) && !self.is_in_flight(position.packet_id) {
+            self.log_progress.begin_withheld_release(position);
+            self.inflight.release(position.packet_id);
         }
     }
 

@@ -517,8 +517,8 @@ impl ReadHandler<'_> {
                 .tracer
                 .record(TraceKind::Queued, subject, detail);
         }
-        // The client may hold the packet ID of a QoS 2 message, which later messages need.
-        entry.session.release_unsent(logged.stamp.position);
+        let shard_count = self.log_reader.dispatched.len() as u8;
+        entry.session.withhold(logged.stamp.position, shard_count);
         self.sessions
             .notify(session, Input::Writable, self.connections, self.turn);
     }

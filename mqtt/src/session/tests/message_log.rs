@@ -10,7 +10,7 @@ use crate::session::{DeliverySource, Input, LogPosition};
 use crate::time::MonotonicTime;
 
 /// These tests use only shard 0, whose packet IDs repeat every 8,128 offsets.
-const SHARD_COUNT: u8 = 4;
+pub(super) const SHARD_COUNT: u8 = 4;
 
 pub(super) fn log_position(offset: u64) -> LogPosition {
     let offset = Offset::new(offset);

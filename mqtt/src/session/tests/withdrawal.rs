@@ -1,7 +1,9 @@
 //! Tests of withdrawing the messages that a client may no longer receive.
 
 use super::harness::{Client, open_with_connect, test_message, v5};
-use super::message_log::{client_with_queue_limit, log_position, packet_id_for, persistent_client};
+use super::message_log::{
+    SHARD_COUNT, client_with_queue_limit, log_position, packet_id_for, persistent_client,
+};
 use crate::session::Input;
 use crate::time::MonotonicTime;
 
@@ -151,4 +153,50 @@ fn denied_message_does_not_take_the_packet_id_of_a_queued_one() {
         client.unblock(),
         format!("PUBLISH t q1 #{}", packet_id_for(7))
     );
+}
+
+/// Has sent the PUBREL for an unconfirmed message at offset 7, which it has withheld twice.
+fn releasing_withheld() -> Client {
+    let mut client = persistent_client(v5());
+    client.session_mut().restore_unconfirmed(log_position(7));
+    for _ in 0..2 {
+        client.session_mut().withhold(log_position(7), SHARD_COUNT);
+    }
+    assert_eq!(client.unblock(), format!("PUBREL #{}", packet_id_for(7)));
+    client
+}
+
+#[test]
+fn withheld_message_is_released_without_counting_as_received() {
+    let mut client = releasing_withheld();
+    assert_eq!(client.checkpoint(9).1, (7, vec![]));
+    assert!(!client.session().has_log_message(log_position(7)));
+    client.pubcomp(packet_id_for(7));
+    let (seq, progress) = client.checkpoint(9);
+    assert_eq!(progress, (9, vec![]));
+    client.commit(seq);
+    assert!(client.session().is_log_settled());
+}
+
+#[test]
+fn withheld_message_that_is_read_again_follows_its_release() {
+    let mut client = releasing_withheld();
+    assert_eq!(client.deliver_from_log(7, 2), "queued");
+    let id = packet_id_for(7);
+    assert_eq!(client.pubcomp(id), format!("PUBLISH t q2 #{id} dup"));
+}
+
+#[test]
+fn packet_id_of_a_withheld_message_is_listed_only_once_the_cursor_has_passed_it() {
+    let mut client = persistent_client(v5());
+    client.deliver_from_log(6, 1);
+    client.session_mut().withhold(log_position(7), SHARD_COUNT);
+    assert!(client.deliver_from_log(8, 2).starts_with("PUBLISH"));
+    assert_eq!(client.deliver_from_log(7 + 8_128, 2), "queued");
+    client.checkpoint(8 + 8_128);
+    assert!(!client.session().has_log_message(log_position(7)));
+    client.puback(packet_id_for(6));
+    let (seq, progress) = client.checkpoint(8 + 8_128);
+    assert_eq!(progress, (8, vec![]));
+    assert!(client.commit(seq).contains("PUBLISH"));
 }

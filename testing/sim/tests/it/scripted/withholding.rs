@@ -4,6 +4,7 @@ use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission};
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
+use quorate_mqtt::packet::Packet;
 use quorate_test_support::client::message;
 
 use super::objects::{SETTLE_MS, add_rule, commit};
@@ -62,4 +63,28 @@ fn withheld_messages_survive_crashes_and_arrive_once() {
             subscriber.expect_nothing_pending();
         });
     }
+}
+
+/// The subscriber answers neither the PUBLISH nor the PUBREL, and moves to another node after each.
+#[test]
+fn withheld_qos_2_message_survives_an_interrupted_release_of_its_packet_id() {
+    run(cluster(1, 2), |sim| {
+        add_rule(sim, Permission::Allow, Action::All, "#");
+        let mut subscriber = sim.connect_persistent(2, "subscriber");
+        subscriber.subscribe_to("#", QoS::ExactlyOnce);
+        let mut publisher = sim.connect(3, "publisher");
+        publisher.publish(&message("secret", QoS::ExactlyOnce, b""));
+        subscriber.expect_message("secret", b"");
+        subscriber.disconnect();
+
+        add_rule(sim, Permission::Deny, Action::Subscribe, "secret");
+        let mut subscriber = sim.connect_persistent(3, "subscriber");
+        assert!(matches!(subscriber.receive().packet(), Packet::PubRel(_)));
+        sim.sleep(2 * SETTLE_MS);
+        subscriber.disconnect();
+
+        remove_denial(sim);
+        let mut subscriber = sim.connect_persistent(2, "subscriber");
+        subscriber.expect_and_ack("secret", b"");
+    });
 }
