@@ -71,7 +71,7 @@ pub struct Metrics {
     pub dropped_not_authorized: AtomicU64,
     /// Messages held for clients that were disconnected to free memory.
     pub dropped_memory_limit: AtomicU64,
-    /// Messages held for clients whose connection or session ended for any other reason.
+    /// Messages held for or from clients whose connection or session ended for any other reason.
     pub dropped_disconnected: AtomicU64,
     /// Messages held for sessions that ended while their client was offline.
     pub dropped_session_expired: AtomicU64,

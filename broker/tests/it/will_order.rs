@@ -1,6 +1,7 @@
 //! Tests that a will precedes whatever its client publishes after reconnecting to the same node.
 
 use std::num::NonZeroU16;
+use std::sync::atomic::Ordering;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish};
@@ -204,5 +205,7 @@ fn stuck_will_does_not_lock_its_client_out() {
     second.publish_and_ping(&message("status", QoS::AtMostOnce, b"online"));
     let _third = broker.connect(&connect);
     second.expect_disconnect(ReasonCode::SessionTakenOver);
+    let dropped = &broker.broker().metrics().dropped_disconnected;
+    wait_until(|| dropped.load(Ordering::Relaxed) == 1);
     broker.control_plane.log.resume_tail();
 }

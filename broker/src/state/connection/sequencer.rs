@@ -205,6 +205,17 @@ impl Sequencer {
         packets.any(|packet| packet.frame().is_qos2_publish())
     }
 
+    /// The number of QoS 0 messages that wait for a will.
+    pub(super) fn qos0_behind_will(&self) -> usize {
+        let queue = self.queue.iter().filter(|_| self.awaits_will);
+        let frames = queue
+            .flat_map(|queue| &queue.packets)
+            .map(QueuedPacket::frame);
+        frames
+            .filter(|frame| frame.is_publish() && !frame.is_reliable_publish())
+            .count()
+    }
+
     pub(crate) const fn has_queued_packets(&self) -> bool {
         self.queue.is_some()
     }

@@ -453,7 +453,11 @@ impl Connections {
         connection
             .pause
             .take_if(|reason| *reason == PauseReason::AwaitingAdmission);
-        connection.sequencer.clear(&mut self.queue_budget);
+        drop_queued(
+            &mut connection.sequencer,
+            &mut self.queue_budget,
+            &self.metrics,
+        );
         connection.input = Vec::new();
         // Protocol layers such as TLS and WebSocket may have closing messages of their own to send.
         let has_final_output = connection.output.is_some() || connection.layers.is_some();
@@ -490,7 +494,11 @@ impl Connections {
             deadline,
         };
         connection.is_close_held = true;
-        connection.sequencer.clear(&mut self.queue_budget);
+        drop_queued(
+            &mut connection.sequencer,
+            &mut self.queue_budget,
+            &self.metrics,
+        );
         connection.input = Vec::new();
         self.charge_partial_packet(key, (0, 0));
         turn.set_timer(deadline, Timer::Linger(key));
@@ -525,7 +533,11 @@ impl Connections {
     fn take(&mut self, key: ConnectionKey) -> Option<Connection> {
         self.get(key)?;
         let mut connection = self.slots.remove(key.slot);
-        connection.sequencer.clear(&mut self.queue_budget);
+        drop_queued(
+            &mut connection.sequencer,
+            &mut self.queue_budget,
+            &self.metrics,
+        );
         // Closing deregisters a socket if no other handle to it is open, as with any TCP socket.
         let is_migrating = matches!(connection.phase, Phase::Migrating { .. });
         if is_migrating || !matches!(connection.socket, quorate_listener::Socket::Tcp(_)) {
@@ -1256,6 +1268,17 @@ impl Connections {
 fn lookup(slots: &mut Slab<Connection>, key: ConnectionKey) -> Option<&mut Connection> {
     let connection = slots.get_mut(key.slot)?;
     (connection.key == key).then_some(connection)
+}
+
+/// Counts the QoS 0 messages that a will has held back, because their client will not resend them.
+fn drop_queued(sequencer: &mut Sequencer, budget: &mut PacketQueueBudget, metrics: &Metrics) {
+    let lost = sequencer.qos0_behind_will() as u64;
+    if lost > 0 {
+        metrics
+            .dropped_disconnected
+            .fetch_add(lost, Ordering::Relaxed);
+    }
+    sequencer.clear(budget);
 }
 
 fn is_transient(error: &io::Error) -> bool {
