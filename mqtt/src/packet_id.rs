@@ -4,10 +4,15 @@
 //! messages from the message log, whose IDs are derived from their shard and offset, so that every
 //! node retransmits a message under the same ID. The highest IDs serve the same purpose for the
 //! retained messages that a persistent session gets after a SUBSCRIBE.
+//!
+//! Each connection of a persistent session uses one [`IdRange`] of the lower half. A QoS 1 message
+//! whose derived ID is taken gets a *substitute* from there.
 
 use std::num::NonZeroU16;
+use std::ops::Range;
 
 use quorate_model::ids::Offset;
+use quorate_model::session::id_range::IdRange;
 
 /// Highest sequentially allocated ID. Higher IDs are reserved for messages from the message log.
 const MAX_SEQUENTIAL_ID: u16 = i16::MAX as u16;
@@ -22,6 +27,8 @@ impl PacketId {
     pub const FIRST: Self = Self(NonZeroU16::MIN);
     /// Number of sequential IDs, which bounds the number of messages in flight to one client.
     pub const SEQUENTIAL_COUNT: u16 = MAX_SEQUENTIAL_ID;
+    /// Number of IDs in an [`IdRange`].
+    pub const RANGE_LEN: u16 = MAX_SEQUENTIAL_ID / IdRange::COUNT as u16;
 
     /// Returns `None` for 0, which is not a valid packet identifier.
     pub fn new(id: u16) -> Option<Self> {
@@ -53,6 +60,15 @@ impl PacketId {
     pub fn for_replayed_message(offset: Offset) -> Self {
         let index = offset.get() % u64::from(REPLAY_ID_COUNT);
         Self::new(MAX_SEQUENTIAL_ID + 1 + LOG_ID_COUNT + index as u16).unwrap_or(Self::FIRST)
+    }
+
+    pub const fn is_sequential(self) -> bool {
+        self.get() <= MAX_SEQUENTIAL_ID
+    }
+
+    pub fn all_in(range: IdRange) -> Range<Self> {
+        let start = NonZeroU16::MIN.saturating_add(u16::from(range.index()) * Self::RANGE_LEN);
+        Self(start)..Self(start.saturating_add(Self::RANGE_LEN))
     }
 
     /// Returns the next sequential ID, wrapping around to 1.

@@ -242,7 +242,9 @@ impl<'a> Bench<'a> {
             Reply::Rejected(Rejection::ClaimLost { current }) => {
                 self.claim(client, current, false).map(Some)
             }
-            Reply::SessionClaimed(grant) if grant.previous_epoch.is_some() => {
+            Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..)
+                if grant.previous_epoch.is_some() =>
+            {
                 let id = grant
                     .will
                     .map(|will| WillId::of_client(client.clone(), will.epoch));

@@ -20,6 +20,7 @@ pub(crate) mod cursors;
 pub mod event;
 pub(crate) mod group;
 pub mod hold;
+pub mod id_range;
 pub mod owner;
 pub mod publish_id;
 pub(crate) mod reactor_cursor;
@@ -38,6 +39,7 @@ use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::hold::Hold;
+use crate::session::id_range::IdRange;
 pub use crate::session::reactor_cursor::ReactorCursor;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey};
@@ -195,6 +197,8 @@ pub(crate) struct PersistentSession {
     pub follows: Option<ReactorId>,
     pub streams: Vec<StreamCursor>,
     pub holds: Vec<Hold>,
+    /// The range of the last claim.
+    pub id_range: IdRange,
     /// See `SessionGrant::is_rolled_back`.
     pub is_rolled_back: bool,
 }

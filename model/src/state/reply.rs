@@ -15,6 +15,7 @@ use crate::object::CatalogRejection;
 use crate::quota::Exceeded;
 use crate::session::SessionGrant;
 use crate::session::hold::Hold;
+use crate::session::id_range::IdRange;
 use crate::session::will::PreviousWill;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
@@ -87,8 +88,8 @@ pub enum Reply {
     RuleAdded {
         id: RuleId,
     },
-    /// Like `SessionClaimed`, for a session from which messages are withheld.
-    SessionClaimedWithHolds(#[rkyv(with = AsBox)] SessionGrant, Vec<Hold>),
+    /// Like `SessionClaimed`, for an existing session at cluster version 4.
+    SessionResumed(#[rkyv(with = AsBox)] SessionGrant, Vec<Hold>, IdRange),
 }
 
 impl Reply {

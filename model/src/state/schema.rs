@@ -161,7 +161,7 @@ impl Schema for Requests {
                     hasher.write_u64(epoch.revision().get());
                     hasher.write_u64(will.epoch.revision().get());
                 }
-                Reply::SessionClaimed(grant) | Reply::SessionClaimedWithHolds(grant, _) => {
+                Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) => {
                     hasher.write_u64(4);
                     hasher.write_u64(grant.session.get());
                 }
@@ -182,7 +182,7 @@ impl Schema for Requests {
         let payload_sizes = applied.replies.replies.iter().map(|reply| match reply {
             Reply::ClaimedWithPreviousWill { will, .. } => will.will.bytes(),
             Reply::SessionClaimed(grant) => grant.size(),
-            Reply::SessionClaimedWithHolds(grant, holds) => grant.size() + hold::total_bytes(holds),
+            Reply::SessionResumed(grant, holds, _) => grant.size() + hold::total_bytes(holds),
             _ => 0,
         });
         64 + 64 * applied.replies.replies.len() + payload_sizes.sum::<usize>()

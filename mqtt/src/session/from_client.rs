@@ -65,7 +65,7 @@ impl Session {
             Packet::Publish(publish) => self.on_publish(context, publish, outbox),
             Packet::PubAck(ack) => {
                 if let Some(outbound) = &mut self.outbound {
-                    outbound.on_puback(ack.packet_id, ack.reason);
+                    outbound.on_puback(ack.packet_id, ack.reason, &self.negotiated);
                 }
                 self.flush(context, outbox)
             }
@@ -560,10 +560,7 @@ impl Session {
             auth.reason,
             ReasonCode::ReAuthenticate | ReasonCode::ContinueAuthentication
         );
-        if !is_valid_reason
-            || self.auth_method.is_none()
-            || auth.method != self.auth_method.as_deref()
-        {
+        if !is_valid_reason || self.auth_method.is_none() || auth.method != self.auth_method() {
             let text = "unexpected AUTH or mismatched authentication method";
             return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
         }

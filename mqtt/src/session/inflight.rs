@@ -18,7 +18,9 @@
 //! The *send quota* limits the unacknowledged PUBLISH packets on a connection; it does not exceed
 //! the client's Receive Maximum.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_model::session::id_range::IdRange;
 
 use super::delivery::{DeliverySource, OutboundMessage};
 use super::log_progress::LogPosition;
@@ -28,6 +30,10 @@ use crate::packet_id::PacketId;
 const SCANNED_ENTRIES: usize = 32;
 /// The approximate memory of an indexed entry, with its lease or log position but not its message.
 const INDEXED_ENTRY_BYTES: usize = 256;
+/// With this many sequential IDs in flight, allocation leaves the connection's range, in which the
+/// search for a free ID would become long.
+const MAX_IDS_IN_RANGE: usize = 3_072;
+const _: () = assert!(MAX_IDS_IN_RANGE < PacketId::RANGE_LEN as usize);
 
 /// The event that an in-flight message is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +56,14 @@ pub(super) struct Entry {
     pub(super) outbound: OutboundMessage,
 }
 
+impl Entry {
+    /// The derived ID and the substitute, if this is a log message that was sent under one.
+    fn substitution(&self) -> Option<(PacketId, PacketId)> {
+        let derived = self.outbound.log_position()?.packet_id;
+        (derived != self.packet_id).then_some((derived, self.packet_id))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Inflight {
     entries: VecDeque<Entry>,
@@ -63,6 +77,10 @@ pub(super) struct Inflight {
     /// Total `memory_size` of the entries' messages.
     bytes: usize,
     next_id: PacketId,
+    /// Number of entries with a sequential ID.
+    sequential_count: usize,
+    /// Each entry's [`Entry::substitution`].
+    substitutions: BTreeSet<(PacketId, PacketId)>,
 }
 
 impl Inflight {
@@ -75,6 +93,8 @@ impl Inflight {
             held_count: 0,
             bytes: 0,
             next_id: PacketId::FIRST,
+            sequential_count: 0,
+            substitutions: BTreeSet::new(),
         }
     }
 
@@ -117,15 +137,29 @@ impl Inflight {
     /// Allocates a packet ID that is not in flight, from the *sequential* (lower) half of the ID
     /// space. One always exists, because new messages are sent only below the send window, which
     /// does not exceed the number of such IDs.
-    pub(super) fn allocate_id(&mut self) -> PacketId {
+    pub(super) fn allocate_id(&mut self, range: Option<IdRange>) -> PacketId {
         assert!(self.entries.len() < usize::from(PacketId::SEQUENTIAL_COUNT));
+        let range = range.filter(|_| self.sequential_count < MAX_IDS_IN_RANGE);
+        let ids = range.map(PacketId::all_in);
         loop {
-            let id = self.next_id;
+            let id = match &ids {
+                Some(ids) if !ids.contains(&self.next_id) => ids.start,
+                _ => self.next_id,
+            };
             self.next_id = id.next();
             if self.find(id).is_none() {
                 return id;
             }
         }
+    }
+
+    /// Whether a message with this derived ID is in flight under a substitute.
+    pub(super) fn is_substituted(&self, derived: PacketId) -> bool {
+        let first = self
+            .substitutions
+            .range((derived, PacketId::FIRST)..)
+            .next();
+        first.is_some_and(|(id, _)| *id == derived)
     }
 
     /// Adds an entry that has not been sent.
@@ -135,19 +169,26 @@ impl Inflight {
             self.index.insert(packet_id, seq);
         }
         self.bytes += outbound.memory_size();
-        self.entries.push_back(Entry {
+        let entry = Entry {
             seq,
             packet_id,
             awaiting,
             uses_quota: false,
             outbound,
-        });
+        };
+        self.sequential_count += usize::from(packet_id.is_sequential());
+        self.substitutions.extend(entry.substitution());
+        self.entries.push_back(entry);
     }
 
     /// Must be called for each entry that has been taken out of `entries`.
     fn on_removed(&mut self, entry: &Entry) {
         self.bytes -= entry.outbound.memory_size();
         self.index.remove(&entry.packet_id);
+        self.sequential_count -= usize::from(entry.packet_id.is_sequential());
+        if let Some(substitution) = entry.substitution() {
+            self.substitutions.remove(&substitution);
+        }
         let needed = self.entries.len().max(SCANNED_ENTRIES);
         if self.entries.capacity() > 4 * needed {
             self.entries.shrink_to(2 * needed);
@@ -254,9 +295,10 @@ impl Inflight {
         self.sent_count = 0;
         self.take_unless(|entry| !entry.outbound.is_returned_to_group());
         self.quota_used = 0;
-        self.entries
-            .iter_mut()
-            .for_each(|entry| entry.uses_quota = false);
+        for entry in &mut self.entries {
+            entry.uses_quota = false;
+            entry.outbound.is_redelivery = true;
+        }
     }
 
     /// Removes and returns, in order, the messages for which `keep` is false. The client must be
@@ -328,6 +370,10 @@ impl Inflight {
             self.entries.len(),
             "duplicate packet ID in flight"
         );
+        let sequential = ids.iter().filter(|id| id.is_sequential());
+        assert_eq!(sequential.count(), self.sequential_count);
+        let substitutions = self.entries.iter().filter_map(Entry::substitution);
+        assert_eq!(substitutions.count(), self.substitutions.len());
         assert!(self.index.keys().all(|id| ids.binary_search(id).is_ok()));
         for (position, entry) in self.entries.iter().enumerate() {
             assert_eq!(self.find(entry.packet_id), Some(position));
@@ -347,7 +393,7 @@ mod tests {
     use crate::session::tests::harness::test_message;
 
     fn send(inflight: &mut Inflight) -> PacketId {
-        let id = inflight.allocate_id();
+        let id = inflight.allocate_id(None);
         inflight.push(id, Awaiting::PubAck, test_message("a", 1).to_outbound());
         id
     }
@@ -368,6 +414,21 @@ mod tests {
         }
         assert_eq!(inflight.bytes(), 0);
         assert!(inflight.entries.capacity() <= 4 * SCANNED_ENTRIES);
+    }
+
+    #[test]
+    fn allocation_leaves_its_range_only_for_a_window_that_would_fill_it() {
+        let range = IdRange::new(IdRange::COUNT - 1);
+        let mut inflight = Inflight::new();
+        for _ in 0..2 * PacketId::RANGE_LEN {
+            let id = inflight.allocate_id(Some(range));
+            assert!(id.is_sequential() && PacketId::all_in(range).contains(&id));
+        }
+        for _ in 0..2 * PacketId::RANGE_LEN {
+            let id = inflight.allocate_id(Some(range));
+            inflight.push(id, Awaiting::PubAck, test_message("a", 1).to_outbound());
+        }
+        inflight.validate();
     }
 
     #[test]

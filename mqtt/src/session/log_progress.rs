@@ -32,7 +32,7 @@ use crate::packet_id::PacketId;
 /// message. With this many in a shard, no more are announced until it has finished that one.
 pub(super) const MAX_RECEIVED: usize = 1_024;
 
-/// The location of a message in the log, and the packet ID with which it is delivered.
+/// The location of a message in the log, and its packet ID unless it takes a substitute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     pub shard: u8,

@@ -29,6 +29,7 @@ mod lease;
 mod log_progress;
 mod outbound;
 mod output;
+mod quarantine;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -56,6 +57,7 @@ use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::id_range::IdRange;
 use quorate_model::stable_hash::ClientHash;
 use timers::{Timer, Timers};
 use transmit::{OutboundAliases, SendContext};
@@ -91,12 +93,15 @@ pub struct Session {
     /// The inbound publishes whose PUBACK or PUBREC has not been sent, in order of arrival.
     acks: AckWindow,
     persistence: Persistence,
+    /// Without one, the session uses all sequential packet IDs, and no substitutes.
+    id_range: Option<IdRange>,
     /// Sequence number of the latest checkpoint.
     checkpoint_seq: u32,
     inbound: Option<Box<Inbound>>,
     outbound: Option<Box<Outbound>>,
     will: Option<Box<Will>>,
-    auth_method: Option<Box<str>>,
+    /// Boxed twice, to take one word.
+    auth_method: Option<Box<Box<str>>>,
 }
 
 /// Keep `Session` small: there is one for every known client, connected or not.
@@ -150,11 +155,12 @@ impl Session {
             unacked_qos1: 0,
             acks: AckWindow::default(),
             persistence: Persistence::Local,
+            id_range: None,
             checkpoint_seq: 0,
             inbound: None,
             outbound: None,
             will: params.will,
-            auth_method: params.auth_method,
+            auth_method: params.auth_method.map(Box::new),
         };
         session.record_activity(now);
         session
@@ -190,7 +196,7 @@ impl Session {
         self.negotiated = params.negotiated;
         self.session_expiry_s = params.session_expiry_s;
         self.will = params.will;
-        self.auth_method = params.auth_method;
+        self.auth_method = params.auth_method.map(Box::new);
         self.timers = Timers::new();
         self.record_activity(now);
         due_will
@@ -208,6 +214,11 @@ impl Session {
         for position in received {
             self.outbound().restore(*position);
         }
+    }
+
+    /// Sets the range that the cluster has granted to this connection, before anything is sent.
+    pub const fn set_id_range(&mut self, range: IdRange) {
+        self.id_range = Some(range);
     }
 
     /// Records that the cluster may have lost checkpoints of this session, so that the client may
@@ -396,7 +407,7 @@ impl Session {
 
     /// The enhanced authentication method from the CONNECT, if any.
     pub fn auth_method(&self) -> Option<&str> {
-        self.auth_method.as_deref()
+        self.auth_method.as_deref().map(|method| &**method)
     }
 
     /// The client's will. `None` once it has been published, or discarded by a normal DISCONNECT.
@@ -576,6 +587,7 @@ impl Session {
             is_fenced: context.is_fenced,
             window_budget: context.window_budget,
             is_rolled_back: self.persistence == Persistence::RolledBack,
+            id_range: self.id_range,
             outbox,
         };
         let outbound = match &mut self.outbound {
@@ -618,6 +630,7 @@ impl Session {
             is_fenced: context.is_fenced,
             window_budget: context.window_budget,
             is_rolled_back: self.persistence == Persistence::RolledBack,
+            id_range: self.id_range,
             outbox,
         });
         Some(outbound)

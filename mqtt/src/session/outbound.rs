@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
+use quorate_model::session::id_range::IdRange;
 
 use super::connect::NegotiatedLimits;
 use super::delivery::{
@@ -25,6 +26,7 @@ use super::inflight::{Awaiting, Entry, Inflight};
 use super::lease::DeliveryLease;
 use super::log_progress::{LogPosition, LogProgress};
 use super::output::Outbox;
+use super::quarantine::Quarantine;
 use super::queue::{PushOutcome, Queue};
 use super::transmit::{OutboundAliases, SendContext};
 use super::window_budget::{BASE_WINDOW, WindowBudget};
@@ -46,6 +48,7 @@ pub(super) struct Outbound {
     queue: Queue,
     aliases: OutboundAliases,
     log_progress: LogProgress,
+    quarantine: Quarantine,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
     /// Whether the client has acknowledged a message on the current connection.
@@ -60,6 +63,7 @@ impl Outbound {
             queue: Queue::new(),
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
+            quarantine: Quarantine::default(),
             has_deferred: false,
             has_acked: false,
             late_drops: LateDrops::default(),
@@ -189,13 +193,13 @@ impl Outbound {
             QoS::AtLeastOnce | QoS::ExactlyOnce => {
                 !self.queue.has_reliable()
                     && self.may_send_new(delivery.qos, sender)
-                    && self.is_sendable(delivery.qos, log_position)
+                    && self.is_sendable(delivery.qos, log_position, sender.id_range)
             }
         };
         if !can_send_now {
             return self.enqueue(delivery, sender.now, limits);
         }
-        let packet_id = self.assign_packet_id(delivery.qos, log_position);
+        let packet_id = self.assign_packet_id(delivery.qos, log_position, sender.id_range);
         let resumes_exchange = self.resumes_exchange(delivery);
         let sent = sender.transmit(delivery, packet_id, resumes_exchange, &mut self.aliases);
         if let Err(reason) = sent {
@@ -268,21 +272,45 @@ impl Outbound {
         &mut self,
         qos: QoS,
         log_position: Option<LogPosition>,
+        id_range: Option<IdRange>,
     ) -> Option<PacketId> {
         match (qos, log_position) {
             (QoS::AtMostOnce, _) => None,
-            (_, Some(position)) => Some(position.packet_id),
-            (_, None) => Some(self.inflight.allocate_id()),
+            (_, Some(position)) if !self.takes_substitute(qos, position, id_range) => {
+                Some(position.packet_id)
+            }
+            _ => Some(self.inflight.allocate_id(id_range)),
         }
     }
 
+    /// A QoS 1 message does not wait for a PUBACK to free its derived ID, because a client that
+    /// acknowledges in batches sends none until it has been sent more.
+    fn takes_substitute(&self, qos: QoS, position: LogPosition, id_range: Option<IdRange>) -> bool {
+        if qos != QoS::AtLeastOnce
+            || id_range.is_none()
+            || position.shard == LogPosition::REPLAY_SHARD
+        {
+            return false;
+        }
+        let is_taken = self.inflight.awaiting(position.packet_id) == Some(Awaiting::PubAck)
+            || self.inflight.is_substituted(position.packet_id)
+            || self.quarantine.contains(position);
+        is_taken && !self.log_progress.has_id_conflict(position)
+    }
+
     /// Whether the cluster state allows the message to be sent.
-    fn is_sendable(&self, qos: QoS, log_position: Option<LogPosition>) -> bool {
+    fn is_sendable(
+        &self,
+        qos: QoS,
+        log_position: Option<LogPosition>,
+        id_range: Option<IdRange>,
+    ) -> bool {
         let Some(position) = log_position else {
             return true;
         };
         let is_announced = qos != QoS::ExactlyOnce || self.log_progress.may_send_qos2(position);
-        is_announced && self.is_packet_id_ready(position)
+        is_announced
+            && (self.is_packet_id_ready(position) || self.takes_substitute(qos, position, id_range))
     }
 
     /// Whether the ID is available, and has been released if the session is rolled back.
@@ -324,10 +352,12 @@ impl Outbound {
         self.inflight.awaiting(id).is_some()
     }
 
-    /// A log message has a fixed packet ID, and must wait while another message with that ID is in
-    /// flight or may still be listed in a committed checkpoint.
+    /// A log message cannot use its derived ID while another message that derives it is in flight,
+    /// even under a substitute, or may still be listed in a committed checkpoint.
     fn is_packet_id_available(&self, position: LogPosition) -> bool {
-        !self.is_in_flight(position.packet_id) && !self.log_progress.has_id_conflict(position)
+        !self.is_in_flight(position.packet_id)
+            && !self.inflight.is_substituted(position.packet_id)
+            && !self.log_progress.has_id_conflict(position)
     }
 
     /// Returns `true` if messages were deferred and the queue has drained to half its limits.
@@ -573,7 +603,7 @@ impl Outbound {
         self.flush_unreliable(sender);
         while let Some(next) = self.queue.next_reliable()
             && self.may_send_new(next.qos, sender)
-            && self.is_sendable(next.qos, next.log_position())
+            && self.is_sendable(next.qos, next.log_position(), sender.id_range)
             && let Some(outbound) = self.queue.pop_reliable()
         {
             self.send_queued(outbound, sender);
@@ -644,7 +674,8 @@ impl Outbound {
             return;
         };
         let message_ref = MessageRef::from_shared(&message);
-        let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position());
+        let packet_id =
+            self.assign_packet_id(outbound.qos, outbound.log_position(), sender.id_range);
         let delivery = outbound.to_delivery(&message_ref);
         let resumes_exchange = outbound.resumes_exchange;
         let sent = sender.transmit(&delivery, packet_id, resumes_exchange, &mut self.aliases);
@@ -662,13 +693,26 @@ impl Outbound {
         }
     }
 
-    pub(super) fn on_puback(&mut self, id: PacketId, reason: ReasonCode) {
+    pub(super) fn on_puback(
+        &mut self,
+        id: PacketId,
+        reason: ReasonCode,
+        negotiated: &NegotiatedLimits,
+    ) {
         if self.inflight.awaiting(id) == Some(Awaiting::PubAck)
             && let Some(entry) = self.inflight.remove(id)
         {
             self.has_acked = true;
             if reason.is_error() {
                 entry.outbound.reject_lease(reason);
+            }
+            if let Some(position) = entry.outbound.log_position() {
+                if entry.outbound.is_redelivery {
+                    self.quarantine
+                        .on_redelivery_acked(position, negotiated.send_quota());
+                } else {
+                    self.quarantine.on_first_delivery_acked(position.shard);
+                }
             }
             self.mark_done(&entry.outbound);
         }
@@ -714,6 +758,7 @@ impl Outbound {
     pub(super) fn disconnect(&mut self) {
         self.inflight.disconnect();
         self.has_acked = false;
+        self.quarantine = Quarantine::default();
         self.aliases = OutboundAliases::default();
         self.queue.take_unless(OutboundMessage::is_reliable);
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
+use quorate_model::session::id_range::IdRange;
 
 use super::connect::NegotiatedLimits;
 use super::delivery::{Delivery, DropReason};
@@ -24,6 +25,7 @@ pub(super) struct SendContext<'a, O> {
     pub(super) is_fenced: bool,
     pub(super) window_budget: WindowBudget,
     pub(super) is_rolled_back: bool,
+    pub(super) id_range: Option<IdRange>,
     pub(super) outbox: &'a mut O,
 }
 

@@ -209,7 +209,10 @@ impl Sessions {
         };
         for pair in continuations.into_iter().zip(replies.replies) {
             match pair {
-                (Continuation::Claim(claim), Reply::SessionClaimed(grant)) => {
+                (
+                    Continuation::Claim(claim),
+                    Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..),
+                ) => {
                     let client = self.ids.client(claim.number)?;
                     self.on_granted(claim, &client, &grant)?;
                     follow_up.granted.push((client, grant.checkpoint.cursors));

@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 use quorate_model::ids::{Epoch, Origin, Revision};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::hold::Hold;
+use quorate_model::session::id_range::IdRange;
 use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
@@ -76,6 +77,7 @@ struct ClaimGrant {
     /// Present if the session is persistent.
     session_grant: Option<SessionGrant>,
     holds: Vec<Hold>,
+    id_range: Option<IdRange>,
 }
 
 impl ClaimGrant {
@@ -385,12 +387,14 @@ impl ClaimHandler<'_> {
         // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.connections.take_pending_connect(key);
         let mut holds = Vec::new();
+        let mut id_range = None;
         let (epoch, previous_will, session_grant) = match reply {
             Some(Reply::Claimed { epoch }) => (epoch, None, None),
             Some(Reply::ClaimedWithPreviousWill { epoch, will }) => (epoch, Some(will), None),
             Some(Reply::SessionClaimed(mut grant)) => (grant.epoch, grant.will.take(), Some(grant)),
-            Some(Reply::SessionClaimedWithHolds(mut grant, stored)) => {
+            Some(Reply::SessionResumed(mut grant, stored, range)) => {
                 holds = stored;
+                id_range = Some(range);
                 (grant.epoch, grant.will.take(), Some(grant))
             }
             Some(Reply::HandoverPending { holder }) => {
@@ -408,6 +412,7 @@ impl ClaimHandler<'_> {
             previous_will,
             session_grant,
             holds,
+            id_range,
         };
         let Some(pending) = pending else {
             self.on_unused_grant(client, &grant);
@@ -779,6 +784,7 @@ impl ClaimHandler<'_> {
             previous_will,
             session_grant,
             holds,
+            id_range,
         } = grant;
         let PendingConnect {
             params,
@@ -839,6 +845,9 @@ impl ClaimHandler<'_> {
         presence::on_connected(entry, clean_start, self.shared, self.turn);
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant, holds);
+            if let Some(range) = id_range.or_else(|| self.first_id_range()) {
+                self.sessions[session].session.set_id_range(range);
+            }
         }
         let addr = self.turn.addr(session);
         let entry = &mut self.sessions[session];
@@ -859,6 +868,15 @@ impl ClaimHandler<'_> {
             self.settle_will(&client, previous, is_will_due);
         }
         Some(session)
+    }
+
+    /// The range of a new session, or `None` if the next claim may not advance it.
+    fn first_id_range(&self) -> Option<IdRange> {
+        let mut version = 0;
+        self.shared
+            .control
+            .view(&mut |view| version = view.cluster_version());
+        (version >= IdRange::SINCE_VERSION).then(IdRange::default)
     }
 
     fn cluster_id_property<'b>(&self, buffer: &'b mut Vec<u8>) -> UserProperties<'b> {

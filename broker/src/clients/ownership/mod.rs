@@ -345,7 +345,7 @@ impl OwnershipHandler<'_> {
             return self.releases.finish(number, granted_epoch, self.turn);
         };
         entry.is_reclaiming = false;
-        if let Reply::SessionClaimed(grant) | Reply::SessionClaimedWithHolds(grant, _) = &reply
+        if let Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) = &reply
             && grant.previous_epoch != Some(entry.epoch)
         {
             // The claim of this persistent session did not replace this node's own: the session has
@@ -665,9 +665,7 @@ fn settle_replaced_will(reclaim: &Reclaim, reply: &Reply, turn: &mut Turn) {
 fn previous_will(reply: &Reply) -> Option<&PreviousWill> {
     match reply {
         Reply::ClaimedWithPreviousWill { will, .. } => Some(will),
-        Reply::SessionClaimed(grant) | Reply::SessionClaimedWithHolds(grant, _) => {
-            grant.will.as_ref()
-        }
+        Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) => grant.will.as_ref(),
         _ => None,
     }
 }
@@ -676,9 +674,7 @@ fn previous_will(reply: &Reply) -> Option<&PreviousWill> {
 pub(crate) fn granted_epoch(reply: &Reply) -> Option<Epoch> {
     match reply {
         Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => Some(*epoch),
-        Reply::SessionClaimed(grant) | Reply::SessionClaimedWithHolds(grant, _) => {
-            Some(grant.epoch)
-        }
+        Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) => Some(grant.epoch),
         _ => None,
     }
 }

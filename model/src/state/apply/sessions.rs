@@ -22,6 +22,7 @@ use crate::ids::{Epoch, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
 use crate::session::cursors::CompactCursors;
 use crate::session::hold::{self, Hold};
+use crate::session::id_range::IdRange;
 use crate::session::reactor_cursor::{ReactorCursor, ReactorId};
 use crate::session::reader_id::ReaderId;
 use crate::session::replay::ReplayKey;
@@ -94,9 +95,10 @@ pub(super) fn claim_session(
     if !origin_has_session {
         hand_over_subscriptions(tx, &mut grant, subscriptions);
     }
-    Ok(match &client.session {
-        Some(session) if !session.holds.is_empty() => {
-            Reply::SessionClaimedWithHolds(grant, session.holds.clone())
+    Ok(match &mut client.session {
+        Some(session) if resumes && tx.view.cluster_version() >= IdRange::SINCE_VERSION => {
+            session.id_range = session.id_range.next();
+            Reply::SessionResumed(grant, session.holds.clone(), session.id_range)
         }
         _ => Reply::SessionClaimed(grant),
     })
@@ -189,6 +191,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         follows: None,
         streams: Vec::new(),
         holds: Vec::new(),
+        id_range: IdRange::default(),
         is_rolled_back: false,
     }
 }

@@ -25,6 +25,7 @@ use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::hold::Hold;
+use crate::session::id_range::IdRange;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::{ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage};
@@ -236,8 +237,10 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         follows,
         streams,
         holds,
+        id_range,
         is_rolled_back,
     } = session;
+    let has_id_range = *id_range != IdRange::default();
     out.flags([
         expires.is_some(),
         replay.is_some(),
@@ -245,6 +248,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         *is_rolled_back,
         !streams.is_empty(),
         !holds.is_empty(),
+        has_id_range,
     ]);
     out.varint(epoch.revision().get());
     out.varint(user_since.get());
@@ -266,6 +270,9 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
     }
     if !holds.is_empty() {
         write_holds(out, holds);
+    }
+    if has_id_range {
+        out.byte(id_range.index());
     }
 }
 
@@ -344,6 +351,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         is_rolled_back,
         has_streams,
         has_holds,
+        has_id_range,
     ] = input.flags()?;
     Some(PersistentSession {
         id: summary.session?,
@@ -365,6 +373,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
             .optional(has_streams, read_streams)?
             .unwrap_or_default(),
         holds: input.optional(has_holds, read_holds)?.unwrap_or_default(),
+        id_range: IdRange::new(input.optional(has_id_range, Reader::byte)?.unwrap_or(0)),
         is_rolled_back,
     })
 }

@@ -111,7 +111,7 @@ impl TestCluster {
     }
 }
 
-fn cluster_at(version: u16) -> TestCluster {
+pub(super) fn cluster_at(version: u16) -> TestCluster {
     let mut founder = member(candidate(1, Roles::Core));
     founder.max_version = version;
     let mut cluster = TestCluster::unformed();

@@ -97,7 +97,7 @@ impl TestCluster {
     #[track_caller]
     pub(super) fn grant(&mut self, node: u64, name: &str, request: SessionRequest) -> SessionGrant {
         match self.execute(node, 1, claim_session(name, request)) {
-            Reply::SessionClaimed(grant) => grant,
+            Reply::SessionClaimed(grant) | Reply::SessionResumed(grant, ..) => grant,
             other => panic!("{other:?}"),
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of the sessions' cursors in the message log. A session that keeps up shares the cursor of
 //! its reactor (broker thread), and a quota may advance a session's cursor.
 
+use super::access::cluster_at;
 use super::*;
 use crate::access::TopicSet;
 use crate::session::hold::Hold;
@@ -200,8 +201,29 @@ fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
 }
 
 #[test]
+fn each_claim_gets_the_next_id_range_from_version_4() {
+    for (version, expected) in [(3, vec![]), (4, vec![1, 2, 3, 4, 5, 6, 7, 0, 1])] {
+        let mut cluster = cluster_at(version);
+        let mut epoch = subscriber(&mut cluster, "a");
+        let mut ranges = Vec::new();
+        for _ in 0..9 {
+            epoch = match cluster.run(claim_session("a", session(Some(epoch), 60))) {
+                Reply::SessionClaimed(grant) => grant.epoch,
+                Reply::SessionResumed(grant, _, range) => {
+                    ranges.push(range.index());
+                    grant.epoch
+                }
+                other => panic!("{other:?}"),
+            };
+            cluster.snapshot_round_trip();
+        }
+        assert_eq!(ranges, expected);
+    }
+}
+
+#[test]
 fn holds_move_with_the_session_and_do_not_undo_a_quota() {
-    let mut cluster = TestCluster::formed();
+    let mut cluster = cluster_at(4);
     let epoch = subscriber(&mut cluster, "a");
     let mut hold = Hold {
         shard: 0,
@@ -234,7 +256,7 @@ fn holds_move_with_the_session_and_do_not_undo_a_quota() {
     cluster.accepts(commit);
     cluster.snapshot_round_trip();
     let reply = cluster.run(claim_session("a", session(Some(epoch), 60)));
-    let Reply::SessionClaimedWithHolds(grant, holds) = reply else {
+    let Reply::SessionResumed(grant, holds, _) = reply else {
         panic!("{reply:?}");
     };
     assert_eq!(grant.checkpoint.cursors[0].next, Offset::new(40));

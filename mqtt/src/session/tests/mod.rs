@@ -25,5 +25,6 @@ mod send_quota;
 mod session_expiry;
 mod shared_subscriptions;
 mod sizes;
+mod substitute_ids;
 mod wills;
 mod withdrawal;

@@ -200,7 +200,7 @@ impl Client {
             Reply::Claimed { epoch }
             | Reply::ClaimedWithPreviousWill { epoch, .. }
             | Reply::SessionClaimed(SessionGrant { epoch, .. })
-            | Reply::SessionClaimedWithHolds(SessionGrant { epoch, .. }, _) => {
+            | Reply::SessionResumed(SessionGrant { epoch, .. }, ..) => {
                 Response::Claimed(epoch.revision().get())
             }
             Reply::Rejected(Rejection::ClaimLost { current }) => {
