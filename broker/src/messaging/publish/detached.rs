@@ -167,7 +167,7 @@ impl PublishHandler<'_> {
             // The inbox has deferred the batch.
             TailMarker::Barrier(_) => {}
             TailMarker::Query(position) => {
-                queries.on_query(batch, position, self.shared, self.turn)
+                queries.on_query(batch, position, self.shared, self.turn);
             }
             TailMarker::Report(position) => {
                 for ack_id in queries.on_report(batch.receiver.node, position) {

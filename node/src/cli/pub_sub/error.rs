@@ -38,7 +38,13 @@ impl From<Error> for Failure {
         };
         let error = error.to_string();
         let hint = hint.map(str::to_owned);
-        Problem { error, hint, code }.into()
+        Problem {
+            error,
+            hint,
+            code,
+            discards: None,
+        }
+        .into()
     }
 }
 
