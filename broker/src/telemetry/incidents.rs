@@ -150,11 +150,13 @@ impl<K, C> Default for Incidents<K, C> {
 impl<K: Ord + Clone, C: Ord + Copy> Incidents<K, C> {
     pub(super) fn record(
         &mut self,
-        (subject, kind): (K, C),
-        (address, user): (IpAddr, Option<&UserName>),
+        key: (K, C),
+        source: (IpAddr, Option<&UserName>),
         occurrence: Occurrence<'_>,
         now: Instant,
     ) {
+        let (subject, kind) = key;
+        let (address, user) = source;
         let key = (subject, Some(kind));
         let evictions = self
             .evictions

@@ -43,7 +43,16 @@ impl Read for SteppingStream {
 
 impl Write for SteppingStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.write(bytes)
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        loop {
+            match self.socket.write(bytes) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    assert!(Instant::now() < deadline, "the broker read nothing");
+                    self.broker.lock().unwrap().turn(0)?;
+                }
+                result => return result,
+            }
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

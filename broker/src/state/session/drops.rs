@@ -104,11 +104,12 @@ impl Drops {
 
     pub(super) fn record(
         &mut self,
-        (session, identity): (&Session, &Identity),
+        client: (&Session, &Identity),
         loss: Loss,
         messages: usize,
         incidents: &mut SessionIncidents,
     ) {
+        let (session, identity) = client;
         if messages > 0 {
             let source = (identity.address, identity.user());
             let occurrence = Occurrence::times(messages as u64);

@@ -73,7 +73,8 @@ mod tests {
     fn charge_counts_against_the_other_sessions_until_it_ends() {
         let mut windows = WideWindows::new();
         windows.fit_to(Some(8_000));
-        let (mut first, mut second) = (0, 0);
+        let mut first = 0;
+        let mut second = 0;
         windows.update(SessionKey(1), &mut first, 200);
         assert!(windows.holders_if_scarce().is_empty());
         windows.update(SessionKey(2), &mut second, 300);

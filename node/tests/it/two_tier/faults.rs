@@ -1,14 +1,17 @@
 //! Faults that involve signals, the data directory or a node's settings.
 
 use std::net::UdpSocket;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
-use quorate_mqtt::packet::Packet;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
 
 use super::shim::Shim;
 use crate::support::assertions::assert_contains;
-use crate::support::client::connect_v5;
+use crate::support::client::{Client, connect_v5};
 use crate::support::cluster::Cluster;
 use crate::support::load::reserve_cpu_if_full;
 use crate::support::mqtt::{qos1_packet, subscribed};
@@ -63,7 +66,13 @@ fn paused_replicant_recovers_from_a_flood() {
     reserve_cpu_if_full();
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 2);
-    let mut paused_subscriber = subscribed(cluster.address(1), "slow", "slow");
+    // The default window would hold the whole flood.
+    let mut paused_subscriber = Client::open(cluster.address(1), Version::V5);
+    paused_subscriber.connect(&Connect {
+        receive_maximum: NonZeroU16::new(32),
+        ..Connect::new(Version::V5, "slow")
+    });
+    paused_subscriber.subscribe_to("slow", QoS::AtLeastOnce);
     let _route_holder = subscribed(cluster.address(0), "route-holder", "unaffected");
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
     cluster.replicants[1].pause();
