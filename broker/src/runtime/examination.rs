@@ -1,5 +1,6 @@
 //! Finds what holds up one client. Nothing is tracked for this: the state is read on request.
 
+use quorate_model::access::Principal;
 use quorate_model::session::client_id::ClientId;
 
 use crate::state::connection::{Connection, Connections};
@@ -14,6 +15,8 @@ pub struct Examination {
     pub has_overflowed: bool,
     /// `None` unless the client is connected to this node.
     pub obstacles: Option<Vec<Obstacle>>,
+    /// How the client last logged in, if this node holds its session.
+    pub principal: Option<Box<Principal>>,
 }
 
 /// Why messages to or from a connected client wait.
@@ -50,10 +53,14 @@ pub(super) fn examine(
         let connection = connections.get(entry.connection?)?;
         Some(find_obstacles(entry, connection, is_fenced))
     });
+    let principal = sessions
+        .find(client)
+        .and_then(|key| sessions[key].access.identity().principal.clone());
     Examination {
         incidents: sessions.incidents().of(client),
         has_overflowed: sessions.incidents().has_overflowed(),
         obstacles,
+        principal,
     }
 }
 

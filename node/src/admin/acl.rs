@@ -14,11 +14,12 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
 use quorate_model::access::command::{AccessRejection, Edit};
 use quorate_model::access::{
-    Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId, RuleQuery,
-    StoredRule, UserName,
+    Client, Coverage, Decision, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId,
+    RuleQuery, StoredRule, UserName,
 };
 use quorate_model::ids::Timestamp;
-use quorate_model::object::stored_filter;
+use quorate_model::object::{Catalog, ObjectFilter, ObjectKind, stored_filter};
+use quorate_model::retained::QoS;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -318,7 +319,8 @@ async fn check_acl(
 ) -> Result<Json<AclCheckResult>, Problem> {
     let policy = local_policy(&node)?;
     let now = node.time_of_day();
-    blocking(move || check(&policy, &request, now))
+    let catalog = node.view(|view| view.catalog().clone())?;
+    blocking(move || check(&policy, &catalog, &request, now))
         .await
         .map(Json)
 }
@@ -333,7 +335,51 @@ fn checked_filter(request: &AclCheck) -> Result<TopicFilter, Problem> {
     TopicFilter::new(text).map_err(Problem::usage)
 }
 
-fn check(policy: &Policy, request: &AclCheck, now: Timestamp) -> Result<AclCheckResult, Problem> {
+/// A stream or queue also takes the right to its topics. Returns the decision on those, unless
+/// they are all allowed or `filter` names no object.
+fn topic_restriction(
+    policy: &Policy,
+    catalog: &Catalog,
+    client: Client<'_>,
+    filter: &TopicFilter,
+    qos: QoS,
+) -> Option<Decision> {
+    let filter = ObjectFilter::parse(filter.as_str()).ok()?;
+    let captured = &catalog.find(filter.kind, &filter.name)?.spec.topics;
+    let permissions = policy.permissions(client);
+    let decide = |topics: &TopicFilter| permissions.receive(client, topics.as_str(), None, qos);
+    let mut restriction = captured
+        .iter()
+        .map(decide)
+        .find(|decision| decision.coverage != Coverage::All)?;
+    if filter.kind == ObjectKind::Queue {
+        if restriction.coverage == Coverage::Some {
+            restriction.reason = Reason::PartialShare;
+        }
+        restriction.coverage = Coverage::None;
+        return Some(restriction);
+    }
+    if let Some(topics) = filter.topics.filter(|topics| topics.as_str() != "#") {
+        let decision = decide(&topics);
+        return (decision.coverage != Coverage::All).then_some(decision);
+    }
+    if let Some(allowed) = captured
+        .iter()
+        .map(decide)
+        .find(|decision| decision.is_allowed())
+    {
+        restriction.coverage = Coverage::Some;
+        restriction.reason = allowed.reason;
+    }
+    Some(restriction)
+}
+
+fn check(
+    policy: &Policy,
+    catalog: &Catalog,
+    request: &AclCheck,
+    now: Timestamp,
+) -> Result<AclCheckResult, Problem> {
     let name = request.user.as_deref().map(UserName::new).transpose();
     let principal = name.map_err(Problem::usage)?.map(|name| {
         let method = match policy.user(&name) {
@@ -365,7 +411,13 @@ fn check(policy: &Policy, request: &AclCheck, now: Timestamp) -> Result<AclCheck
             permissions.publish(client, topic, qos, request.retain)
         }
         CheckedAction::Subscribe => {
-            permissions.subscribe(client, &stored_filter(checked_filter(request)?), qos)
+            let filter = stored_filter(checked_filter(request)?);
+            let decision = permissions.subscribe(client, &filter, qos);
+            if decision.is_allowed() {
+                topic_restriction(policy, catalog, client, &filter, qos).unwrap_or(decision)
+            } else {
+                decision
+            }
         }
     };
     let (reason, rule) = match decision.reason {

@@ -48,6 +48,14 @@ impl Loss {
         }
     }
 
+    /// Discards nothing, but cuts consumers off from their messages.
+    pub(super) fn of_service(reason: String) -> Self {
+        Self {
+            messages: 0,
+            reasons: vec![reason],
+        }
+    }
+
     pub(super) fn include(&mut self, other: Self) {
         self.messages += other.messages;
         self.reasons.extend(other.reasons);
@@ -68,11 +76,11 @@ pub(super) async fn check(
         messages,
         mut reasons,
     } = counted.map_err(|_| uncounted())??;
-    if messages == 0 {
+    if reasons.is_empty() {
         return Ok(());
     }
-    if reasons.len() > 1 {
-        reasons.truncate(MAX_REASONS);
+    reasons.truncate(MAX_REASONS);
+    if reasons.len() > 1 && messages > 0 {
         reasons.push(format!("{messages} messages are affected in all"));
     }
     Err(refusal(reasons.join("; "), Some(messages)))

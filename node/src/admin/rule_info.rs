@@ -5,6 +5,7 @@ use quorate_model::access::{
     Action, Cidr, NameMatcher, Permission, QosSet, Rule, RuleError, RuleTopic, StoredRule,
 };
 use quorate_model::retained::QoS;
+use quorate_model::topic::reserved::{QUEUE_PREFIX, object_topic};
 
 use super::access::source_info;
 
@@ -67,6 +68,13 @@ pub(super) fn parse_rule(request: NewRule) -> Result<Rule, Problem> {
 pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule, Problem> {
     let invalid =
         |field: &str, error: RuleError| Problem::usage(format!("invalid {field}: {error}"));
+    if let Some(object) = misnamed_object(request) {
+        let error = "this rule would never match: a rule names a stream or queue as a whole";
+        let hint = format!(
+            "use the topic `{object}` without a group, and a second rule for its messages' topics"
+        );
+        return Err(Problem::usage(error).with_hint(hint));
+    }
     for condition in &request.clear {
         match condition {
             RuleCondition::User => rule.user = NameMatcher::Any,
@@ -122,6 +130,21 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
             .map_err(|error| invalid("group", error))?;
     }
     Ok(rule)
+}
+
+/// The topic of the stream or queue that `request` names in a form to which no rule applies.
+fn misnamed_object(request: &RuleUpdate) -> Option<String> {
+    let topic = request.topic.as_deref().unwrap_or_default();
+    let group = topic.strip_prefix("$share/").or(request.group.as_deref());
+    if let Some(rest) = group.and_then(|group| group.strip_prefix("queue:")) {
+        let name = rest.split('/').next()?;
+        return Some(format!("{QUEUE_PREFIX}{name}"));
+    }
+    let object = object_topic(topic)?;
+    match topic.strip_prefix(object)? {
+        "" | "/#" => None,
+        _ => Some(object.to_owned()),
+    }
 }
 
 pub(super) fn parse_qos(level: u8) -> Result<QoS, Problem> {

@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
-use quorate_admin::AdminClient;
 use quorate_admin::api::{PersistentSessionInfo, SessionTransfer};
+use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::topic::filter::TopicFilter;
 
 use super::access::{count, note_unconfirmed};
@@ -101,6 +101,7 @@ pub(super) async fn run(
             consent,
             json,
         } => {
+            warn_if_unknown(&client, &to_user, output).await;
             let text = format!("transferred the session of {id} to {to_user}");
             let request = SessionTransfer {
                 client: id,
@@ -120,6 +121,21 @@ pub(super) async fn run(
         SessionCommand::Drop { id, consent, .. } => {
             drop_one(&client, &id.unwrap_or_default(), consent, output).await
         }
+    }
+}
+
+async fn warn_if_unknown(client: &AdminClient, user: &str, output: &Output) {
+    let request = PageRequest {
+        from: Some(user.to_owned()),
+        limit: 1,
+    };
+    if let Ok(page) = client.find_users(None, &request).await
+        && page.users.iter().all(|stored| stored.id != user)
+    {
+        output.warning(&format!(
+            "no stored user is named {user:?}; only a certificate, JWT or backend that gives this \
+             name can resume the session"
+        ));
     }
 }
 

@@ -220,10 +220,21 @@ fn check_errors(node: &Node) {
         ("stream read plant --from soon", "cannot read from \"soon\""),
         ("stream read plant -t #/a", "invalid topic filter"),
         ("queue update jobs --backoff 1y", "invalid backoff"),
+        (
+            "acl add allow --action subscribe --topic $stream/plant/a/#",
+            "would never match",
+        ),
+        (
+            "acl add allow --action subscribe --topic # --group queue:jobs",
+            "would never match",
+        ),
         ("delayed cancel 18446744073709551615", "not a message ID"),
     ] {
         assert_fails(node, line, error);
     }
+    let mut worker = connect_v5(node.mqtt_address(), "narrow");
+    worker.subscribe_to("$queue/jobs/jobs", QoS::AtLeastOnce);
+    assert_fails(node, "queue update jobs -t other", "does not cover");
     let refused = mqtt(node, "sub -t $queue/jobs/a -E");
     assert_contains(&refused.stderr, "must cover all topics");
 }

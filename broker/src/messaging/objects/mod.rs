@@ -25,6 +25,7 @@ use outlet::{Outlet, OutletId};
 pub(crate) use queues::{QueueHandler, Queues};
 use quorate_model::ids::{Digest, ObjectId};
 use quorate_model::message_log::objects::StreamPosition;
+use quorate_model::session::event::DisconnectCause;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::reason::ReasonCode;
@@ -36,6 +37,7 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::session::Sessions;
 use crate::state::turn::Turn;
+use crate::telemetry::incidents::{IncidentKind, Occurrence};
 use crate::util::handler;
 use crate::util::ids::{ConnectionKey, SessionHandle};
 
@@ -170,7 +172,7 @@ impl ObjectHandler<'_> {
                 self.object_subscribers.definitions = None;
                 return;
             }
-            Err(denial) if expected.is_some() => return self.disconnect(session, denial.reason()),
+            Err(denial) if expected.is_some() => return self.evict(session, &denial),
             Err(_) => return,
         };
         let mut id = served.map(|(_, outlet)| outlet);
@@ -234,6 +236,19 @@ impl ObjectHandler<'_> {
                 self.queues.excuse(*outlet);
             }
         }
+    }
+
+    /// Disconnects the client. Its diagnosis gets the denial, if the reason code would mislead.
+    fn evict(&mut self, session: SessionHandle, denial: &Denial) {
+        let reason = denial.reason();
+        if reason == ReasonCode::TopicFilterInvalid && self.sessions[session.key].session.is_open()
+        {
+            let kind = IncidentKind::Disconnect(DisconnectCause::ProtocolError);
+            let detail = denial.to_string();
+            self.sessions
+                .record_incident(session.key, kind, Occurrence::explanation(&detail));
+        }
+        self.disconnect(session, reason);
     }
 
     fn disconnect(&mut self, session: SessionHandle, reason: ReasonCode) {

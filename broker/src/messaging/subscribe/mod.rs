@@ -126,7 +126,8 @@ fn record_refusals(pending: &PendingSubscribe, sessions: &mut Sessions) {
         let is_by_object =
             refused.filter.is_for_object() && reason != Some(ReasonCode::QuotaExceeded);
         let detail = reason_string.take_if(|_| is_by_object).unwrap_or(general);
-        let occurrence = Occurrence::once(refused.filter.as_str(), detail);
+        let filter = subscribed_filter(&refused.filter);
+        let occurrence = Occurrence::once(&filter, detail);
         sessions.record_incident(pending.session.key, failure, occurrence);
     }
 }

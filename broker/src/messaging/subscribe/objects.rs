@@ -6,7 +6,7 @@ use std::fmt::Display;
 
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
-use quorate_model::object::StreamStart;
+use quorate_model::object::{StreamStart, subscribed_filter};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -106,6 +106,7 @@ impl SubscribeHandler<'_> {
         {
             let entry = self.sessions.resolve(pending.session);
             let client = entry.map(|entry| entry.session.client_id().as_str());
+            let filter = subscribed_filter(filter);
             tracing::warn!(client, ?filter, "refused a subscription: {reason}");
         }
     }

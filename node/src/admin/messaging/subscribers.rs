@@ -35,6 +35,13 @@ async fn list_subscribers(
     State(node): HandlerState,
     QueryParams(query): QueryParams<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
+    all_subscribers(&node, query).await.map(Json)
+}
+
+pub(in crate::admin) async fn all_subscribers(
+    node: &LocalNode,
+    query: SubscriberQuery,
+) -> Result<SubscriberList, Problem> {
     let (_, limit) = parse(&query)?;
     let members = &node.members;
     let unowned = Query::UnownedSubscribers(query.clone());
@@ -52,7 +59,7 @@ async fn list_subscribers(
     }
     all.subscribers.sort_by(|a, b| a.client.cmp(&b.client));
     all.subscribers.truncate(limit);
-    Ok(Json(all))
+    Ok(all)
 }
 
 fn parse(query: &SubscriberQuery) -> Result<(SubscriptionSelector, usize), Problem> {

@@ -1,18 +1,24 @@
 //! Counts the messages that a change to objects would discard or alter, for `discard::check`.
 
-use quorate_admin::api::Problem;
+use futures::FutureExt;
+use quorate_admin::PageRequest;
+use quorate_admin::api::{Problem, SubscriberQuery};
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
     ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
 };
 use quorate_model::object::{
-    Catalog, CatalogCommand, Object, ObjectKind, ObjectSpec, Overflow, StreamStart,
+    Catalog, CatalogCommand, DeliveryTopic, Object, ObjectFilter, ObjectKind, ObjectSpec, Overflow,
+    StreamStart, stored_filter,
 };
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::reserved::QUEUE_PREFIX;
 
 use super::declarations::Change;
 use super::messages::{self, malformed_response};
 use crate::admin::discard::{Loss, uncounted};
 use crate::admin::local_node::LocalNode;
+use crate::admin::messaging::subscribers::all_subscribers;
 
 /// `catalog` is the one that `changes` were planned for.
 pub(super) async fn of_changes(
@@ -36,6 +42,12 @@ pub(super) async fn of_changes(
                 None => of_deletion(node, object).await?,
             };
             total.include(loss);
+            if let Some(spec) = new
+                && spec.kind() == ObjectKind::Queue
+                && spec.topics != object.spec.topics
+            {
+                total.include(of_consumers(node, object, spec).await?);
+            }
         }
     }
     Ok(total)
@@ -85,6 +97,45 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
         }));
     }
     Ok(loss)
+}
+
+/// Finds a consumer whose filter would no longer cover the queue's topics.
+async fn of_consumers(node: &LocalNode, queue: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
+    let topic = format!("{QUEUE_PREFIX}{}", queue.name);
+    let query = SubscriberQuery {
+        topic: None,
+        filter: Some(topic.clone()),
+        limit: Some(PageRequest::MAX_LIMIT),
+    };
+    let list = all_subscribers(node, query).boxed().await?;
+    for consumer in list.subscribers {
+        let filter = consumer.subscription.filter;
+        if is_too_narrow(&filter, new) && !is_too_narrow(&filter, &queue.spec) {
+            return Ok(Loss::of_service(format!(
+                "{filter:?} does not cover the new topics, so consumers such as {:?} are \
+                 disconnected and refused until they subscribe to `{topic}/#`",
+                consumer.client
+            )));
+        }
+    }
+    Ok(Loss::default())
+}
+
+fn is_too_narrow(subscribed: &str, queue: &ObjectSpec) -> bool {
+    let Ok(stored) = TopicFilter::new(subscribed).map(stored_filter) else {
+        return false;
+    };
+    let Ok(ObjectFilter {
+        topics: Some(topics),
+        delivery_topic,
+        ..
+    }) = ObjectFilter::parse(stored.as_str())
+    else {
+        return false;
+    };
+    // Behind a prefix, `#` matches the topics that start with `$` too.
+    let selects_all = delivery_topic == DeliveryTopic::Subscribed && topics.as_str() == "#";
+    !selects_all && !queue.topics.iter().all(|captured| topics.covers(captured))
 }
 
 /// The size above which the object drops messages.

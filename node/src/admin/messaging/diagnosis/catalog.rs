@@ -235,8 +235,9 @@ fn disconnect(cause: DisconnectCause) -> Finding {
         ),
         DisconnectCause::ProtocolError => (
             Critical,
-            "It was disconnected for an invalid or unsupported packet",
-            "Follow its packets with `quorate trace --client ID`, and correct the client.",
+            "It was disconnected for an invalid packet, or because its stream or queue changed",
+            "If its stream or queue was changed or deleted, restore that or adapt the filter. \
+             Otherwise follow its packets with `quorate trace --client ID`.",
         ),
         DisconnectCause::PacketTooLarge => (
             Critical,
@@ -299,6 +300,15 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
         ),
     };
     finding(name, Critical, summary, action)
+}
+
+pub(super) fn old_password() -> Finding {
+    finding(
+        "old_password",
+        Warning,
+        "It last logged in with its user's old password",
+        "Give the device the new password. `quorate user list` shows when the old one ends.",
+    )
 }
 
 pub(super) fn obstacle(obstacle: Obstacle) -> Finding {

@@ -18,6 +18,8 @@ const FLAPPING_DISCONNECTS: usize = 3;
 const MAX_EXAMPLES: usize = 5;
 /// Limits the handshakes, and again the logins, which are listed for each address.
 const MAX_REFUSALS: usize = 10;
+const RESTORE_RIGHT: &str = "Restore its right to these messages. `quorate acl check --action \
+    subscribe --topic TOPIC --user NAME --client ID` finds the rule.";
 
 /// What every node records.
 const RECORDED: [&str; 7] = [
@@ -162,12 +164,16 @@ impl Evidence {
                     ", for a device that presented this ID from another address",
                 )
             }
-            Stage::Handshake | Stage::Login if has_reconnected => {
-                (Info, "; it has connected since")
-            }
-            Stage::Handshake if self.disconnects.iter().any(is_later) => {
-                (Info, "; the client has reached a node since")
-            }
+            Stage::Credentials => (Warning, ""),
+            Stage::Handshake if has_reconnected => (
+                Info,
+                ", possibly for another device at its address; the client has connected since",
+            ),
+            Stage::Login if has_reconnected => (Info, "; it has connected since"),
+            Stage::Handshake if self.disconnects.iter().any(is_later) => (
+                Info,
+                ", possibly for another device at its address; the client has reached a node since",
+            ),
             Stage::Handshake if self.addresses.is_empty() => (
                 Warning,
                 ", for an unidentified device that may be this client",
@@ -175,6 +181,10 @@ impl Evidence {
             Stage::Handshake if !self.is_address_given => (
                 Warning,
                 ", for an unidentified device at this client's address",
+            ),
+            Stage::Handshake if self.connection().is_some() => (
+                Warning,
+                ", possibly for another device at that address; the client is connected",
             ),
             Stage::Login if self.connection().is_some() => (
                 Warning,
@@ -347,10 +357,30 @@ impl Evidence {
         if waiting == 0 {
             return None;
         }
-        let action = if self.connection().is_some() {
+        let (subscriptions, _) = self.subscriptions().unwrap_or_default();
+        let is_denied = subscriptions
+            .iter()
+            .any(|entry| entry.stored && entry.allowed == Some(false));
+        if is_denied && self.connection().is_none() {
+            let summary = format!(
+                "{} waiting; those that it may no longer receive are withheld",
+                messages(waiting)
+            );
+            return Some(finding(
+                "messages_withheld",
+                Critical,
+                &summary,
+                RESTORE_RIGHT,
+            ));
+        }
+        let mut conditions = self.conditions().unwrap_or_default().iter();
+        let action = if is_denied || conditions.any(|found| found.name == "messages_withheld") {
+            RESTORE_RIGHT
+        } else if self.connection().is_some() {
             "If the number keeps growing, speed the client up or share its subscriptions."
         } else {
-            "Reconnect the client without a clean start."
+            "Reconnect the client without a clean start. If it has lost the right to any of these \
+             messages, restore that too."
         };
         let summary = format!("{} waiting", messages(waiting));
         Some(finding("messages_waiting", Info, &summary, action))

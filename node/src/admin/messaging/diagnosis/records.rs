@@ -5,12 +5,14 @@ use std::time::UNIX_EPOCH;
 
 use quorate_admin::api::{Finding, FindingExample, Occurrences, Problem};
 use quorate_broker::{Incident, IncidentKind, RequestFailure};
+use quorate_model::access::{Method, Policy, Principal};
 use quorate_model::ids::Timestamp;
 use quorate_model::session::client_id::ClientId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::catalog;
+use crate::admin::access::local_policy;
 use crate::admin::local_node::LocalNode;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -28,6 +30,8 @@ pub(super) enum Stage {
     /// Before the CONNECT, so the connection may have been another client's.
     Handshake,
     Login,
+    /// Lasts for as long as it is reported.
+    Credentials,
     Subscription,
     Session,
 }
@@ -84,8 +88,25 @@ pub(in crate::admin) async fn local_records(
     records.conditions = examination
         .obstacles
         .map(|obstacles| obstacles.into_iter().map(catalog::obstacle).collect());
+    if let Some(principal) = &examination.principal
+        && let Ok(policy) = local_policy(node)
+        && uses_old_password(&policy, principal)
+    {
+        records
+            .failures
+            .push((Stage::Credentials, catalog::old_password()));
+    }
     records.has_overflowed = examination.has_overflowed || refusals.has_overflowed();
     Ok(records)
+}
+
+fn uses_old_password(policy: &Policy, principal: &Principal) -> bool {
+    let Method::Password(hash) = &principal.method else {
+        return false;
+    };
+    policy
+        .old_password(&principal.name)
+        .is_some_and(|old| old.hash == *hash)
 }
 
 fn with_incident(node: &LocalNode, mut finding: Finding, incident: Incident) -> Finding {
