@@ -17,7 +17,7 @@ import {
 } from './components.js';
 import { h, patch } from './dom.js';
 import { addButton, button } from './form.js';
-import { NONE, bytes, count, duration, humanise, isNumber } from './format.js';
+import { NONE, bytes, count, duration, humanise, isNumber, plural } from './format.js';
 import {
   OVERFLOW_LABELS,
   createObject,
