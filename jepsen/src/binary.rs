@@ -125,7 +125,7 @@ impl Binary {
     }
 }
 
-/// Builds `quorate` with the dev profile, which enables debug assertions.
+/// Builds `quorate` with the release profile. Six debug builds would starve a small machine.
 fn build(needs_mutants: bool) -> anyhow::Result<PathBuf> {
     if needs_mutants {
         let path = run_build(&mut Command::new(BUILD_MUTANTS))?;
@@ -134,6 +134,7 @@ fn build(needs_mutants: bool) -> anyhow::Result<PathBuf> {
     let messages = run_build(
         Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .args(["build", "--package", "quorate-node", "--bin", "quorate"])
+            .arg("--release")
             .arg("--message-format=json-render-diagnostics"),
     )?;
     built_executable(&messages).context("cargo built no executable")

@@ -106,7 +106,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct BinaryArg {
-    /// The quorate executable to test [default: a debug build compiled with Cargo]
+    /// The quorate executable to test [default: a release build compiled with Cargo]
     #[arg(long = "binary", value_name = "PATH")]
     path: Option<PathBuf>,
     /// The executable of the previous release, with which the nodes start; for --nemesis upgrade

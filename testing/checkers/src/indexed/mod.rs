@@ -562,6 +562,10 @@ impl IndexedHistory {
         }
     }
 
+    pub(crate) fn client_count(&self) -> usize {
+        self.latest_attempts.len()
+    }
+
     /// The client's attempts before `connection`, latest first, back to one that succeeded.
     pub(crate) fn earlier_attempts(
         &self,

@@ -53,7 +53,8 @@ impl Tolerance {
 
     /// Allows for the periods in which the history records a starved machine.
     pub fn noisy(history: &IndexedHistory, cores: &[String]) -> Self {
-        Self::new(history, cores, Noise::measured(&history.starved))
+        let noise = Noise::measured(&history.starved, history.client_count());
+        Self::new(history, cores, noise)
     }
 
     /// A case counts as excused by a fault if only this tolerance would have it checked.
