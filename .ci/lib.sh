@@ -129,6 +129,19 @@ harness() {
     "$DEBUG_DIR/jepsen" "${@:2}" --binary "$1" --out "$out" && rm -r "$out"
 }
 
+# Like harness, for a debug build or a load that saturates a small machine. Such a run cannot confirm
+# the availability table, so it may be inconclusive for that reason alone. Any violation fails it.
+saturating_harness() {
+    local out
+    need jq:jq
+    mkdir -p "$TARGET_DIR/ci-results"
+    out=$(mktemp -d -p "$TARGET_DIR/ci-results")
+    "$DEBUG_DIR/jepsen" "${@:2}" --binary "$1" --out "$out" ||
+        jq --exit-status '.validity == "unknown" and all(.reasons[]; contains("was starved"))' \
+            "$out"/*/verdict.json >/dev/null || return
+    rm -r "$out"
+}
+
 step_tools() {
     need cc:build-essential
     cargo fetch --locked
