@@ -22,9 +22,11 @@ def incident(function):
 @incident
 def node_kill(trial):
     """Each node in turn is killed, and stays away until the cluster has marked it down."""
-    others = [Alarm("no_leader"), Alarm("shard_without_leader"), Alarm("slow_responses")]
+    election = [Alarm("no_leader"), Alarm("shard_without_leader"), Alarm("slow_responses")]
     for node in trial.stoppable_nodes():
         alarm = Alarm("node_down", node.name)
+        # The restarted node has to catch up.
+        others = [*election, Alarm("node_lagging", node.name)]
         with trial.harm(node=node.name, fault=Fault.NODE_FAILURE, alarm=alarm, side_alarms=others):
             node.stop(signal.SIGKILL)
             time.sleep(12)
