@@ -24,7 +24,7 @@ use crate::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX, object
 pub const ORIGINAL_TOPIC_PROPERTY: &str = "original-topic";
 
 const SHARED_QUEUE_PREFIX: &str = "$share/queue:";
-/// Follows the name in the result of [`stored_filter`].
+/// Marks a stored `$queue/NAME@share/FILTER` as subscribed through `$share/queue:NAME/FILTER`.
 const SHARE_MARK: &str = "@share";
 
 /// A start from this number on is a Unix time in microseconds, as in EMQX. That is September 2001.

@@ -124,7 +124,7 @@ pub(super) fn updated_rule(mut rule: Rule, request: &RuleUpdate) -> Result<Rule,
         return Err(problem.with_hint("omit it, or use the action `publish`"));
     }
     rule.retain = request.retain.or(rule.retain);
-    // A group that stays must suit the new action too.
+    // Validate an unchanged group again, because the rule's action may have changed.
     if let Some(group) = request.group.clone().or(rule.group.take()) {
         rule.set_group(&group)
             .map_err(|error| invalid("group", error))?;

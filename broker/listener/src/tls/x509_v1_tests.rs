@@ -20,7 +20,7 @@ use crate::tls::{ClientNames, ReloadableTls};
 
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
-/// This is encoded with a leading zero.
+/// A serial number above 127, which DER encodes with a leading zero.
 const SERIAL: u64 = 200;
 
 /// Returns the content of the first DER element, and what follows that element.

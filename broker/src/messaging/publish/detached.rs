@@ -91,7 +91,7 @@ impl PublishHandler<'_> {
     }
 
     /// The nodes on which a QoS 0 message of the next connection could overtake the logged `will`.
-    /// There are none for any other kind of message.
+    /// Empty if the message is not a will.
     pub(super) fn will_readers(
         &mut self,
         origin: &PublishOrigin,
