@@ -402,6 +402,8 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     let mut nodes = Vec::new();
     for (machine, voters) in machines[1..].iter().zip(2..) {
         let node = start_single_node(machine).await;
+        // The join closes the shards of its own cluster, and would wait for a blocked one.
+        wait_until("the shards are open", || node.is_message_log_open()).await;
         // The new core joins the cluster state's Raft group but cannot open any shard, so the first
         // core keeps the only replicas.
         machine.set_block_shard_open(true);
