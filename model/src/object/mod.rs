@@ -7,12 +7,14 @@
 //! - `definition`: names and settings.
 //! - `connector`: the settings and secrets of sinks and sources.
 //! - `catalog`: the objects in the view, and the commands that change them.
+//! - `publisher`: which publishers hold their messages.
 //! - `syntax`: the topics with which MQTT clients use them.
 //! - `v3`: the objects of cluster version 3.
 
 pub(crate) mod catalog;
 pub(crate) mod connector;
 mod definition;
+mod publisher;
 mod syntax;
 mod v3;
 
@@ -25,6 +27,7 @@ pub use definition::{
     ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
     ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
+pub use publisher::{Holding, ObjectUsage, Publisher};
 pub use syntax::{
     DelayedTopic, DeliveryTopic, ORIGINAL_TOPIC_PROPERTY, ObjectFilter, StreamStart, SyntaxError,
     published_topic, stored_filter, subscribed_filter,

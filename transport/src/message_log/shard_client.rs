@@ -460,7 +460,10 @@ impl ShardClient {
             | ObjectRequest::List(_)
             | ObjectRequest::ReadSink(..)
             | ObjectRequest::AwaitSinks(_)
-            | ObjectRequest::CommitSinks(_) => READ_HEDGE,
+            | ObjectRequest::CommitSinks(_)
+            | ObjectRequest::Find(_)
+            | ObjectRequest::Resolve(..)
+            | ObjectRequest::Skip(..) => READ_HEDGE,
         };
         let request = LogRequest::Objects { shard, request };
         let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);

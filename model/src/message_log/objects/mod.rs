@@ -20,8 +20,9 @@ mod tables;
 mod tests;
 
 pub use requests::{
-    ListRequest, Listing, ObjectOutcomes, ObjectRequest, ObjectResponse, ObjectStats, SeekError,
-    Selection, SinkBatch, StreamBatch, StreamPart, StreamPosition, StreamRead,
+    BulkAction, ListRequest, Listing, MessageFilter, ObjectOutcomes, ObjectRequest, ObjectResponse,
+    ObjectStats, Resolution, Search, SeekError, Selection, SinkBatch, StreamBatch, StreamPart,
+    StreamPosition, StreamRead,
 };
 pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
 pub(super) use tables::Appended;

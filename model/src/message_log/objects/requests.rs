@@ -6,6 +6,7 @@ use thiserror::Error;
 
 use super::rows::{Amount, Pending};
 use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
+use crate::message_log::Author;
 use crate::object::StreamStart;
 use crate::stored_message::MessageBatch;
 use crate::topic::filter::TopicFilter;
@@ -24,7 +25,18 @@ pub enum ObjectRequest {
     AwaitSinks(Vec<(ObjectId, StreamOffset)>),
     /// Commits a checkpoint for each of these sinks. Repeating the request is harmless.
     CommitSinks(Vec<ObjectOutcomes>),
+    /// Lists only the messages that match. Its work is bounded, so a page can be empty and still
+    /// have a successor. This and the following requests need cluster version 4.
+    Find(Box<Search>),
+    /// Retries or purges one page of the messages that match.
+    Resolve(BulkAction, Box<Search>),
+    /// Frees up to [`SinkBatch::MAX_MESSAGES`] messages after a sink's cursor, which its rule
+    /// excludes. The offsets ascend. Repeating the request is harmless.
+    Skip(ObjectId, Vec<Offset>),
 }
+
+/// The size of `ObjectRequest` is part of the format, so `List` must remain its largest variant.
+const _: () = assert!(size_of::<ArchivedObjectRequest>() == 40);
 
 /// Each variant responds to the request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -37,6 +49,9 @@ pub enum ObjectResponse {
     ReadSink(SinkBatch),
     AwaitSinks(Vec<ObjectId>),
     CommitSinks,
+    Find(Listing),
+    Resolve(Resolution),
+    Skip,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -165,4 +180,50 @@ pub struct Listing {
     pub pending: Vec<Option<Pending>>,
     /// Where the next page starts. `None` after the last.
     pub next: Option<Offset>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Search {
+    /// With `Selection::Waiting`, the object may also be a stream.
+    pub page: ListRequest,
+    /// Messages from this offset on are left out.
+    pub end: Offset,
+    pub filter: MessageFilter,
+}
+
+/// A message must match each field that is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MessageFilter {
+    pub principal: Option<String>,
+    pub client_id: Option<String>,
+    /// A part of the text of its last failure.
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum BulkAction {
+    /// Changes nothing.
+    Count,
+    /// Affects only dead letters.
+    Retry,
+    Purge,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Resolution {
+    /// The messages of this page that have matched.
+    pub count: u64,
+    /// Where the next page starts. `None` after the last.
+    pub next: Option<Offset>,
+}
+
+impl MessageFilter {
+    pub fn matches(&self, author: Author<'_>, row: Option<&Pending>) -> bool {
+        let equals = |wanted: &Option<String>, name| wanted.is_none() || wanted.as_deref() == name;
+        let failure = row.and_then(|row| row.last_failure.as_ref());
+        let has_reason = |part: &str| failure.is_some_and(|text| text.to_string().contains(part));
+        equals(&self.principal, author.principal)
+            && equals(&self.client_id, author.client_id)
+            && self.reason.as_deref().is_none_or(has_reason)
+    }
 }

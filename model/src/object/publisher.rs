@@ -1,0 +1,66 @@
+//! The publishers that hold an object's messages, as operators see and select them.
+
+use std::fmt;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::message_log::Author;
+
+/// Longer names are cut, because every view holds them.
+const MAX_NAME_BYTES: usize = 256;
+
+/// A principal, one of its clients, or an anonymous client. Without either name, it stands for the
+/// broker and the admin API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Publisher {
+    pub principal: Option<String>,
+    pub client_id: Option<String>,
+}
+
+/// The part of an object that one publisher holds.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Holding {
+    /// Has a client ID if that client holds at least half of what its principal does.
+    pub publisher: Publisher,
+    pub percent: u8,
+}
+
+/// What the object shard's leader reports about an object that is short of space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObjectUsage {
+    /// The time until a queue or sink, or a stream that refuses, reaches its size limit. `None`
+    /// unless it is growing, and near enough to that limit for an alarm.
+    pub full_in_secs: Option<u64>,
+    /// Up to three, the largest first. Empty while the object is less than half full, and if no
+    /// publisher stands out from thousands of others.
+    pub largest: Vec<Holding>,
+    /// The same for the dead letters, however few they are.
+    pub largest_in_dead_letters: Vec<Holding>,
+}
+
+impl Publisher {
+    pub fn of(author: Author<'_>) -> Self {
+        let shorten = |name: &str| {
+            let mut end = name.len().min(MAX_NAME_BYTES);
+            while !name.is_char_boundary(end) {
+                end -= 1;
+            }
+            name[..end].to_owned()
+        };
+        Self {
+            principal: author.principal.map(shorten),
+            client_id: author.client_id.map(shorten),
+        }
+    }
+}
+
+impl fmt::Display for Publisher {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.principal, &self.client_id) {
+            (Some(user), Some(client)) => write!(formatter, "client {client:?} of user {user:?}"),
+            (Some(user), None) => write!(formatter, "user {user:?}"),
+            (None, Some(client)) => write!(formatter, "anonymous client {client:?}"),
+            (None, None) => formatter.write_str("the broker or the admin API"),
+        }
+    }
+}
