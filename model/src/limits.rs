@@ -33,6 +33,7 @@ pub const MAX_BANS: usize = 100_000;
 pub const MAX_BAN_TEXT_BYTES: usize = 1024;
 
 pub const MAX_USERS: usize = 2_000_000;
+pub const MAX_REVOKED_USERS: usize = 100_000;
 pub const MAX_USER_NAME_BYTES: usize = 512;
 pub const MAX_PASSWORD_HASH_BYTES: usize = 1024;
 pub const MAX_RULES: usize = 4_000_000;

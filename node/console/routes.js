@@ -23,6 +23,7 @@ import { publishPage } from './pages/publish.js';
 import { queuePage } from './pages/queue.js';
 import { queuesPage } from './pages/queues.js';
 import { retainedPage } from './pages/retained.js';
+import { revocationsPage } from './pages/revocations.js';
 import { routesPage } from './pages/routes.js';
 import { ruleTesterPage } from './pages/rule-tester.js';
 import { rulesPage } from './pages/rules.js';
@@ -122,6 +123,7 @@ export const NAVIGATION = [
       { path: '/users', title: 'Users', icon: 'user', page: usersPage },
       { path: '/rules', title: 'Rules', icon: 'shield', page: rulesPage },
       { path: '/bans', title: 'Bans', icon: 'ban', page: bansPage },
+      { path: '/revocations', title: 'Revocations', icon: 'unplug', page: revocationsPage },
       { path: '/api-keys', title: 'API keys', icon: 'key', page: apiKeysPage },
       { path: '/operators', title: 'Operators', icon: 'badge', page: operatorsPage },
       { path: '/audit', title: 'Audit log', icon: 'list', page: auditPage },

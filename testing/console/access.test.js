@@ -95,6 +95,17 @@ test('a user is banned until the ban is lifted', async (tab) => {
   await waitUntil(() => connect('mallory', 'secret'));
 });
 
+test('a user is revoked until that is undone', async (tab) => {
+  await cluster.post('users', { name: 'trudy', password: 'secret' });
+  await tab.logIn();
+  await tab.visit('Revocations');
+  await tab.complete(tab.button('Revoke user'), 'Revoke', { Name: 'trudy' });
+  await tab.complete(tab.button('Reinstate', tab.rows('Revocations', 'trudy')), 'Reinstate', {
+    'Undo the revocation': true,
+  });
+  await waitUntil(() => connect('trudy', 'secret'));
+});
+
 test('an API key is created and revoked', async (tab) => {
   await tab.logIn();
   await tab.visit('API keys');

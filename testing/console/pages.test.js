@@ -64,6 +64,7 @@ const PAGES = {
     await tab.seesRow('Rules', 'firmware/#');
   },
   Bans: row('Bans', 'Stolen'),
+  Revocations: row('Revocations', 'mallory'),
   'API keys': row('API keys', 'quorate dev', 'In use here'),
   Operators: row('Operators', 'alice'),
   'Audit log': row('Audit log', 'api-key.create'),
@@ -83,6 +84,7 @@ const { cluster, test } = suite({
   options: ['--demo'],
   async prepare(cluster) {
     await cluster.post('bans', { subject: 'client:truck-99', reason: 'Stolen', ttl_s: 3600 });
+    await cluster.post('revocations', { name: 'mallory' });
     await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
     await cluster.post('streams', { name: 'archive', topics: ['reports/#'] });
     await cluster.post('queues', { name: 'reports', topics: ['reports/#'] });

@@ -258,6 +258,7 @@ fn parse_grant(fields: &Map<String, Value>) -> Result<Grant, &'static str> {
         }),
         rules: acl::parse(fields.get("acl"))?,
         expires: expires.map(timestamp),
+        issued: None,
     })
 }
 
@@ -384,6 +385,7 @@ mod tests {
             is_superuser: true,
             rules: Some(Vec::new()),
             expires: Some(timestamp(2_000.0)),
+            issued: None,
         };
         let json = r#"{"result":"allow","is_superuser":true,"expire_at":2000,"acl":[]}"#;
         let form = "result=allow&is_superuser=true&expire_at=2000&acl=%5B%5D";

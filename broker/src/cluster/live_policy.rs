@@ -35,7 +35,8 @@ impl LivePolicy {
 
     pub(crate) fn set(&self, policy: &Policy) {
         let settings = policy.settings();
-        let is_in_use = settings.has_had_users || settings.denies_by_default;
+        let is_in_use =
+            settings.has_had_users || settings.denies_by_default || policy.revoked_user_count() > 0;
         self.is_in_use.store(is_in_use, Ordering::Release);
         let mut current = self.current.lock();
         // Dropped after the lock is released, because freeing a large policy is slow.

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use quorate_model::access::{Client, Decision, Permissions, Policy, Reason, UserName};
-use quorate_model::cluster::ban::BanSubject;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::reason::ReasonCode;
@@ -38,20 +37,8 @@ pub(crate) fn is_banned(
 ) -> bool {
     let mut is_banned = false;
     shared.control.view(&mut |view| {
-        if view.ban_count() == 0 {
-            return;
-        }
-        let subjects = [
-            Some(BanSubject::Client(client.clone())),
-            user.map(|user| BanSubject::User(user.to_string())),
-        ];
-        let now = shared.control.cluster_time();
-        let mut bans = subjects
-            .iter()
-            .flatten()
-            .filter_map(|subject| view.ban(subject))
-            .chain(view.bans_on_address(address));
-        is_banned = bans.any(|ban| !ban.has_expired(now));
+        is_banned = view.ban_count() > 0
+            && view.is_banned(client, user, address, shared.control.cluster_time());
     });
     is_banned
 }

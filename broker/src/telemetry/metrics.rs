@@ -51,6 +51,8 @@ pub struct Metrics {
     pub missed_in_streams: AtomicU64,
     /// Stored messages that were kept for a session that has lost its right to them.
     pub withheld: AtomicU64,
+    /// Delayed messages that were not published when due, because their author had lost the right.
+    pub delayed_held_back: AtomicU64,
     pub reader_lag: ReaderLag,
 
     pub packets_received: AtomicU64,

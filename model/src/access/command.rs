@@ -11,14 +11,15 @@
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use super::credentials::RevokedUser;
 use super::policy::PolicySettings;
 use super::rule::{Rule, RuleId, StoredRule};
 use super::user::{ManagedBy, OldPassword, PasswordHash, User, UserName};
 pub use crate::ids::ImportId;
 use crate::ids::{Revision, Timestamp};
 use crate::limits::{
-    MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
-    MAX_USERS,
+    MAX_PASSWORD_HASH_BYTES, MAX_REVOKED_USERS, MAX_RULE_TEXT_BYTES, MAX_RULES,
+    MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS, MAX_USERS,
 };
 
 /// How long a draft may go without a command before another import can replace it.
@@ -94,6 +95,22 @@ pub enum Edit {
         name: UserName,
         hash: Option<PasswordHash>,
     },
+    /// Ends all present credentials of a name, which need not be that of a stored user.
+    RevokeUser {
+        name: UserName,
+    },
+    /// Accepts certificates, the HTTP backend and later tokens for a revoked name again.
+    ReinstateUser {
+        name: UserName,
+    },
+    /// Makes the revoked credentials, with their wills and delayed messages, valid again.
+    UndoRevocation {
+        name: UserName,
+    },
+    /// Ends the holds that revocations and password changes have put on a name's delayed messages.
+    ReleaseDelayed {
+        name: UserName,
+    },
 }
 
 /// A change to the access tables of a view.
@@ -121,6 +138,8 @@ pub enum PolicyChange {
     Revoked(Revision, Box<Rule>),
     /// Gives the revocations of a draft the revision at which it is committed.
     RevocationsDated(Revision),
+    RevokedUserSet(UserName, Option<Box<RevokedUser>>),
+    PasswordResetSet(UserName, Option<Revision>),
 }
 
 /// The import that owns the draft.
@@ -173,6 +192,10 @@ pub enum AccessRejection {
     ReservedName(UserName),
     #[error("another request has just changed rule {0}")]
     RuleChanged(RuleId),
+    #[error("the user {0:?} has not been revoked")]
+    NotRevoked(UserName),
+    #[error("a cluster can have at most {MAX_REVOKED_USERS} revocations")]
+    TooManyRevocations,
 }
 
 impl AccessCommand {
@@ -188,9 +211,13 @@ impl AccessCommand {
 impl Edit {
     pub(crate) const fn required_version(&self) -> Option<u16> {
         match self {
-            Self::UpdateRule { .. } | Self::RotatePassword { .. } | Self::SetOldPassword { .. } => {
-                Some(4)
-            }
+            Self::UpdateRule { .. }
+            | Self::RotatePassword { .. }
+            | Self::SetOldPassword { .. }
+            | Self::RevokeUser { .. }
+            | Self::ReinstateUser { .. }
+            | Self::UndoRevocation { .. }
+            | Self::ReleaseDelayed { .. } => Some(4),
             _ => None,
         }
     }
@@ -207,7 +234,11 @@ impl Edit {
                 name,
                 hash: password,
             } => name.as_str().len() + password.as_ref().map_or(0, hash_bytes),
-            Self::RemoveUser { name } => name.as_str().len(),
+            Self::RemoveUser { name }
+            | Self::RevokeUser { name }
+            | Self::ReinstateUser { name }
+            | Self::UndoRevocation { name }
+            | Self::ReleaseDelayed { name } => name.as_str().len(),
             Self::AddRule { rule, .. } => rule.text_lengths().iter().sum(),
             Self::UpdateRule { expected, rule, .. } => {
                 let lengths = [expected.rule.text_lengths(), rule.text_lengths()];

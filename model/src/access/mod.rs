@@ -6,10 +6,12 @@
 //! - `id_pattern`: binds client IDs to the names of their clients.
 //! - `policy`: the replicated users and rules.
 //! - `revocations`: when rights to receive messages were taken away.
+//! - `credentials`: revoked names and changed passwords, and their wills and delayed messages.
 //! - `queries`: lists and compares users and rules for the admin API.
 //! - `command`, `tables`: changes to the policy, and the staging of imports.
 
 pub mod command;
+mod credentials;
 mod id_pattern;
 mod permissions;
 mod policy;
@@ -23,6 +25,7 @@ mod tests;
 mod topic;
 mod user;
 
+pub use credentials::{AccessStamp, HoldReason, RevokedUser};
 pub use id_pattern::{ClientIdPattern, ClientIdPatternError, NameSource};
 pub use permissions::{Client, Coverage, Decision, Permissions, Reason, Ruling, is_reserved};
 pub use policy::{Policy, PolicySettings};

@@ -19,6 +19,7 @@ use super::policy::{Policy, ProtectedGroups, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
 use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
+use super::user::UserName;
 use crate::digest::RowHasher;
 use crate::ids::Revision;
 use crate::retained::QoS;
@@ -191,6 +192,7 @@ impl Policy {
         let mut principal = None;
         if let Some(name) = author.user.clone() {
             let method = match (author.is_stored_user, self.user(&name)) {
+                (true, Some(_)) if name.is_source() => return false,
                 (true, Some(user)) => Method::Password(user.password.clone()),
                 (true, None) => return false,
                 // Like any external principal whose grant did not decide, it has only its name.
@@ -205,6 +207,33 @@ impl Policy {
         };
         let permissions = self.permissions(client);
         permissions.publish(client, topic, qos, retain).is_allowed()
+    }
+
+    /// The stable hash of the rule that denies a publish by `name`, if it had no grant. The hash
+    /// survives a change of the rule's ID or priority.
+    pub(super) fn denying_rule(
+        &self,
+        name: &UserName,
+        id: &str,
+        address: IpAddr,
+        (topic, qos, retain): (&str, QoS, bool),
+    ) -> Option<u64> {
+        let principal = Principal {
+            name: name.clone(),
+            method: Method::Certificate,
+        };
+        let client = Client {
+            principal: Some(&principal),
+            id,
+            address,
+        };
+        let decision = self.permissions(client).publish(client, topic, qos, retain);
+        let (Coverage::None, Reason::Rule(rule)) = (decision.coverage, decision.reason) else {
+            return None;
+        };
+        let mut hasher = RowHasher::new(0);
+        self.rule(rule)?.rule.hash(&mut hasher);
+        Some(hasher.finish().get() as u64)
     }
 }
 

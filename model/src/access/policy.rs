@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::credentials::{PasswordResets, RevokedUsers};
 use super::principal::{Method, Principal};
 use super::revocations::Revocations;
 use super::rule::{NameMatcher, Rule, RuleId, StoredRule};
@@ -26,6 +27,8 @@ pub struct Policy {
     pub(crate) rules: Table<Rules>,
     pub(crate) revocations: Table<Revocations>,
     pub(crate) old_passwords: Table<OldPasswords>,
+    pub(crate) revoked_users: Table<RevokedUsers>,
+    pub(crate) password_resets: Table<PasswordResets>,
     /// Derived from `old_passwords`.
     password_expiries: OrdSet<(Timestamp, UserName)>,
     /// Derived from `rules`, so that a client is checked only against the rules that can concern
@@ -156,8 +159,14 @@ impl Policy {
     }
 
     /// False if the principal logged in as a user that has since been removed, or with a password
-    /// that is no longer valid.
+    /// that is no longer valid, or if it has been revoked. No login is accepted under the name of a
+    /// source, which release 0.3 allowed a stored user to have.
     pub fn accepts(&self, principal: &Principal) -> bool {
+        let revoked = self.revoked_user(&principal.name);
+        let is_revoked = revoked.is_some_and(|revoked| !revoked.accepts(&principal.method));
+        if is_revoked || principal.name.is_source() {
+            return false;
+        }
         let Method::Password(hash) = &principal.method else {
             return true;
         };
@@ -238,6 +247,8 @@ impl Policy {
             self.rules.digest(),
             self.revocations.digest(),
             self.old_passwords.digest(),
+            self.revoked_users.digest(),
+            self.password_resets.digest(),
         ];
         tables.into_iter().fold(hasher.finish(), Digest::with)
     }
@@ -247,6 +258,8 @@ impl Policy {
         self.rules.validate();
         self.revocations.validate();
         self.old_passwords.validate();
+        self.revoked_users.validate();
+        self.password_resets.validate();
         assert_eq!(self.password_expiries.len(), self.old_passwords.len());
         let mut rebuilt = Self::default();
         for (_, rule) in self.rules.iter() {

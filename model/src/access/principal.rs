@@ -37,6 +37,8 @@ pub struct Grant {
     pub rules: Option<Vec<Rule>>,
     /// When the client must be disconnected.
     pub expires: Option<Timestamp>,
+    /// When its token was issued, if the token says so.
+    pub issued: Option<Timestamp>,
 }
 
 impl Principal {

@@ -127,6 +127,14 @@ impl Policy {
             PolicyChange::OldPasswordSet(name, old) => self.set_old_password(name, old),
             PolicyChange::Revoked(revision, rule) => self.revocations.record(revision, *rule),
             PolicyChange::RevocationsDated(revision) => self.revocations.date(revision),
+            PolicyChange::RevokedUserSet(name, Some(revoked)) => {
+                self.revoked_users.insert(name, *revoked);
+            }
+            PolicyChange::RevokedUserSet(name, None) => _ = self.revoked_users.remove(&name),
+            PolicyChange::PasswordResetSet(name, Some(revision)) => {
+                self.password_resets.insert(name, revision);
+            }
+            PolicyChange::PasswordResetSet(name, None) => _ = self.password_resets.remove(&name),
         }
     }
 }

@@ -5,9 +5,9 @@ use proptest::sample::select;
 
 use super::command::PolicyChange;
 use super::{
-    Action, Cidr, Client, Coverage, Grant, ManagedBy, Method, NameMatcher, PasswordHash,
-    Permission, Policy, Principal, QosSet, Reason, Rule, RuleError, RuleId, RuleTopic, StoredRule,
-    User, UserName,
+    Action, Cidr, Client, Coverage, Grant, HoldReason, ManagedBy, Method, NameMatcher,
+    PasswordHash, Permission, Policy, Principal, QosSet, Reason, Rule, RuleError, RuleId,
+    RuleTopic, StoredRule, User, UserName,
 };
 use crate::limits::MAX_RULE_TEXT_BYTES;
 use crate::retained::QoS;
@@ -493,6 +493,36 @@ fn will_is_checked_against_the_policy_when_it_is_due() {
     let bearer = with_token(Some(vec![allow("wills/#")]));
     let author = client(Some(&bearer), "c").will_author(will);
     assert!(without_rule.allows_will(&author, "c", will));
+}
+
+#[test]
+fn only_a_new_deny_rule_holds_back_a_delayed_message_that_a_token_allowed() {
+    let bearer = with_token(Some(vec![allow("#")]));
+    let bearer = client(Some(&bearer), "c");
+    let request = ("t", QoS::AtLeastOnce, false);
+    let author = bearer.will_author(request);
+    for (before, after, is_held) in [
+        (vec![], vec![allow("other")], false),
+        (vec![], vec![deny("t")], true),
+        (vec![deny("#")], vec![allow("other"), deny("#")], false),
+        (vec![deny("#")], vec![deny("t"), deny("#")], true),
+    ] {
+        let stamp = policy_of(before).stamp(bearer, request);
+        let reason = policy_of(after).hold_reason(&author, "c", Some(stamp), request);
+        assert_eq!(reason, is_held.then_some(HoldReason::Denied));
+    }
+}
+
+#[test]
+fn stored_user_does_not_get_the_rights_of_a_source() {
+    assert!(UserName::for_user("source:plant").is_err());
+    let mut policy = Policy::default();
+    let impostor = add_user(&mut policy, "source:plant", "hash", true);
+    assert!(!policy.accepts(&impostor));
+    let request = ("t", QoS::AtLeastOnce, false);
+    let author = client(Some(&impostor), "c").will_author(request);
+    assert!(!policy.allows_will(&author, "c", request));
+    assert!(policy.hold_reason(&author, "c", None, request).is_some());
 }
 
 /// A filter of up to three levels, of which the last may be `#`.

@@ -24,6 +24,8 @@ pub enum UserNameError {
     TooLong,
     #[error("a user name must not contain control characters")]
     ControlCharacter,
+    #[error("a user name must not start with `source:`, which is reserved for sources")]
+    SourcePrefix,
 }
 
 impl UserName {
@@ -40,6 +42,19 @@ impl UserName {
             return None;
         }
         Self::new(name).ok()
+    }
+
+    /// Validates the name of a user that is to be stored.
+    pub fn for_user(name: &str) -> Result<Self, UserNameError> {
+        let name = Self::new(name)?;
+        if name.is_source() {
+            return Err(UserNameError::SourcePrefix);
+        }
+        Ok(name)
+    }
+
+    pub fn is_source(&self) -> bool {
+        self.as_str().starts_with(Self::SOURCE_PREFIX)
     }
 }
 

@@ -21,6 +21,7 @@
 //!   encoded forms.
 //! - `objects`: what the object shard adds for streams, queues and delayed messages.
 //! - `record`: the binary encoding of the body of a stored message.
+//! - `delayed`: whether a delayed message is held back.
 //! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
 
 mod addressed;
@@ -28,6 +29,7 @@ mod backlog;
 mod catch_up;
 mod command;
 mod compaction;
+mod delayed;
 mod delta;
 mod group_fetch;
 pub mod objects;

@@ -4,14 +4,15 @@
 //!
 //! ```text
 //! version 1 | flags 1 | publisher 8 | expires 8 | client ID length 2, client ID |
-//! principal length 2, principal | delay 25 | properties length 4, properties | payload
+//! principal length 2, principal | delay 25 or 41 | properties length 4, properties | payload
 //! ```
 //!
 //! The five fields after the flags are present only if flagged.
 
 use std::net::IpAddr;
 
-use crate::ids::Timestamp;
+use crate::access::AccessStamp;
+use crate::ids::{Revision, Timestamp};
 use crate::retained::QoS;
 use crate::stable_hash::{ClientHash, stable_hash};
 
@@ -31,9 +32,10 @@ const HAS_DELAY: u8 = 0b1000_0000;
 /// The flags of a delay, which follow its due time and address.
 const IS_STORED_USER: u8 = 0b01;
 const IS_GRANTED: u8 = 0b10;
+const HAS_STAMP: u8 = 0b100;
 
 /// The size of all fields of fixed length.
-const MAX_FIXED_BYTES: usize = 51;
+const MAX_FIXED_BYTES: usize = 67;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -68,6 +70,8 @@ pub struct Delay {
     pub address: IpAddr,
     pub is_stored_user: bool,
     pub is_granted: bool,
+    /// May be written only from cluster version 4 on.
+    pub stamp: Option<AccessStamp>,
 }
 
 impl Author<'_> {
@@ -88,18 +92,33 @@ impl Delay {
         };
         bytes.extend_from_slice(&self.due.get().to_le_bytes());
         bytes.extend_from_slice(&address.octets());
-        bytes.push(flag(IS_STORED_USER, self.is_stored_user) | flag(IS_GRANTED, self.is_granted));
+        let flags = flag(IS_STORED_USER, self.is_stored_user)
+            | flag(IS_GRANTED, self.is_granted)
+            | flag(HAS_STAMP, self.stamp.is_some());
+        bytes.push(flags);
+        if let Some(stamp) = self.stamp {
+            bytes.extend_from_slice(&stamp.credentials.get().to_le_bytes());
+            bytes.extend_from_slice(&stamp.overridden_rule.to_le_bytes());
+        }
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         let due = Timestamp::new(u64::from_le_bytes(take_array(input)?));
         let address = IpAddr::from(take_array::<16>(input)?).to_canonical();
         let [flags] = take_array(input)?;
+        let mut stamp = None;
+        if flags & HAS_STAMP != 0 {
+            stamp = Some(AccessStamp {
+                credentials: Revision::new(u64::from_le_bytes(take_array(input)?)),
+                overridden_rule: u64::from_le_bytes(take_array(input)?),
+            });
+        }
         Some(Self {
             due,
             address,
             is_stored_user: flags & IS_STORED_USER != 0,
             is_granted: flags & IS_GRANTED != 0,
+            stamp,
         })
     }
 }
@@ -205,7 +224,7 @@ mod tests {
 
     #[test]
     fn round_trips_and_rejects_malformed_input() {
-        for fields in 0..16 {
+        for fields in 0..64 {
             let has = |field: u8| fields & (1 << field) != 0;
             let record = Record {
                 qos: QoS::ExactlyOnce,
@@ -218,7 +237,16 @@ mod tests {
                 },
                 properties: b"properties",
                 payload: b"payload",
-                delay: None,
+                delay: has(4).then_some(Delay {
+                    due: Timestamp::new(11),
+                    address: [192, 0, 2, 7].into(),
+                    is_stored_user: has(0),
+                    is_granted: has(1),
+                    stamp: has(5).then_some(AccessStamp {
+                        credentials: Revision::new(13),
+                        overridden_rule: 17,
+                    }),
+                }),
             };
             let mut bytes = record.to_bytes();
             assert_eq!(Record::decode(&bytes), Some(record));

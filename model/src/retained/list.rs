@@ -15,6 +15,15 @@ impl RetainedList {
         self.0.get(topic)
     }
 
+    /// The topics whose message the principal `user` has stored.
+    pub fn topics_of(&self, user: &str) -> Vec<TopicName> {
+        let owned = self
+            .0
+            .iter()
+            .filter(|(_, retained)| retained.owner.user() == Some(user));
+        owned.map(|(topic, _)| topic.clone()).collect()
+    }
+
     /// Returns up to `limit` topics in order, starting at `from`, that match `filter` and contain
     /// `search`. Also returns the total number of such topics.
     pub fn page(

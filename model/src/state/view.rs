@@ -11,7 +11,7 @@ use std::ops;
 use smallvec::SmallVec;
 
 use crate::access::tables::AccessTables;
-use crate::access::{Cidr, Policy};
+use crate::access::{Cidr, Policy, UserName};
 use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::{LogAlarm, LogAlarms};
@@ -34,6 +34,7 @@ use crate::retained::totals::{RetainedTotals, RetainedUsage};
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
 use crate::routing::route_list::RouteList;
 use crate::routing::route_table::{RouteTable, Section, Target};
+use crate::session::client_id::ClientId;
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, Settings};
@@ -537,6 +538,26 @@ impl ClusterView {
             Cidr::containing(address, next.prefix_len())
         });
         candidates.filter_map(move |range| self.ban(&BanSubject::Address(range)))
+    }
+
+    /// Whether a ban that is active at `now` matches the client ID, the user or the address.
+    pub fn is_banned(
+        &self,
+        client: &ClientId,
+        user: Option<&UserName>,
+        address: IpAddr,
+        now: Timestamp,
+    ) -> bool {
+        let subjects = [
+            Some(BanSubject::Client(client.clone())),
+            user.map(|user| BanSubject::User(user.to_string())),
+        ];
+        let mut bans = subjects
+            .iter()
+            .flatten()
+            .filter_map(|subject| self.ban(subject))
+            .chain(self.bans_on_address(address));
+        bans.any(|ban| !ban.has_expired(now))
     }
 
     /// Iterates over the bans in order, starting at `subject`.

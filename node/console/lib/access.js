@@ -1,11 +1,12 @@
 /** How roles, rules and bans are presented on several pages. */
 
 import { badge, inline, mono, muted, notice, untrusted } from './components.js';
-import { formDialog } from './dialog.js';
+import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { field, fieldRow } from './form.js';
-import { capitalise } from './format.js';
+import { capitalise, plural } from './format.js';
 import { api } from './session.js';
+import { toast } from './toast.js';
 
 /** @import { NoticeTone } from './components.js' */
 /** @import { Child } from './dom.js' */
@@ -136,5 +137,56 @@ export function banDialog(client) {
     submit: ({ kind = 'client', value = client, reason, ttl }) =>
       api.post('bans', { subject: `${kind}:${value}`, reason, ttl_s: Number(ttl) || null }),
     done: 'Ban added',
+  });
+}
+
+/**
+ * Warns of the delayed messages that a change holds back, if there are any.
+ *
+ * @param {{ held_back?: ?Api.DelayedCount }} result
+ */
+export function warnOfHeldBack({ held_back: held }) {
+  if (!held) return;
+  const messages = plural(held.messages, 'delayed message');
+  const title = `Holding back ${held.complete ? '' : 'at least '}${messages}`;
+  toast(title, 'The page of delayed messages shows which, and why.', 'warn');
+}
+
+/**
+ * Returns the `done` of a dialog whose change can hold back delayed messages.
+ *
+ * @param {string} title
+ */
+export function accessChanged(title) {
+  /** @param {{ held_back?: ?Api.DelayedCount }} result */
+  return (result) => {
+    toast(title);
+    warnOfHeldBack(result);
+  };
+}
+
+/** @param {string} [name] */
+export function revokeDialog(name = '') {
+  confirmDialog({
+    title: 'Revoke user',
+    text: 'Its passwords, tokens and certificates stop working. Its clients are disconnected, their wills are dropped, and its delayed messages are held back.',
+    fields: [
+      field('name', 'Name', {
+        required: true,
+        value: name,
+        hint: 'Of a stored user, or from a certificate, a token or the HTTP backend.',
+      }),
+      field('purge', 'Purge', {
+        type: 'checkbox',
+        hint: 'Also deletes its sessions, its delayed and retained messages, and its messages in streams, queues and sinks.',
+      }),
+    ],
+    action: 'Revoke',
+    /**
+     * @param {Api.RevokeRequest} request
+     * @param {boolean} force
+     */
+    submit: (request, force) => api.post('revocations', request, { query: { force } }),
+    done: accessChanged('User revoked'),
   });
 }

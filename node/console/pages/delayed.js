@@ -1,3 +1,4 @@
+import { warnOfHeldBack } from '../lib/access.js';
 import { present } from '../lib/assert.js';
 import {
   absoluteTime,
@@ -8,6 +9,7 @@ import {
   muted,
   prose,
   relativeTime,
+  untrusted,
 } from '../lib/components.js';
 import { confirmDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
@@ -34,22 +36,48 @@ export function delayedPage(signal) {
       ],
       above: (page) => page.total > 0 && summary(page),
       columns: [
-        column('Due', ({ due, attempts }) =>
-          inline(
-            absoluteTime(present(due)),
-            attempts ? badge('Retrying', 'warn') : muted(ago(present(due))),
-          ),
-        ),
+        column('Due', (message) => inline(absoluteTime(present(message.due)), status(message))),
         ...CONTENT_COLUMNS,
         column('Publisher', (message) => clientLink(message.client)),
         column('Stored', (message) => relativeTime(message.time)),
         actionsColumn((message) => [
           viewButton(message),
+          isAdmin() && releaseButton(message),
           isAdmin() && removeButton('Cancel', () => cancelOne(message)),
         ]),
       ],
     }),
   };
+}
+
+/** @param {Api.StoredMessageInfo} message */
+function status({ due, attempts, held_back: reason }) {
+  if (reason) return badge(`Held back: ${reason}`, 'warn');
+  return attempts ? badge('Retrying', 'warn') : muted(ago(present(due)));
+}
+
+/** @param {Api.StoredMessageInfo} message */
+function releaseButton({ user, held_back: reason }) {
+  if (!user || (reason !== 'user revoked' && reason !== 'password changed')) return null;
+  return button('Release', () => release(user), { kind: 'quiet', admin: true });
+}
+
+/** @param {string} user */
+function release(user) {
+  confirmDialog({
+    title: 'Release delayed messages',
+    text: [
+      'Publish all messages that ',
+      h('strong', untrusted(user)),
+      ' has scheduled with earlier credentials? Those that are overdue follow within a minute.',
+    ],
+    action: 'Release',
+    submit: () => api.post('delayed/release', { user }),
+    done(result) {
+      toast(`Released ${plural(result.released?.messages ?? 0, 'delayed message')}`);
+      warnOfHeldBack(result);
+    },
+  });
 }
 
 /** @param {Api.StoredMessagePage} page */

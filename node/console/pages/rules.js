@@ -1,9 +1,11 @@
 import {
+  accessChanged,
   decisionNotice,
   managedByFile,
   ruleConditions,
   ruleTopic,
   sourceLabel,
+  warnOfHeldBack,
 } from '../lib/access.js';
 import { badge, card, inline, muted, prose } from '../lib/components.js';
 import { confirmDialog, formDialog } from '../lib/dialog.js';
@@ -174,10 +176,12 @@ function addRule() {
         group: group || null,
         first: position === 'first',
       }),
-    done({ shadowed_by: earlier, first_rule: isFirst }) {
+    done(result) {
+      const { shadowed_by: earlier, first_rule: isFirst } = result;
       if (earlier)
         toast('Rule added', `It has no effect: rule ${earlier.id} decides first.`, 'warn');
       else toast('Rule added', isFirst && 'Requests that match no rule are now denied.');
+      warnOfHeldBack(result);
     },
   });
 }
@@ -236,10 +240,12 @@ function editRule(rule) {
         priority: Number(values.priority),
       });
     },
-    done({ shadowed_by: earlier }) {
+    done(result) {
+      const earlier = result.shadowed_by;
       if (earlier)
         toast('Rule updated', `It has no effect: rule ${earlier.id} decides first.`, 'warn');
       else toast('Rule updated');
+      warnOfHeldBack(result);
     },
   });
 }
@@ -255,6 +261,6 @@ function removeRule(rule) {
     ],
     action: 'Remove',
     submit: () => api.delete(`acl/${segment(rule.id)}`),
-    done: 'Rule removed',
+    done: accessChanged('Rule removed'),
   });
 }

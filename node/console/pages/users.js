@@ -1,4 +1,4 @@
-import { managedByFile, sourceLabel } from '../lib/access.js';
+import { accessChanged, managedByFile, revokeDialog, sourceLabel } from '../lib/access.js';
 import { badge, mono, untrusted } from '../lib/components.js';
 import { confirmDialog, formDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
@@ -34,7 +34,9 @@ export function usersPage(signal) {
         column('Permissions', (user) =>
           user.superuser ? badge('Superuser', 'warn') : 'By the rules',
         ),
-        column('Password hash', (user) => mono(user.scheme)),
+        column('Password hash', (user) =>
+          user.revoked ? badge('Revoked', 'bad') : mono(user.scheme),
+        ),
         column('Old password', oldPassword),
         column('Managed by', sourceLabel),
         actionsColumn(userActions),
@@ -60,6 +62,7 @@ function userActions(user) {
     ),
     button('Change password', () => changePassword(user), options),
     user.old_password && button('End old password', () => dropOldPassword(user), options),
+    removeButton('Revoke', () => revokeDialog(user.id)),
     removeButton('Remove', () => removeUser(user), options.blocked),
   ];
 }
@@ -100,7 +103,7 @@ function changePassword({ id }) {
     action: 'Change password',
     submit: ({ password, grace }) =>
       api.post('users/update', { name: id, password, keep_old_seconds: Number(grace) || null }),
-    done: 'Password changed',
+    done: accessChanged('Password changed'),
   });
 }
 
@@ -124,7 +127,7 @@ function toggleSuperuser({ id, superuser }) {
     text: [h('strong', untrusted(id)), effect],
     action,
     submit: () => api.post('users/update', { name: id, superuser: !superuser }),
-    done: 'User updated',
+    done: accessChanged('User updated'),
   });
 }
 
@@ -139,6 +142,6 @@ function removeUser({ id }) {
     ],
     action: 'Remove',
     submit: (_, force) => api.delete('users', { name: id, force }),
-    done: 'User removed',
+    done: accessChanged('User removed'),
   });
 }

@@ -36,6 +36,16 @@ pub(super) async fn current_policy(node: &LocalNode) -> Result<Policy, Problem> 
     node.read(|state| state.view().policy().clone()).await
 }
 
+/// Fails before cluster version 4. `what` says what is not possible until then.
+pub(super) async fn require_finalized(node: &LocalNode, what: &str) -> Result<(), Problem> {
+    if node.read(|state| state.view().cluster_version()).await? >= 4 {
+        return Ok(());
+    }
+    let error = format!("{what} until the upgrade is finalized");
+    let hint = "upgrade all nodes, and run `quorate cluster upgrade finalize`";
+    Err(Problem::new(Code::NotAllowed, error).with_hint(hint))
+}
+
 pub(super) fn try_again(error: impl ToString) -> Problem {
     Problem::new(Code::TryAgain, error.to_string()).with_hint(LEADER_HINT)
 }

@@ -30,6 +30,7 @@ use super::caller::Caller;
 use super::import::{Draft, invalid_file};
 use super::local_node::{HandlerState, Router};
 use super::messaging::publish::delivered_topic;
+use super::objects::held_back;
 use super::problems::from_rejection;
 use super::rule_info::{parse_qos, parse_rule, rule_info, updated_rule};
 
@@ -128,6 +129,7 @@ async fn add_rule(
     let first_rule = !policy.settings().denies_by_default;
     let group = rule.group.as_deref();
     let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
+    let before = policy.clone();
     let (new, shadowed_by) = blocking(move || {
         let priority = choose_priority(first, priority, &policy)?;
         let shadowing = policy.shadowing_rule(&rule, priority);
@@ -140,7 +142,9 @@ async fn add_rule(
         Ok((new, shadowing.and_then(|id| policy.rule(id)).map(rule_info)))
     })
     .await?;
-    let target = format!("{} (priority {})", rule_info(&new), new.priority);
+    let added = rule_info(&new);
+    let may_hold_back = first_rule || added.permission == Permission::Deny;
+    let target = format!("{added} (priority {})", new.priority);
     let StoredRule { rule, priority, .. } = new;
     let edit = Edit::AddRule { rule, priority };
     let (reply, unconfirmed) = apply(&node, &caller, "acl.add", target, edit).await?;
@@ -148,6 +152,10 @@ async fn add_rule(
         let error = format!("unexpected reply: {reply:?}");
         return Err(Problem::new(Code::Internal, error));
     };
+    let mut held_back = None;
+    if may_hold_back {
+        held_back = held_back::since(&node, &before, None).await?;
+    }
     let created = RuleCreated {
         id: id.get(),
         priority,
@@ -155,6 +163,7 @@ async fn add_rule(
         protects_group,
         shadowed_by,
         unconfirmed,
+        held_back,
     };
     Ok((StatusCode::CREATED, Json(created)))
 }
@@ -199,6 +208,7 @@ async fn update_rule(
     };
     let group = new.rule.group.as_deref();
     let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
+    let before = policy.clone();
     let (new, shadowed_by) = blocking(move || {
         if request.first || request.priority.is_some() {
             new.priority = choose_priority(request.first, request.priority.unwrap_or(0), &policy)?;
@@ -225,6 +235,7 @@ async fn update_rule(
         protects_group,
         shadowed_by,
         unconfirmed,
+        held_back: held_back::since(&node, &before, None).await?,
     }))
 }
 
@@ -242,14 +253,19 @@ async fn remove_rule(
     PathParam(id): PathParam<u64>,
 ) -> Result<Json<Applied>, Problem> {
     let id = RuleId::new(id);
+    let before = local_policy(&node)?;
     // Once the rule is gone, its ID alone would tell a reader of the audit log nothing.
-    let target = match local_policy(&node)?.rule(id) {
+    let target = match before.rule(id) {
         Some(stored) => format!("{id}: {}", rule_info(stored)),
         None => id.to_string(),
     };
     let edit = Edit::RemoveRule { id };
     let (_, unconfirmed) = apply(&node, &caller, "acl.remove", target, edit).await?;
-    Ok(Json(Applied { unconfirmed }))
+    let held_back = held_back::since(&node, &before, None).await?;
+    Ok(Json(Applied {
+        unconfirmed,
+        held_back,
+    }))
 }
 
 /// Import all rules of a mosquitto ACL file or an EMQX `acl.conf`, or none if it has an error.
@@ -278,6 +294,7 @@ async fn import_rules(
     let imported = rules.len() as u64;
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_rule = !policy.settings().denies_by_default;
+    let before = policy.clone();
     let (edits, removed) = blocking(move || {
         let mut edits = if options.replace {
             policy.edits_to_remove_api_rules()
@@ -300,6 +317,7 @@ async fn import_rules(
         removed,
         first_rule,
         unconfirmed: confirm(&node, revision).await?,
+        held_back: held_back::since(&node, &before, None).await?,
     }))
 }
 

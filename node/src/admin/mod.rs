@@ -47,6 +47,7 @@ mod queries;
 mod quorum;
 mod rebalance;
 mod recovery;
+mod revocations;
 mod rule_info;
 mod search;
 mod stats_history;
@@ -113,6 +114,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(operators::router())
         .merge(rebalance::router())
         .merge(recovery::router())
+        .merge(revocations::router())
         .merge(tokens::router())
         .merge(upgrade::router())
         .merge(users::router())

@@ -264,6 +264,11 @@ fn from_access_rejection(rejection: &AccessRejection) -> Problem {
             "to change its password, run `quorate user passwd`",
         ),
         AccessRejection::NoSuchUser(_) => (Code::NotFound, "list the users: quorate user list"),
+        AccessRejection::NotRevoked(_) => (Code::NotFound, "list them: quorate user revocations"),
+        AccessRejection::TooManyRevocations => (
+            Code::Conflict,
+            "forget those whose credentials have expired: quorate user reinstate NAME --undo",
+        ),
         AccessRejection::ReservedName(_) => (Code::Usage, "choose another name"),
         AccessRejection::RuleChanged(_) => (Code::TryAgain, "check it with `quorate acl list`"),
         AccessRejection::NoSuchRule(_) => (Code::NotFound, "list the rules: quorate acl list"),

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
 use parking_lot::Mutex;
-use quorate_admin::api::{Code, Problem, RECOVERY_PATH};
+use quorate_admin::api::{Code, Problem, RECOVERY_PATH, REVOCATIONS_PATH};
 use quorate_admin::{
     AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
     read_at_least, read_small_body,
@@ -184,6 +184,7 @@ impl TunnelClient {
             let message = encode(&Message::Request(head), &body);
             let limit = match parts.uri.path() {
                 RECOVERY_PATH => RECOVERY_TIMEOUT,
+                REVOCATIONS_PATH => IMPORT_TIMEOUT,
                 _ => REQUEST_TIMEOUT,
             };
             let response = link.call(message, limit).await?;

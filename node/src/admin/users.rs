@@ -22,6 +22,7 @@ use super::caller::Caller;
 use super::discard;
 use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, LocalNode, Router};
+use super::objects::held_back;
 use super::problems::from_rejection;
 use super::search::Search;
 
@@ -61,6 +62,7 @@ async fn list_users(
                 source: source_info(user.source),
                 old_password: until.is_some(),
                 old_password_until: expiry.map(|until| clock_offset.format(until)),
+                revoked: policy.has_revoked_password(name),
             }
         };
         let (users, total) = policy.search_users(&search, from.as_ref(), page.limit as usize + 1);
@@ -86,7 +88,7 @@ async fn add_user(
     JsonBody(request): JsonBody<NewUser>,
 ) -> Result<(StatusCode, Json<UserCreated>), Problem> {
     let edit = Edit::AddUser {
-        name: parse_name(&request.name)?,
+        name: UserName::for_user(&request.name).map_err(Problem::usage)?,
         password: hash(request.password).await?,
         is_superuser: request.superuser,
         replace: false,
@@ -120,6 +122,7 @@ async fn update_user(
     JsonBody(request): JsonBody<UserUpdate>,
 ) -> Result<Json<Applied>, Problem> {
     let name = parse_name(&request.name)?;
+    let user = name.clone();
     let UserUpdate {
         password,
         superuser,
@@ -142,8 +145,13 @@ async fn update_user(
             return Err(Problem::usage("these fields do not go together").with_hint(hint));
         }
     };
+    let before = local_policy(&node)?;
     let (_, unconfirmed) = apply(&node, &caller, "user.update", target, edit).await?;
-    Ok(Json(Applied { unconfirmed }))
+    let held_back = held_back::since(&node, &before, Some(&user)).await?;
+    Ok(Json(Applied {
+        unconfirmed,
+        held_back,
+    }))
 }
 
 async fn rotation(
@@ -207,7 +215,7 @@ struct NameQuery {
 
 /// Remove an MQTT user, disconnect its clients and delete its persistent sessions.
 ///
-/// Rules that name the user stay.
+/// Rules that name the user stay. Its delayed messages are held back.
 #[utoipa::path(
     delete,
     path = "/api/v1/users",
@@ -229,9 +237,13 @@ async fn remove_user(
     {
         discard::check(&caller, discard::of_users(&node, vec![name.clone()])).await?;
     }
-    let edit = Edit::RemoveUser { name };
+    let edit = Edit::RemoveUser { name: name.clone() };
     let (_, unconfirmed) = apply(&node, &caller, "user.remove", query.name, edit).await?;
-    Ok(Json(Applied { unconfirmed }))
+    let held_back = held_back::since(&node, &policy, Some(&name)).await?;
+    Ok(Json(Applied {
+        unconfirmed,
+        held_back,
+    }))
 }
 
 /// Import all users of a mosquitto password file or an EMQX export, or none if it has an error.
@@ -263,6 +275,7 @@ async fn import_users(
     let imported = users.len() as u64;
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_user = imported > 0 && !policy.settings().has_had_users;
+    let before = policy.clone();
     let (edits, replaced) = blocking(move || Ok(edits_to_add(users, &policy))).await?;
     let target = format!("{} users: {imported}", format.as_str());
     let revision = draft.commit(edits, &caller, "user.import", target).await?;
@@ -271,6 +284,7 @@ async fn import_users(
         replaced,
         first_user,
         unconfirmed: confirm(&node, revision).await?,
+        held_back: held_back::since(&node, &before, None).await?,
     }))
 }
 

@@ -1,10 +1,10 @@
-//! What `quorate user` and `quorate acl` share: the file to import, and the note on down nodes.
+//! What `quorate user` and `quorate acl` share: the file to import, and the notes on a change.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use quorate_admin::api::{ImportFormat, decode_access_text};
+use quorate_admin::api::{DelayedCount, ImportFormat, decode_access_text};
 
 use crate::terminal::{Failure, Output};
 use crate::watched_file::read_bounded;
@@ -62,6 +62,24 @@ pub(super) fn note_unconfirmed(nodes: &[String], output: &Output) {
             "these nodes are suspended or down, and get the change when they return: {nodes}"
         ));
     }
+}
+
+pub(super) fn note_held_back(held_back: Option<DelayedCount>, output: &Output) {
+    let Some(held_back) = held_back else {
+        return;
+    };
+    if held_back.messages == 0 {
+        output
+            .note("delayed messages may be held back; the message log did not count them in time");
+    } else {
+        output.note(&format!("holding back {}", delayed_count(held_back)));
+    }
+    output.hint("run `quorate delayed list` to see which, and why");
+}
+
+pub(super) fn delayed_count(delayed: DelayedCount) -> String {
+    let prefix = if delayed.complete { "" } else { "at least " };
+    format!("{prefix}{}", count(delayed.messages, "delayed message"))
 }
 
 /// Formats a count, such as `1 rule` or `2 rules`.

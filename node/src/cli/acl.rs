@@ -7,7 +7,7 @@ use quorate_admin::api::{
     RuleFilter, RuleImport, RuleInfo, RuleUpdate,
 };
 
-use super::access::{ImportArgs, count, note_unconfirmed};
+use super::access::{ImportArgs, count, note_held_back, note_unconfirmed};
 use super::page::PageArgs;
 use super::progress::{APPLYING, with_spinner};
 use super::prompt::confirm;
@@ -265,6 +265,7 @@ pub(super) async fn run(
             confirm(&format!("Remove rule {id}?"), yes)?;
             let applied = with_spinner(APPLYING, admin.remove_rule(id), output).await?;
             output.line(&format!("removed rule {id}"))?;
+            note_held_back(applied.held_back, output);
             note_unconfirmed(&applied.unconfirmed, output);
             Ok(())
         }
@@ -291,6 +292,7 @@ pub(super) async fn run(
                 removed => output.line(&format!("{imported}, replacing {removed}"))?,
             }
             note_first_rule(result.first_rule, output);
+            note_held_back(result.held_back, output);
             note_unconfirmed(&result.unconfirmed, output);
             Ok(())
         }
@@ -323,6 +325,7 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
     note_first_rule(created.first_rule, output);
     note_protected_group(created.protects_group, output);
     warn_of_mistakes(id, &rule.topic, created.shadowed_by.as_ref(), output);
+    note_held_back(created.held_back, output);
     note_unconfirmed(&created.unconfirmed, output);
     Ok(())
 }
@@ -352,6 +355,7 @@ async fn update(admin: &AdminClient, args: UpdateArgs, output: &Output) -> Resul
     note_protected_group(updated.protects_group, output);
     let topic = request.topic.unwrap_or_default();
     warn_of_mistakes(args.id, &topic, updated.shadowed_by.as_ref(), output);
+    note_held_back(updated.held_back, output);
     note_unconfirmed(&updated.unconfirmed, output);
     Ok(())
 }

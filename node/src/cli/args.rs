@@ -98,7 +98,7 @@ pub(super) enum Command {
     /// Fetch messages from Kafka and other MQTT brokers
     #[command(subcommand, arg_required_else_help = true)]
     Source(SourceCommand),
-    /// List and cancel the messages published to $delayed/SECONDS/TOPIC
+    /// List, cancel and release the messages published to $delayed/SECONDS/TOPIC
     #[command(subcommand, arg_required_else_help = true)]
     Delayed(DelayedCommand),
     /// Create and update the streams, queues, sinks and sources that a file declares
@@ -111,7 +111,7 @@ pub(super) enum Command {
     Pub(PubArgs),
     /// Subscribe over MQTT and print the messages
     Sub(SubArgs),
-    /// Add, import, list and remove MQTT users
+    /// Add, import, list, revoke and remove MQTT users
     #[command(subcommand, arg_required_else_help = true)]
     User(UserCommand),
     /// Manage and check the rules that say which topics clients may use

@@ -30,6 +30,7 @@ mod prompt;
 mod pub_sub;
 mod recover;
 mod retained;
+mod revocations;
 mod routes;
 mod sessions;
 mod status;

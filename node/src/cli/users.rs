@@ -4,10 +4,11 @@ use clap::{ArgAction, Subcommand};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{NewUser, UserImport, UserInfo, UserUpdate};
 
-use super::access::{ImportArgs, count, note_unconfirmed};
+use super::access::{ImportArgs, count, note_held_back, note_unconfirmed};
 use super::page::PageArgs;
 use super::progress::{APPLYING, with_spinner};
 use super::prompt::{Consent, read_password};
+use super::revocations::{self, ReinstateArgs, RevokeArgs};
 use super::ttl::Ttl;
 use crate::terminal::{Cell, Failure, Output, Table, one_line};
 
@@ -27,7 +28,8 @@ pub(super) enum UserCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Change a user's password, and disconnect its clients unless the old one is kept
+    /// Change a user's password; unless the old one is kept, disconnect its clients and hold
+    /// back its delayed messages
     Passwd {
         /// MQTT user name
         name: String,
@@ -66,6 +68,13 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         consent: Consent,
     },
+    /// Disconnect and refuse a user, token or certificate name, drop its wills and hold back its
+    /// delayed messages
+    Revoke(RevokeArgs),
+    /// Accept the certificates and new tokens of a revoked name again
+    Reinstate(ReinstateArgs),
+    /// List the names that have been revoked
+    Revocations(PageArgs),
     /// Import a mosquitto password file or an EMQX user export, replacing users of the same name
     Import {
         #[command(flatten)]
@@ -162,9 +171,13 @@ pub(super) async fn run(
             };
             let applied = consent.request(&client, output, send).await?;
             output.line(&format!("removed user {shown}"))?;
+            note_held_back(applied.held_back, output);
             note_unconfirmed(&applied.unconfirmed, output);
             Ok(())
         }
+        UserCommand::Revoke(args) => revocations::revoke(&client, args, output).await,
+        UserCommand::Reinstate(args) => revocations::reinstate(&client, args, output).await,
+        UserCommand::Revocations(args) => revocations::list(&client, &args, output).await,
         UserCommand::Import {
             source,
             algorithm,
@@ -188,6 +201,7 @@ pub(super) async fn run(
                 replaced => output.line(&format!("{imported}, replacing {replaced}"))?,
             }
             note_first_user(result.first_user, output);
+            note_held_back(result.held_back, output);
             note_unconfirmed(&result.unconfirmed, output);
             Ok(())
         }
@@ -202,6 +216,7 @@ async fn update(
 ) -> Result<(), Failure> {
     let applied = with_spinner(APPLYING, client.update_user(request), output).await?;
     output.line(&one_line(done))?;
+    note_held_back(applied.held_back, output);
     note_unconfirmed(&applied.unconfirmed, output);
     Ok(())
 }
@@ -219,7 +234,13 @@ fn table(users: &[UserInfo]) -> Table<'_, UserInfo> {
             "SUPERUSER",
             |user| if user.superuser { "yes" } else { "no" },
         )
-        .left("HASH", |user| &user.scheme)
+        .left("HASH", |user| {
+            if user.revoked {
+                "revoked"
+            } else {
+                user.scheme.as_str()
+            }
+        })
         .left("SOURCE", |user| user.source.as_str())
         .left("OLD PASSWORD UNTIL", |user| {
             let until = user.old_password_until.as_deref();

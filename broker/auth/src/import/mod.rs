@@ -106,7 +106,7 @@ impl UserList {
         secret: ImportedSecret,
         is_superuser: bool,
     ) -> Result<(), String> {
-        let name = UserName::new(name).map_err(to_message)?;
+        let name = UserName::for_user(name).map_err(to_message)?;
         if !self.names.insert(name.clone()) {
             return Err(format!("the user {name:?} appears twice; remove one entry"));
         }

@@ -231,6 +231,7 @@ impl Jwt {
             is_superuser: false,
             rules: acl::parse(claims.get("acl"))?,
             expires,
+            issued: time("iat")?,
         };
         Ok(Principal {
             name: name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?,

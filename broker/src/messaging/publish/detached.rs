@@ -57,6 +57,17 @@ impl PublishHandler<'_> {
             return self.turn.emit(Effect::WillFailed(due.id()));
         }
         let message = MessageRef::from_shared(&will.message);
+        let author = will.author.as_deref();
+        if author.is_some_and(|author| shared.policy.get().is_will_revoked(author, due.epoch)) {
+            authorization::report(
+                shared,
+                Denied::Publish,
+                &will.client,
+                message.topic,
+                self.turn,
+            );
+            return self.turn.remove_will(due.id());
+        }
         if !self.is_still_authorized(will) {
             return self.turn.remove_will(due.id());
         }
@@ -72,7 +83,7 @@ impl PublishHandler<'_> {
     }
 
     /// Checks the author against the rules and bans in force, and reports a denial.
-    pub(super) fn is_still_authorized(&self, will: &ClientWill) -> bool {
+    fn is_still_authorized(&self, will: &ClientWill) -> bool {
         let Some(author) = &will.author else {
             return true;
         };

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_model::access::{UserName, WillAuthor};
+use quorate_model::access::HoldReason;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::{Delay, LoggedForBuf, Record};
 use quorate_model::object::{DelayedTopic, Fill};
@@ -73,16 +73,22 @@ impl PublishHandler<'_> {
                 address: Ipv4Addr::UNSPECIFIED.into(),
                 is_stored_user: false,
                 is_granted: true,
+                stamp: None,
             });
         };
         let entry = &self.sessions[session];
         let client = entry.access.identity().client(entry.session.client_id());
-        let author = client.will_author((message.topic, message.meta.qos, message.meta.retain));
+        let request = (message.topic, message.meta.qos, message.meta.retain);
+        let author = client.will_author(request);
+        let mut is_readable = false;
+        (self.shared.control).view(&mut |view| is_readable = view.cluster_version() >= 4);
+        let stamp = is_readable.then(|| self.shared.policy.get().stamp(client, request));
         Some(Delay {
             due,
             address: author.address,
             is_stored_user: author.is_stored_user,
             is_granted: author.is_granted,
+            stamp,
         })
     }
 
@@ -171,12 +177,23 @@ impl PublishHandler<'_> {
         Ok(source.map(|source| ObjectAppend { source, keys }))
     }
 
-    /// Publishes a delayed message, unless its author may no longer do so. Dropping its lease
-    /// without an ack has it tried again.
+    /// Publishes a delayed message, or holds it back if its author may no longer do so. Dropping
+    /// its lease without an ack has it tried again.
     pub(crate) fn publish_delayed(&mut self, due: DueMessage) {
         let Some(record) = Record::decode(&due.record) else {
             return due.lease.ack();
         };
+        let now = self.shared.control.cluster_time();
+        let mut verdict = None;
+        self.shared.control.view(&mut |view| {
+            verdict = Some(record.hold_reason_in(&due.topic, view, now));
+        });
+        match verdict {
+            // There is no view while the node rejoins.
+            None => return due.lease.reject(ReasonCode::ServerUnavailable),
+            Some(Some(reason)) => return self.hold_back(&due, &record, reason),
+            Some(None) => {}
+        }
         let meta = MessageMeta {
             qos: record.qos,
             retain: record.retain,
@@ -192,12 +209,6 @@ impl PublishHandler<'_> {
             record.payload,
         ));
         let authored = with_author(&record, &message);
-        if authored
-            .as_ref()
-            .is_some_and(|authored| !self.is_still_authorized(authored))
-        {
-            return due.lease.ack();
-        }
         let ack_id = self
             .publishes
             .pending_acks
@@ -214,20 +225,31 @@ impl PublishHandler<'_> {
         );
         self.confirm(ack_id);
     }
+
+    /// The message stays stored, and is checked again after the backoff.
+    fn hold_back(&self, due: &DueMessage, record: &Record<'_>, reason: HoldReason) {
+        due.lease.reject(ReasonCode::NotAuthorized);
+        if due.is_retry {
+            return;
+        }
+        let held_back = &self.shared.metrics.delayed_held_back;
+        let total = held_back.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.shared.denial_notice.should_log(self.turn.now()) {
+            tracing::warn!(
+                user = record.author.principal,
+                client = record.author.client_id,
+                topic = ?due.topic,
+                %reason,
+                total,
+                "holding back a delayed message; see `quorate delayed list`"
+            );
+        }
+    }
 }
 
-/// A delayed message is attributed and authorised like a will. `None` if it comes from the admin API.
+/// A delayed message is attributed like a will. `None` if it comes from the admin API.
 fn with_author(record: &Record<'_>, message: &Arc<Message>) -> Option<ClientWill> {
-    let delay = record.delay?;
-    let author = WillAuthor {
-        user: record
-            .author
-            .principal
-            .and_then(|name| UserName::new(name).ok()),
-        address: delay.address,
-        is_stored_user: delay.is_stored_user,
-        is_granted: delay.is_granted,
-    };
+    let author = record.delayed_author()?;
     Some(ClientWill {
         client: ClientId::new(record.author.client_id?).ok()?,
         kind: WillKind::Client,

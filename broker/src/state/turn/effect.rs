@@ -82,6 +82,7 @@ pub(crate) struct DueMessage {
     pub(crate) topic: Box<str>,
     pub(crate) record: Box<[u8]>,
     pub(crate) lease: Arc<DeliveryLease>,
+    pub(crate) is_retry: bool,
 }
 
 /// A subscription to a stream or queue that has been granted or removed.

@@ -6,12 +6,13 @@ use crate::access::command::{
 };
 use crate::access::revocations::UNDATED;
 use crate::access::{
-    ManagedBy, OldPassword, PasswordHash, Policy, Rule, RuleId, StoredRule, User, UserName,
+    ManagedBy, OldPassword, PasswordHash, Policy, RevokedUser, Rule, RuleId, StoredRule, User,
+    UserName,
 };
 use crate::ids::{Revision, Timestamp};
 use crate::limits::{
-    MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
-    MAX_USERS,
+    MAX_PASSWORD_HASH_BYTES, MAX_REVOKED_USERS, MAX_RULE_TEXT_BYTES, MAX_RULES,
+    MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS, MAX_USERS,
 };
 use crate::state::apply::session_drops;
 use crate::state::apply::transaction::Transaction;
@@ -26,7 +27,7 @@ pub(super) fn execute(
     match command {
         AccessCommand::Edit(edit) => {
             let tables = &tx.view.tables.access;
-            let change = check(&tables.policy, edit, ManagedBy::Api, tables.last_rule_id)?;
+            let change = check(tx, &tables.policy, edit, ManagedBy::Api)?;
             let reply = match &change {
                 PolicyChange::RuleAdded(stored) => Reply::RuleAdded { id: stored.id },
                 _ => Reply::Done,
@@ -115,7 +116,7 @@ fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), A
     }
     for edit in edits {
         let (source, draft) = draft(tx, id)?;
-        let change = check(draft, edit, source, tx.view.tables.access.last_rule_id)?;
+        let change = check(tx, draft, edit, source)?;
         for implied in implied_changes(tx, draft, edit, &change, UNDATED) {
             emit(tx, AccessChange::Staged(implied));
         }
@@ -141,8 +142,89 @@ fn implied_changes(
         for rule in policy.revoked_by(change) {
             implied.push(PolicyChange::Revoked(revision, Box::new(rule)));
         }
+        implied.extend(password_reset_change(tx, policy, edit, change));
+        implied.extend(revoked_user_change(tx, policy, edit, change));
     }
     implied
+}
+
+/// A staged reset has the revision at which it is staged. That exceeds the stamp of every message
+/// that is accepted until the commit, because stamps come from the policy in force.
+fn password_reset_change(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    edit: &Edit,
+    change: &PolicyChange,
+) -> Option<PolicyChange> {
+    let live = &tx.view.tables.access.policy;
+    let has_password = |policy: &Policy, name: &UserName, hash: &PasswordHash| {
+        policy.user(name).is_some_and(|user| user.password == *hash)
+    };
+    let (name, reset) = match change {
+        PolicyChange::UserSet(name, user) => {
+            let is_rotation = matches!(edit, Edit::RotatePassword { .. });
+            if is_rotation || has_password(policy, name, &user.password) {
+                return None;
+            }
+            (name, Some(tx.revision))
+        }
+        PolicyChange::UserRemoved(name) => (name, None),
+        // The access file rotates a password in two edits, of which this undoes the first's reset.
+        PolicyChange::OldPasswordSet(name, Some(old)) if has_password(live, name, &old.hash) => {
+            (name, live.password_resets.get(name).copied())
+        }
+        _ => return None,
+    };
+    Some(PolicyChange::PasswordResetSet(name.clone(), reset))
+}
+
+fn revoked_user_change(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    edit: &Edit,
+    change: &PolicyChange,
+) -> Option<PolicyChange> {
+    let (PolicyChange::UserSet(name, _) | PolicyChange::PasswordResetSet(name, _)) = change else {
+        return None;
+    };
+    let mut revoked = policy.revoked_user(name)?.clone();
+    match (edit, change) {
+        (Edit::ReleaseDelayed { .. }, _) => revoked.holds_delayed = false,
+        (_, PolicyChange::UserSet(_, user)) if !revoked.passwords.contains(&user.password) => {
+            revoked.password_replaced = revoked.password_replaced.or(Some(tx.revision));
+        }
+        _ => return None,
+    }
+    Some(set_revoked(name, revoked))
+}
+
+fn set_revoked(name: &UserName, revoked: RevokedUser) -> PolicyChange {
+    PolicyChange::RevokedUserSet(name.clone(), Some(Box::new(revoked)))
+}
+
+fn revoke(
+    tx: &Transaction<'_>,
+    policy: &Policy,
+    name: &UserName,
+) -> Result<PolicyChange, AccessRejection> {
+    let previous = policy.revoked_user(name);
+    if previous.is_none() && policy.revoked_user_count() >= MAX_REVOKED_USERS {
+        return Err(AccessRejection::TooManyRevocations);
+    }
+    let mut passwords: Vec<PasswordHash> = policy.passwords(name).cloned().collect();
+    if let Some(previous) = previous.filter(|_| passwords.is_empty()) {
+        // The user has been removed meanwhile, and an import could bring its hashes back.
+        passwords.clone_from(&previous.passwords);
+    }
+    let revoked = RevokedUser {
+        revision: tx.revision,
+        time: tx.view.clock_offset().to_wall(tx.time),
+        passwords,
+        password_replaced: None,
+        reinstated: None,
+        holds_delayed: true,
+    };
+    Ok(set_revoked(name, revoked))
 }
 
 /// Any other way to set a password than a rotation ends the old one, as does the user's removal.
@@ -191,10 +273,10 @@ fn check_lengths(rule: &Rule) -> Result<(), AccessRejection> {
 
 /// Returns the change that `edit` makes to `policy` on behalf of `source`.
 fn check(
+    tx: &Transaction<'_>,
     policy: &Policy,
     edit: &Edit,
     source: ManagedBy,
-    last_rule_id: RuleId,
 ) -> Result<PolicyChange, AccessRejection> {
     let may_change =
         |managed_by: ManagedBy| managed_by == ManagedBy::Api || source == ManagedBy::File;
@@ -207,6 +289,10 @@ fn check(
         Some(stored) if may_change(stored.source) => Ok(stored),
         Some(_) => Err(AccessRejection::DeclaredRule(id)),
         None => Err(AccessRejection::NoSuchRule(id)),
+    };
+    let existing_revocation = |name: &UserName| {
+        let revoked = policy.revoked_user(name);
+        revoked.ok_or_else(|| AccessRejection::NotRevoked(name.clone()))
     };
     let set_user = |name: &UserName, password: &PasswordHash, is_superuser| {
         check_hash(password)?;
@@ -259,6 +345,16 @@ fn check(
         Edit::RemoveUser { name } => {
             existing_user(name).map(|_| PolicyChange::UserRemoved(name.clone()))
         }
+        Edit::RevokeUser { name } => revoke(tx, policy, name),
+        Edit::ReinstateUser { name } => {
+            let mut revoked = existing_revocation(name)?.clone();
+            revoked.reinstated = revoked.reinstated.or(Some(tx.revision));
+            Ok(set_revoked(name, revoked))
+        }
+        Edit::UndoRevocation { name } => {
+            existing_revocation(name).map(|_| PolicyChange::RevokedUserSet(name.clone(), None))
+        }
+        Edit::ReleaseDelayed { name } => Ok(PolicyChange::PasswordResetSet(name.clone(), None)),
         Edit::AddRule { rule, priority } => {
             check_lengths(rule)?;
             if policy.rule_count() >= MAX_RULES {
@@ -268,7 +364,7 @@ fn check(
                 return Err(AccessRejection::TooManyRulesInScope);
             }
             Ok(PolicyChange::RuleAdded(StoredRule {
-                id: RuleId::new(last_rule_id.get() + 1),
+                id: RuleId::new(tx.view.tables.access.last_rule_id.get() + 1),
                 priority: *priority,
                 source,
                 rule: rule.clone(),

@@ -9,7 +9,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessHeader;
-use crate::access::{OldPassword, Rule, StoredRule, User, UserName};
+use crate::access::{OldPassword, RevokedUser, Rule, StoredRule, User, UserName};
 use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
@@ -106,6 +106,14 @@ pub(in crate::state) enum Chunk {
     OldPasswords {
         is_draft: bool,
         rows: Vec<(UserName, OldPassword)>,
+    },
+    RevokedUsers {
+        is_draft: bool,
+        rows: Vec<(UserName, RevokedUser)>,
+    },
+    PasswordResets {
+        is_draft: bool,
+        rows: Vec<(UserName, Revision)>,
     },
 }
 

@@ -175,6 +175,14 @@ impl Restorer {
                     policy.set_old_password(name, Some(old));
                 }
             }
+            Chunk::RevokedUsers { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                policy.revoked_users.extend(rows);
+            }
+            Chunk::PasswordResets { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                policy.password_resets.extend(rows);
+            }
             Chunk::Hints(rows) => self.view.hints.extend(rows),
             Chunk::Objects(rows) => self.view.catalog.restore(rows),
             Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),

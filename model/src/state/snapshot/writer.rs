@@ -176,7 +176,12 @@ fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk>
         row_batches(&policy.revocations).map(move |rows| Chunk::Revocations { is_draft, rows });
     let old_passwords =
         row_batches(&policy.old_passwords).map(move |rows| Chunk::OldPasswords { is_draft, rows });
-    users.chain(rules).chain(revocations).chain(old_passwords)
+    let revoked_users =
+        row_batches(&policy.revoked_users).map(move |rows| Chunk::RevokedUsers { is_draft, rows });
+    let password_resets = row_batches(&policy.password_resets)
+        .map(move |rows| Chunk::PasswordResets { is_draft, rows });
+    let credentials = old_passwords.chain(revoked_users).chain(password_resets);
+    users.chain(rules).chain(revocations).chain(credentials)
 }
 
 /// The rows that `table` holds now, one chunk's worth at a time.

@@ -6,9 +6,10 @@ use crate::access::command::{
 };
 use crate::access::revocations::MAX_REVOCATIONS;
 use crate::access::{
-    Action, Client, ManagedBy, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId,
-    RuleTopic, UserName,
+    Action, Client, Grant, HoldReason, ManagedBy, Method, NameMatcher, PasswordHash, Permission,
+    Policy, Principal, Rule, RuleId, RuleTopic, UserName,
 };
+use crate::retained::QoS;
 use crate::session::will::WillId;
 
 fn name(text: &str) -> UserName {
@@ -212,6 +213,121 @@ fn old_password_ends_with_its_period_or_the_next_change() {
     let changes = cluster.effects(1, Command::Barrier).changes;
     assert!(changes.iter().any(Change::affects_access));
     assert_eq!(passwords(&cluster), "g");
+}
+
+const PUBLISH: (&str, QoS, bool) = ("t", QoS::AtLeastOnce, false);
+
+fn ann(method: Method) -> Principal {
+    let name = name("ann");
+    Principal { name, method }
+}
+
+fn with_password(hash: &str) -> Principal {
+    ann(Method::Password(PasswordHash::new(hash)))
+}
+
+fn client_of(principal: &Principal) -> Client<'_> {
+    Client {
+        principal: Some(principal),
+        id: "c",
+        address: [127, 0, 0, 1].into(),
+    }
+}
+
+/// Accepts a delayed message now, and returns a check of what holds it back later.
+fn delay(
+    cluster: &TestCluster,
+    principal: &Principal,
+) -> impl Fn(&TestCluster) -> Option<HoldReason> + use<> {
+    let author = client_of(principal).will_author(PUBLISH);
+    let stamp = Some(cluster.policy().stamp(client_of(principal), PUBLISH));
+    move |later: &TestCluster| later.policy().hold_reason(&author, "c", stamp, PUBLISH)
+}
+
+#[test]
+fn delayed_message_is_held_back_once_its_password_is_replaced_but_not_rotated() {
+    let mut cluster = cluster_at(4);
+    cluster.accepts(edit(set_user("ann", "a", false)));
+    let first = delay(&cluster, &with_password("a"));
+    cluster.accepts(edit(promote("ann")));
+    cluster.accepts(edit(Edit::RotatePassword {
+        name: name("ann"),
+        password: PasswordHash::new("b"),
+        keep_ms: 1,
+    }));
+    let keep_old = Edit::SetOldPassword {
+        name: name("ann"),
+        hash: Some(PasswordHash::new("b")),
+    };
+    cluster.imports(ManagedBy::File, vec![set_user("ann", "c", true), keep_old]);
+    assert_eq!(first(&cluster), None);
+
+    cluster.accepts(begin(1, ManagedBy::File));
+    cluster.accepts(stage(1, vec![set_user("ann", "d", true)]));
+    let during_import = delay(&cluster, &with_password("c"));
+    cluster.accepts(commit(1));
+    assert_eq!(during_import(&cluster), Some(HoldReason::PasswordChanged));
+    let second = delay(&cluster, &with_password("d"));
+    assert_eq!(second(&cluster), None);
+
+    cluster.imports(ManagedBy::File, vec![remove_user("ann")]);
+    assert_eq!(second(&cluster), Some(HoldReason::UserRemoved));
+    cluster.accepts(edit(set_user("ann", "d", false)));
+    assert_eq!(second(&cluster), Some(HoldReason::PasswordChanged));
+    cluster.snapshot_round_trip();
+    cluster.accepts(edit(Edit::ReleaseDelayed { name: name("ann") }));
+    assert_eq!([first(&cluster), second(&cluster)], [None, None]);
+}
+
+#[test]
+fn new_credentials_revive_nothing_of_a_revoked_user() {
+    let token = |issued_ms| {
+        ann(Method::Jwt(Box::new(Grant {
+            issued: Some(Timestamp::new(issued_ms)),
+            ..Grant::default()
+        })))
+    };
+    let mut cluster = cluster_at(4);
+    let stolen = [with_password("a"), token(0), ann(Method::Certificate)];
+    let fresh = [with_password("b"), token(u64::MAX)];
+    let accepted = |cluster: &TestCluster| {
+        let principals = stolen.iter().chain(&fresh);
+        Vec::from_iter(principals.map(|principal| cluster.policy().accepts(principal)))
+    };
+    let reinstate = || edit(Edit::ReinstateUser { name: name("ann") });
+    cluster.refuses(reinstate(), AccessRejection::NotRevoked(name("ann")));
+    cluster.accepts(edit(set_user("ann", "a", false)));
+    let messages = stolen
+        .each_ref()
+        .map(|principal| delay(&cluster, principal));
+
+    cluster.accepts(edit(Edit::RevokeUser { name: name("ann") }));
+    assert_eq!(accepted(&cluster), [false; 5]);
+    // A claim that was on its way.
+    let late = Epoch::new(cluster.effects(1, Command::Barrier).revision);
+    cluster.accepts(edit(Edit::RotatePassword {
+        name: name("ann"),
+        password: PasswordHash::new("b"),
+        keep_ms: 60_000,
+    }));
+    assert_eq!(accepted(&cluster), [false, false, false, true, false]);
+    cluster.accepts(reinstate());
+    assert_eq!(accepted(&cluster), [false, false, true, true, true]);
+    cluster.snapshot_round_trip();
+
+    let next = Epoch::new(cluster.effects(1, Command::Barrier).revision);
+    for principal in &fresh {
+        let author = client_of(principal).will_author(PUBLISH);
+        assert!(cluster.policy().is_will_revoked(&author, late));
+        assert!(!cluster.policy().is_will_revoked(&author, next));
+        assert_eq!(delay(&cluster, principal)(&cluster), None);
+    }
+    for message in &messages {
+        assert_eq!(message(&cluster), Some(HoldReason::Revoked));
+    }
+    cluster.accepts(edit(Edit::UndoRevocation { name: name("ann") }));
+    assert_eq!(accepted(&cluster), [true; 5]);
+    assert!(messages.iter().all(|message| message(&cluster).is_none()));
 }
 
 #[test]

@@ -30,6 +30,18 @@ impl AccessSource {
 pub struct Applied {
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
+    /// The delayed messages that the change holds back; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<DelayedCount>,
+}
+
+/// A number of delayed messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DelayedCount {
+    /// Number of messages.
+    pub messages: u64,
+    /// False if the count has timed out, so that there may be more.
+    pub complete: bool,
 }
 
 /// The broker whose file is imported.

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{AccessSource, ImportFormat};
+use super::{AccessSource, DelayedCount, ImportFormat};
 
 /// Whether a rule allows or denies the requests that it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -210,6 +210,9 @@ pub struct RuleUpdated {
     pub shadowed_by: Option<RuleInfo>,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
+    /// The delayed messages that the change holds back; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<DelayedCount>,
 }
 
 /// Request to add an ACL rule. An omitted condition always holds.
@@ -281,6 +284,9 @@ pub struct RuleCreated {
     pub shadowed_by: Option<RuleInfo>,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
+    /// The delayed messages that the change holds back; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<DelayedCount>,
 }
 
 /// How to import a file of rules.
@@ -307,6 +313,9 @@ pub struct RulesImported {
     pub first_rule: bool,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
+    /// The delayed messages that the change holds back; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<DelayedCount>,
 }
 
 /// The request of an MQTT client that is to be checked.

@@ -252,6 +252,9 @@ pub struct StoredMessageInfo {
     /// When a delayed message will be published or a failed one retried, in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub due: Option<String>,
+    /// Why a delayed message is held back, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<String>,
 }
 
 /// The result of retrying, purging or cancelling messages.

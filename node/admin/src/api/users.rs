@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{AccessSource, ImportFormat, Secret};
+use super::{AccessSource, DelayedCount, ImportFormat, Secret};
 
 /// One page of the MQTT users, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -35,6 +35,9 @@ pub struct UserInfo {
     pub old_password: bool,
     /// When that ends, in RFC 3339; null if there is none, or the access file declares it.
     pub old_password_until: Option<String>,
+    /// Whether its password has been revoked, so that it needs a new one.
+    #[serde(default)]
+    pub revoked: bool,
 }
 
 /// Request to add an MQTT user.
@@ -111,4 +114,7 @@ pub struct UsersImported {
     pub first_user: bool,
     /// Nodes that are suspended or down, and get the change when they return.
     pub unconfirmed: Vec<String>,
+    /// The delayed messages that the change holds back; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_back: Option<DelayedCount>,
 }

@@ -2,7 +2,9 @@
 
 use hyper::Method;
 
-use super::{AdminClient, ClientError, Sink, WRITE_TIMEOUT, escape, with_parameters};
+use super::{
+    AdminClient, ClientError, IMPORT_TIMEOUT, Sink, WRITE_TIMEOUT, escape, with_parameters,
+};
 use crate::api::*;
 
 #[derive(serde::Serialize)]
@@ -421,6 +423,31 @@ impl AdminClient {
     pub async fn remove_user(&self, name: &str) -> Result<Applied, ClientError> {
         self.delete(&format!("/api/v1/users?name={}", escape(name)))
             .await
+    }
+
+    /// A purge can take as long as an import.
+    pub async fn revoke_user(&self, request: &RevokeRequest) -> Result<UserRevoked, ClientError> {
+        let body = serde_json::to_vec(request).map_err(|error| self.invalid_response(error))?;
+        self.call(Method::POST, REVOCATIONS_PATH, body, IMPORT_TIMEOUT)
+            .await
+    }
+
+    pub async fn reinstate_user(&self, request: &ReinstateRequest) -> Result<Applied, ClientError> {
+        self.post("/api/v1/revocations/reinstate", request).await
+    }
+
+    pub async fn list_revocations(
+        &self,
+        page: &PageRequest,
+    ) -> Result<RevocationPage, ClientError> {
+        self.get(&paged(REVOCATIONS_PATH, page)).await
+    }
+
+    pub async fn release_delayed(
+        &self,
+        request: &ReleaseRequest,
+    ) -> Result<DelayedReleased, ClientError> {
+        self.post("/api/v1/delayed/release", request).await
     }
 
     /// Imports all users in `text`, or none.

@@ -284,7 +284,10 @@ async fn transfer_session(
         ));
     };
     let unconfirmed = confirm(&node, revision).await?;
-    Ok(Json(Applied { unconfirmed }))
+    Ok(Json(Applied {
+        unconfirmed,
+        held_back: None,
+    }))
 }
 
 /// The session's backlog, if the rules may deny `user` a part that its present user can receive.

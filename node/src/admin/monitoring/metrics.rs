@@ -463,6 +463,12 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
         broker.missed_in_streams.load(Relaxed),
     );
     scrape.counter(
+        "quorate_delayed_messages_held_back_total",
+        "Total delayed messages that this node did not publish when they became due, because their \
+         publisher had lost its credentials or rights.",
+        broker.delayed_held_back.load(Relaxed),
+    );
+    scrape.counter(
         "quorate_messages_withheld_total",
         "Total times that a stored message was kept for a session that had lost its right to it.",
         broker.withheld.load(Relaxed),

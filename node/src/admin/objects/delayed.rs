@@ -2,13 +2,19 @@
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{Code, DiscardOptions, MessageCount, Problem, StoredMessagePage};
-use quorate_admin::{PageRequest, PathParam};
+use quorate_admin::api::{
+    Code, DelayedCount, DelayedReleased, DiscardOptions, MessageCount, Problem, ReleaseRequest,
+    StoredMessagePage,
+};
+use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_model::access::UserName;
+use quorate_model::access::command::Edit;
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::{PendingAction, Selection};
 use utoipa_axum::routes;
 
-use super::{loss, messages};
+use super::{held_back, loss, messages};
+use crate::admin::access::{apply, current_policy, local_policy, require_finalized};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -17,6 +23,7 @@ pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_delayed, cancel_all_delayed))
         .routes(routes!(cancel_delayed))
+        .routes(routes!(release_delayed))
 }
 
 /// List the delayed messages that have not been published yet.
@@ -64,6 +71,40 @@ async fn cancel_delayed(
         return Err(Problem::new(Code::NotFound, error).with_hint(hint));
     }
     Ok(Json(cancelled))
+}
+
+/// Release the delayed messages of a user that a revocation or a new password holds back.
+///
+/// Those that are overdue are published within a minute.
+#[utoipa::path(
+    post, path = "/api/v1/delayed/release", tag = "streams and queues",
+    request_body = ReleaseRequest,
+    responses((status = OK, body = DelayedReleased), Problem)
+)]
+async fn release_delayed(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<ReleaseRequest>,
+) -> Result<Json<DelayedReleased>, Problem> {
+    let name = UserName::new(request.user.as_str()).map_err(Problem::usage)?;
+    require_finalized(&node, "delayed messages cannot be released").await?;
+    let edit = Edit::ReleaseDelayed { name: name.clone() };
+    // Counted first, because an overdue message can be published as soon as it is released.
+    let policy = current_policy(&node).await?;
+    let before = held_back::count(&node, &policy, None, Some(&name)).await;
+    let (_, unconfirmed) = apply(&node, &caller, "delayed.release", request.user, edit).await?;
+    let after = held_back::count(&node, &local_policy(&node)?, None, Some(&name)).await;
+    let released = before.map(|before| DelayedCount {
+        messages: before
+            .messages
+            .saturating_sub(after.map_or(0, |after| after.messages)),
+        complete: before.complete && after.is_none_or(|after| after.complete),
+    });
+    Ok(Json(DelayedReleased {
+        released: released.filter(|count| count.messages > 0 || !count.complete),
+        held_back: after,
+        unconfirmed,
+    }))
 }
 
 async fn cancel(

@@ -4,6 +4,7 @@
 //! - `streams`, `queues`, `sinks`, `sources`, `rules`, `delayed`, `apply`: the endpoints.
 //! - `catalog`: lists, creates, updates and deletes objects of any kind.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
+//! - `held_back`: counts the delayed messages that a change of rights holds back.
 //! - `loss`: counts the messages that a change would discard.
 //! - `messages`: reads and changes the object shard.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
@@ -12,8 +13,9 @@ pub(super) mod apply;
 mod catalog;
 pub(super) mod declarations;
 mod delayed;
+pub(super) mod held_back;
 mod loss;
-mod messages;
+pub(super) mod messages;
 mod queues;
 pub(super) mod rules;
 mod settings;

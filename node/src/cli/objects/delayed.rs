@@ -1,9 +1,10 @@
-//! `quorate delayed`: lists and cancels delayed messages.
+//! `quorate delayed`: lists, cancels and releases delayed messages.
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
+use quorate_admin::api::ReleaseRequest;
 
-use crate::cli::access::count;
+use crate::cli::access::{count, delayed_count, note_held_back, note_unconfirmed};
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, preview};
@@ -12,7 +13,7 @@ use crate::terminal::{Cell, Failure, Output, Table, preview};
 pub(in crate::cli) enum DelayedCommand {
     /// List the delayed messages that have not been published yet
     List(PageArgs),
-    /// Cancel delayed messages that are not due yet
+    /// Cancel delayed messages that are not due yet, or are held back
     Cancel {
         /// Message ID, as shown by `quorate delayed list`
         #[arg(required_unless_present = "all")]
@@ -22,6 +23,15 @@ pub(in crate::cli) enum DelayedCommand {
         all: bool,
         #[command(flatten)]
         consent: Consent,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Release the messages that a revocation or a new password holds back
+    Release {
+        /// Name of their publisher
+        #[arg(long, value_name = "NAME")]
+        user: String,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -42,6 +52,10 @@ pub(in crate::cli) async fn run(
                 .left("TOPIC", |message| &message.topic)
                 .right("QOS", |message| message.qos)
                 .left("CLIENT", |message| Cell::optional(message.client.as_ref()))
+                .left("USER", |message| Cell::optional(message.user.as_ref()))
+                .left("HELD BACK", |message| {
+                    Cell::optional(message.held_back.as_ref())
+                })
                 .left("PAYLOAD", |message| preview(&message.payload));
             output.list(args.json, &page, &table, "no delayed messages")?;
             args.hint_next(page.total, page.next.as_deref(), output);
@@ -58,6 +72,17 @@ pub(in crate::cli) async fn run(
             let cancelled = consent.request(&client, output, send).await?;
             let text = format!("cancelled {}", count(cancelled.count, "delayed message"));
             output.outcome(json, &cancelled, &text)
+        }
+        DelayedCommand::Release { user, json } => {
+            let result = client.release_delayed(&ReleaseRequest { user }).await?;
+            let text = match result.released {
+                Some(released) => format!("released {}", delayed_count(released)),
+                None => String::from("released no delayed messages"),
+            };
+            output.outcome(json, &result, &text)?;
+            note_held_back(result.held_back, output);
+            note_unconfirmed(&result.unconfirmed, output);
+            Ok(())
         }
     }
 }

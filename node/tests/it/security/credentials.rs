@@ -17,13 +17,13 @@ use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::{ensure, wait_for_listener, wait_for_text, wait_until};
 
-const JWT_SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
+pub(super) const JWT_SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 /// `{"sub":"carol"}`
 const TOKEN_WITHOUT_EXP: &str = "\
     eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjYXJvbCJ9.\
     0rzmAdYRzdTrS0cbNgQ3ty1nvr0Fhv-alRzKa8fiOAY";
 /// `{"sub":"carol","exp":4000000000}`
-const TOKEN_WITH_EXP: &str = "\
+pub(super) const TOKEN_WITH_EXP: &str = "\
     eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjYXJvbCIsImV4cCI6NDAwMDAwMDAwMH0.\
     KGCTViWWITjGkXNV6P6ZZ7V8qD0QR4uEHWHH3qnqNa0";
 

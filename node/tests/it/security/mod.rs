@@ -7,4 +7,5 @@ mod mosquitto;
 mod mosquitto_conf;
 mod oidc;
 mod replicant_secret;
+mod revocation;
 mod users_and_rules;

@@ -27,7 +27,7 @@ const PASSWORD: &str = "secret";
 const MOSQUITTO_HASH: &str = "$6$dHdlbHZlIGJ5dGVz$\
     oVMYq+bpyGSukllfY8G/BwgLqTIAw9BrXgAOPSc8vg1V/thNI/ExEbZhTQHqP/DIk0w9bWIDUve2ZYQQLGvYUw==";
 
-fn cli_with_input(node: &Node, arguments: &[&str], input: &str) -> CommandOutput {
+pub(super) fn cli_with_input(node: &Node, arguments: &[&str], input: &str) -> CommandOutput {
     let mut command = quorate(arguments);
     command.arg("--dir").arg(&node.dir);
     run_to_exit(command, input)
@@ -54,7 +54,7 @@ pub(super) fn listed_ids(node: &Node, line: &str) -> Value {
     items.map(|item| item["id"].clone()).collect()
 }
 
-fn credentials<'a>(client_id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
+pub(super) fn credentials<'a>(client_id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
     Connect {
         user_name: Some(user),
         password: Some(password.as_bytes()),

@@ -441,6 +441,7 @@ impl QueueHandler<'_> {
             let due = DueMessage {
                 topic: fetched.topic.into(),
                 record: fetched.body.into(),
+                is_retry: delivery.failed_attempts > 0,
                 lease: state.ledger.lease_to(
                     THIS_NODE.0,
                     key,

@@ -1,5 +1,6 @@
 //! Delayed publishes.
 
+use quorate_model::access::RuleId;
 use quorate_mqtt::packet::Publish;
 use quorate_test_support::client::message;
 
@@ -55,6 +56,14 @@ fn delayed_message_can_be_cancelled_and_needs_its_rights_when_due() {
         client.publish(&qos1("$delayed/1/t/allowed", b""));
         add_rule(sim, Permission::Deny, Action::Publish, "t/revoked");
         client.expect_and_ack("t/allowed", b"");
+        assert_eq!(stats(sim, ObjectId::DELAYED).held.messages, 1);
+        expect_silence(sim, &mut client);
+        let id = RuleId::new(2);
+        commit(
+            sim,
+            Command::Access(Box::new(AccessCommand::Edit(Edit::RemoveRule { id }))),
+        );
+        client.expect_and_ack("t/revoked", b"");
         assert_eq!(stats(sim, ObjectId::DELAYED).held.messages, 0);
     });
 }
