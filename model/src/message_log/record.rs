@@ -82,6 +82,21 @@ impl Author<'_> {
             None => stable_hash(1, self.client_id.unwrap_or_default().as_bytes()),
         }
     }
+
+    /// Identifies the holder that pays for a message in an object. All anonymous clients are one.
+    pub fn holder_key(self) -> u64 {
+        let principal = Self {
+            client_id: None,
+            ..self
+        };
+        principal.principal_key()
+    }
+
+    /// Identifies the client within its holder.
+    pub fn client_key(self) -> u64 {
+        let client_id = self.client_id.unwrap_or_default();
+        stable_hash(self.principal_key(), client_id.as_bytes())
+    }
 }
 
 impl Delay {

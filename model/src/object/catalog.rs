@@ -45,8 +45,8 @@ pub struct ObjectStatus {
     pub has_dead_letters: bool,
     /// Only for the delayed messages: some are stored, so one node must wait for them.
     pub needs_publisher: bool,
-    /// Only for the delayed messages: the keys of the principals that have used up their share of
-    /// the quota, in ascending order.
+    /// The keys of the principals and clients for which the object is full, whatever its `fill`, in
+    /// ascending order.
     pub refused_principals: Vec<u64>,
 }
 
@@ -122,6 +122,13 @@ static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
     needs_publisher: false,
     refused_principals: Vec::new(),
 };
+
+impl ObjectStatus {
+    /// Whether the object refuses any publisher.
+    pub fn is_refusing(&self) -> bool {
+        self.fill != Fill::HasRoom || !self.refused_principals.is_empty()
+    }
+}
 
 impl Catalog {
     pub fn len(&self) -> usize {

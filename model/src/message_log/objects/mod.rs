@@ -2,23 +2,27 @@
 //! still holds, and the requests that read them.
 //!
 //! ```text
-//! an object's messages:   done  pending  done  done  pending | held  held  held |
-//!                                                          cursor              end
+//! an object's messages:   done  pending  done  done  pending | held  gap  held |
+//!                                                          cursor             end
 //! ```
 //!
-//! An object holds every message from its *cursor* on, and the *pending* ones before it. A stream
-//! has no pending messages, and only retention moves its cursor. All delayed messages are pending.
+//! An object holds the messages from its *cursor* on that are in no *gap*, and the *pending* ones
+//! before it. A stream has no pending messages, and only retention moves its cursor. All delayed
+//! messages are pending.
 //!
 //! - `rows`: an object's progress, and a pending message.
+//! - `gaps`: the messages that have been removed after a cursor.
 //! - `tables`: those rows for all objects, and the commands that change them.
 //! - `requests`: reads and listings.
 
+mod gaps;
 mod requests;
 mod rows;
 mod tables;
 #[cfg(test)]
 mod tests;
 
+pub use gaps::{Gap, Place};
 pub use requests::{
     BulkAction, ListRequest, Listing, MessageFilter, ObjectOutcomes, ObjectRequest, ObjectResponse,
     ObjectStats, Resolution, Search, SeekError, Selection, SinkBatch, StreamBatch, StreamPart,
@@ -26,4 +30,6 @@ pub use requests::{
 };
 pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
 pub(super) use tables::Appended;
-pub use tables::{ObjectCheckpoint, ObjectCommand, ObjectRow, ObjectTables, PendingAction};
+pub use tables::{
+    Eviction, ObjectCheckpoint, ObjectCommand, ObjectRow, ObjectTables, PendingAction,
+};

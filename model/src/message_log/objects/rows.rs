@@ -107,7 +107,7 @@ impl Sub for Amount {
 }
 
 impl Progress {
-    /// The messages from the cursor on.
+    /// The messages from the cursor on, including those in gaps. The first is in none.
     pub fn after_cursor(&self) -> Amount {
         self.appended - self.cursor.passed
     }
@@ -148,6 +148,14 @@ impl Pending {
             due,
             failed_attempts: 0,
             last_failure: None,
+        }
+    }
+
+    pub(super) fn retried_at(self, due: Timestamp) -> Self {
+        Self {
+            due,
+            failed_attempts: 0,
+            ..self
         }
     }
 

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
     Amount, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
@@ -32,6 +34,8 @@ const MIN_RESTORE_JUMP: u64 = 1_000_000_000;
 pub struct ObjectTables {
     /// An object gets its row with its first message.
     progress: Table<ProgressRows>,
+    /// Each is after its object's cursor.
+    gaps: Gaps,
     /// Each is before its object's cursor. The remaining fields are derived from these rows.
     pending: Table<PendingRows>,
     by_due: OrdSet<(ObjectId, Timestamp, Offset)>,
@@ -46,7 +50,7 @@ pub struct ObjectTables {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PendingTotals {
     all: Amount,
-    dead_letters: u64,
+    dead_letters: Amount,
 }
 
 /// A row in a snapshot, a delta or a backup. `None` stands for a removed one.
@@ -54,6 +58,7 @@ struct PendingTotals {
 pub enum ObjectRow {
     Progress(ObjectId, Option<Progress>),
     Pending(ObjectId, Offset, Option<Pending>),
+    Gaps(ObjectId, Offset, Option<Vec<u8>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -70,6 +75,21 @@ pub enum ObjectCommand {
     Resolve(PendingAction, Range<Offset>),
     /// Removes some of the rows of a deleted object.
     Forget,
+    /// This and the following commands need cluster version 4.
+    Evict(Box<Eviction>),
+    /// Makes those of these messages due that are dead letters.
+    Retry(Vec<Offset>),
+}
+
+/// Removes messages wherever they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Eviction {
+    pub pending: Vec<Offset>,
+    /// Where the cursor is afterwards, unless it has moved on.
+    pub cursor: ObjectCursor,
+    pub gaps: Vec<Gap>,
+    /// A limit removes them, and not an operator or a sink's rule, so they count as dropped.
+    pub is_drop: bool,
 }
 
 /// What an object's consumers have done since its previous checkpoint.
@@ -97,8 +117,10 @@ pub(in crate::message_log) struct Appended(BTreeMap<ObjectId, Progress>);
 impl ObjectTables {
     /// The most pending messages that one command other than a checkpoint visits.
     pub const ROWS_PER_COMMAND: usize = 4_096;
-    /// A queue with this many pending messages delivers no new ones.
+    /// Limits a queue's messages that await a retry, and separately any object's dead letters.
     pub const MAX_PENDING: u64 = 100_000;
+    /// An object with this many gaps gets more only from an operator. They take about 40 MB.
+    pub const MAX_GAPS: u64 = 4_000_000;
 
     pub fn is_empty(&self) -> bool {
         self.progress.len() == 0
@@ -158,6 +180,87 @@ impl ObjectTables {
         self.totals(id).all.messages
     }
 
+    /// The pending messages other than dead letters.
+    pub fn retriable_count(&self, id: ObjectId) -> u64 {
+        self.pending_count(id) - self.dead_letters(id).messages
+    }
+
+    pub fn dead_letters(&self, id: ObjectId) -> Amount {
+        self.totals(id).dead_letters
+    }
+
+    /// What the object holds apart from dead letters.
+    pub fn waiting(&self, id: ObjectId) -> Amount {
+        let Some(progress) = self.progress(id) else {
+            return Amount::default();
+        };
+        let totals = self.totals(id);
+        self.held_after_cursor(id, progress) + (totals.all - totals.dead_letters)
+    }
+
+    fn held_after_cursor(&self, id: ObjectId, progress: &Progress) -> Amount {
+        progress.after_cursor() - self.gaps.totals(id).removed
+    }
+
+    pub fn gap_count(&self, id: ObjectId) -> u64 {
+        self.gaps.totals(id).gaps
+    }
+
+    /// The gaps that end after `offset`, in order.
+    pub fn gaps_after(&self, id: ObjectId, offset: Offset) -> impl Iterator<Item = Gap> {
+        self.gaps.after(id, offset)
+    }
+
+    /// The last gap that starts at or before `offset`.
+    pub fn last_gap_up_to(&self, id: ObjectId, offset: Offset) -> Option<Gap> {
+        self.gaps.last_up_to(id, offset)
+    }
+
+    /// Whether a message of the object is in a gap.
+    pub fn is_removed(&self, id: ObjectId, offset: Offset) -> bool {
+        self.next_held(id, offset) > offset
+    }
+
+    /// Returns `from`, or the end of the gap that contains it.
+    pub fn next_held(&self, id: ObjectId, from: Offset) -> Offset {
+        match self.gaps.after(id, from).next() {
+            Some(gap) if gap.start.offset <= from => gap.end.offset,
+            _ => from,
+        }
+    }
+
+    /// An upper bound on the size of what the object holds after its cursor and within `offsets`.
+    pub fn max_held_bytes_in(&self, id: ObjectId, offsets: Range<Offset>) -> u64 {
+        let Some(progress) = self.progress(id) else {
+            return 0;
+        };
+        let previous = self.gaps.last_up_to(id, offsets.start);
+        let mut run_start = previous.map_or(progress.cursor.place(), |gap| gap.end);
+        let mut bytes = 0;
+        for gap in self.gaps.after(id, run_start.offset) {
+            if run_start.offset >= offsets.end {
+                return bytes;
+            }
+            bytes += (gap.start.passed - run_start.passed).bytes;
+            run_start = gap.end;
+        }
+        if run_start.offset < offsets.end {
+            bytes += (progress.appended - run_start.passed).bytes;
+        }
+        bytes
+    }
+
+    /// The offsets of the rows that differ in `later`, a modified clone.
+    pub fn changed_pending(&self, later: &Self) -> Vec<(ObjectId, Offset)> {
+        let changes = self.pending.changes_to(&later.pending);
+        changes.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// The gaps that are new or have grown in `later`, a modified clone.
+    pub fn new_gaps(&self, later: &Self) -> Vec<(ObjectId, Gap)> {
+        self.gaps.added_in(&later.gaps)
+    }
+
     fn totals(&self, id: ObjectId) -> PendingTotals {
         self.totals.get(&id).copied().unwrap_or_default()
     }
@@ -167,7 +270,7 @@ impl ObjectTables {
         let Some(progress) = self.progress(id) else {
             return false;
         };
-        if last >= progress.cursor.offset {
+        if last >= self.next_held(id, first.max(progress.cursor.offset)) {
             return true;
         }
         let next_pending = self.pending_from(id, first).next();
@@ -179,7 +282,7 @@ impl ObjectTables {
             return ObjectStats::default();
         };
         let totals = self.totals(id);
-        let after_cursor = progress.after_cursor();
+        let after_cursor = self.held_after_cursor(id, progress);
         let first_pending = self.retriable_from(id, Offset::default()).next();
         let oldest = match first_pending.and_then(|offset| self.pending(id, offset)) {
             Some(pending) => Some(pending.time),
@@ -187,7 +290,7 @@ impl ObjectTables {
         };
         ObjectStats {
             held: after_cursor + totals.all,
-            dead_letters: totals.dead_letters,
+            dead_letters: totals.dead_letters.messages,
             oldest,
             first_offset: progress.first_offset(),
             next_offset: progress.next_offset(),
@@ -258,7 +361,7 @@ impl ObjectTables {
                 cursor,
                 is_expiry,
             } => {
-                let mut removed = advance(&mut progress, *cursor);
+                let mut removed = self.advance(id, &mut progress, *cursor);
                 for offset in pending {
                     removed += u64::from(self.set_pending(id, *offset, None).is_some());
                 }
@@ -275,6 +378,15 @@ impl ObjectTables {
                 self.forget(id);
                 return None;
             }
+            ObjectCommand::Evict(eviction) => self.evict(id, &mut progress, eviction),
+            ObjectCommand::Retry(offsets) => {
+                for offset in offsets {
+                    let row = self.pending(id, *offset).filter(|row| row.is_dead_letter());
+                    if let Some(row) = row.cloned() {
+                        self.set_pending(id, *offset, Some(row.retried_at(time)));
+                    }
+                }
+            }
         }
         self.progress.insert(id, progress);
         None
@@ -282,9 +394,12 @@ impl ObjectTables {
 
     fn checkpoint(&mut self, id: ObjectId, progress: &mut Progress, checkpoint: &ObjectCheckpoint) {
         let previous = progress.cursor.offset;
-        advance(progress, checkpoint.cursor);
+        // A message may have been removed while it was being delivered.
+        let mut unacked: Vec<_> = checkpoint.unacked.iter().collect();
+        unacked.retain(|(offset, _)| !self.is_removed(id, *offset));
+        self.advance(id, progress, checkpoint.cursor);
         let passed = previous..progress.cursor.offset;
-        for (offset, pending) in &checkpoint.unacked {
+        for (offset, pending) in unacked {
             let stored = self.pending(id, *offset);
             let is_newer =
                 stored.is_some_and(|stored| stored.failed_attempts < pending.failed_attempts);
@@ -294,6 +409,49 @@ impl ObjectTables {
         }
         for offset in &checkpoint.acked {
             self.set_pending(id, *offset, None);
+        }
+    }
+
+    fn evict(&mut self, id: ObjectId, progress: &mut Progress, eviction: &Eviction) {
+        let mut removed = self.advance(id, progress, eviction.cursor);
+        for offset in &eviction.pending {
+            removed += u64::from(self.set_pending(id, *offset, None).is_some());
+        }
+        let held = self.held_after_cursor(id, progress);
+        let cursor = progress.cursor.place();
+        let is_held = |gap: &Gap| {
+            cursor.precedes(gap.end)
+                && gap.end.passed.messages <= progress.appended.messages
+                && gap.end.passed.bytes <= progress.appended.bytes
+        };
+        let gaps = eviction.gaps.iter().copied().filter(is_held).collect();
+        self.gaps.insert(id, gaps);
+        self.pass_gaps(id, progress);
+        removed += (held - self.held_after_cursor(id, progress)).messages;
+        if eviction.is_drop {
+            progress.dropped += removed;
+        }
+    }
+
+    /// Moves the cursor forwards, unless that would pass no message or more than there are. Returns
+    /// the number of held messages that it has passed.
+    fn advance(&mut self, id: ObjectId, progress: &mut Progress, cursor: ObjectCursor) -> u64 {
+        let passed = (cursor.passed - progress.cursor.passed).messages;
+        let is_valid = (1..=progress.after_cursor().messages).contains(&passed);
+        if !is_valid || cursor.offset <= progress.cursor.offset {
+            return 0;
+        }
+        let held = self.held_after_cursor(id, progress);
+        progress.cursor = cursor;
+        self.pass_gaps(id, progress);
+        (held - self.held_after_cursor(id, progress)).messages
+    }
+
+    /// Keeps the cursor out of gaps.
+    fn pass_gaps(&mut self, id: ObjectId, progress: &mut Progress) {
+        if let Some(Place { offset, passed }) = self.gaps.pass(id, progress.cursor.place()) {
+            progress.cursor.offset = offset;
+            progress.cursor.passed = passed;
         }
     }
 
@@ -312,11 +470,9 @@ impl ObjectTables {
         let mut count = 0;
         for (offset, pending) in rows {
             let replacement = match action {
-                PendingAction::RetryDeadLetters if pending.is_dead_letter() => Some(Pending {
-                    due: time,
-                    failed_attempts: 0,
-                    ..pending
-                }),
+                PendingAction::RetryDeadLetters if pending.is_dead_letter() => {
+                    Some(pending.retried_at(time))
+                }
                 PendingAction::PurgeDeadLetters if pending.is_dead_letter() => None,
                 PendingAction::CancelDelayed if pending.due > time => None,
                 _ => continue,
@@ -331,7 +487,8 @@ impl ObjectTables {
         for (offset, _) in self.first_rows(id, &(Offset::default()..Offset::MAX)) {
             self.set_pending(id, offset, None);
         }
-        if self.pending_count(id) == 0 {
+        self.gaps.forget(id, Self::ROWS_PER_COMMAND);
+        if self.pending_count(id) == 0 && self.gap_count(id) == 0 {
             self.progress.remove(&id);
         }
     }
@@ -360,7 +517,9 @@ impl ObjectTables {
             let amount = Amount::one(old.bytes);
             self.by_due.remove(&(id, old.due, offset));
             totals.all = totals.all - amount;
-            totals.dead_letters -= u64::from(old.is_dead_letter());
+            if old.is_dead_letter() {
+                totals.dead_letters = totals.dead_letters - amount;
+            }
             if id == ObjectId::DELAYED {
                 self.update_usage(old.key, |usage| usage - Self::delayed_charge(amount));
             } else {
@@ -371,7 +530,9 @@ impl ObjectTables {
             let amount = Amount::one(new.bytes);
             self.by_due.insert((id, new.due, offset));
             totals.all = totals.all + amount;
-            totals.dead_letters += u64::from(new.is_dead_letter());
+            if new.is_dead_letter() {
+                totals.dead_letters = totals.dead_letters + amount;
+            }
             if id == ObjectId::DELAYED {
                 self.update_usage(new.key, |usage| usage + Self::delayed_charge(amount));
             } else if !new.is_dead_letter() {
@@ -404,7 +565,11 @@ impl ObjectTables {
         let progress = progress.map(move |rows| rows.into_iter().map(to_progress).collect());
         let pending = row_batches(&self.pending);
         let pending = pending.map(move |rows| rows.into_iter().map(to_pending).collect());
-        progress.chain(pending)
+        let to_gaps =
+            |((id, key), page): (_, Arc<[u8]>)| ObjectRow::Gaps(id, key, Some(page.to_vec()));
+        let gaps = row_batches(&self.gaps.pages);
+        let gaps = gaps.map(move |rows| rows.into_iter().map(to_gaps).collect());
+        progress.chain(pending).chain(gaps)
     }
 
     pub(in crate::message_log) fn changes_to(&self, later: &Self) -> Vec<ObjectRow> {
@@ -414,6 +579,9 @@ impl ObjectTables {
         }
         for ((id, offset), pending) in self.pending.changes_to(&later.pending) {
             rows.push(ObjectRow::Pending(id, offset, pending));
+        }
+        for ((id, key), page) in self.gaps.pages.changes_to(&later.gaps.pages) {
+            rows.push(ObjectRow::Gaps(id, key, page.map(|page| page.to_vec())));
         }
         rows
     }
@@ -426,6 +594,7 @@ impl ObjectTables {
                 ObjectRow::Pending(id, offset, pending) => {
                     _ = self.set_pending(id, offset, pending);
                 }
+                ObjectRow::Gaps(id, key, page) => self.gaps.set_page(id, key, page.map(Arc::from)),
             }
         }
     }
@@ -455,12 +624,21 @@ impl ObjectTables {
     }
 
     pub(in crate::message_log) fn digest(&self) -> Digest {
-        self.progress.digest().with(self.pending.digest())
+        let rows = self.progress.digest().with(self.pending.digest());
+        rows.with(self.gaps.pages.digest())
     }
 
     pub(in crate::message_log) fn validate(&self) {
         self.progress.validate();
         self.pending.validate();
+        self.gaps.pages.validate();
+        for (id, progress) in self.progress.iter() {
+            let mut previous = progress.cursor.place();
+            for gap in self.gaps.after(*id, Offset::default()) {
+                assert!(previous.precedes(gap.start), "{gap:?} follows no message");
+                previous = gap.end;
+            }
+        }
         assert_eq!(self.by_due.len(), self.pending.len());
         for ((id, offset), _) in self.pending.iter() {
             let cursor = self.progress(*id).map(|progress| progress.cursor.offset);
@@ -470,16 +648,4 @@ impl ObjectTables {
             );
         }
     }
-}
-
-/// Moves the cursor forwards, unless that would pass no message or more than there are. Returns the
-/// number of messages passed.
-fn advance(progress: &mut Progress, cursor: ObjectCursor) -> u64 {
-    let passed = (cursor.passed - progress.cursor.passed).messages;
-    let is_valid = (1..=progress.after_cursor().messages).contains(&passed);
-    if !is_valid || cursor.offset <= progress.cursor.offset {
-        return 0;
-    }
-    progress.cursor = cursor;
-    passed
 }

@@ -1,5 +1,9 @@
 //! Tests of the commands that change what objects hold.
 
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
 use super::*;
 use crate::ids::{ObjectId, Offset, Timestamp};
 use crate::message_log::{Addressees, LoggedFor, StoredMessage};
@@ -125,5 +129,103 @@ fn restore_keeps_the_offsets_of_a_stream_and_reuses_none() {
         assert_eq!(progress.ordinal(issued), 3);
         assert_eq!(progress.ordinal(progress.stream_offset(50)), 50);
         issued = progress.next_offset();
+    }
+}
+
+fn place(ordinal: u64) -> Place {
+    Place {
+        offset: Offset::new(ordinal),
+        passed: Amount {
+            messages: ordinal,
+            bytes: ordinal,
+        },
+    }
+}
+
+fn evict(tables: &mut ObjectTables, gaps: &[(u64, u64)]) {
+    let to_gap = |&(start, end): &(u64, u64)| Gap {
+        start: place(start),
+        end: place(end),
+    };
+    let eviction = Eviction {
+        gaps: gaps.iter().map(to_gap).collect(),
+        is_drop: true,
+        ..Eviction::default()
+    };
+    tables.execute(ID, &ObjectCommand::Evict(Box::new(eviction)), NOW);
+    tables.validate();
+}
+
+#[test]
+fn checkpoint_revives_no_message_that_was_removed_meanwhile() {
+    let mut tables = ObjectTables::default();
+    append(&mut tables, 8);
+    evict(&mut tables, &[(1, 2), (3, 6)]);
+    assert_eq!(held(&tables), [0, 2, 6, 7]);
+    assert_eq!(
+        tables.max_held_bytes_in(ID, Offset::new(3)..Offset::new(6)),
+        0
+    );
+    assert_eq!(
+        tables.max_held_bytes_in(ID, Offset::new(1)..Offset::new(7)),
+        3
+    );
+    checkpoint(&mut tables, 4, &[(1, DEAD), (2, DEAD), (3, UNTRIED)], &[]);
+    assert_eq!(held(&tables), [2, 6, 7]);
+    assert_eq!(tables.stats(ID).first_offset.get(), 6);
+    assert_eq!(tables.stats(ID).dropped, 4);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// The commands are in any order, as those of deposed leaders and unfenced workers can be.
+    #[test]
+    fn gaps_agree_with_a_set_of_offsets(
+        steps in prop::collection::vec(
+            (prop::collection::vec((0..600_u64, 1..4_u64), 0..90), 0..120_u64),
+            1..6,
+        ),
+    ) {
+        let mut tables = ObjectTables::default();
+        append(&mut tables, 604);
+        let mut expected: BTreeSet<u64> = (0..604).collect();
+        let mut dropped = 0;
+        for (runs, cursor) in steps {
+            let earlier = tables.clone();
+            let gaps: Vec<_> = runs.iter().map(|(start, length)| (*start, start + length)).collect();
+            evict(&mut tables, &gaps);
+            let new_gaps = earlier.new_gaps(&tables);
+            for offset in gaps.iter().flat_map(|(start, end)| *start..*end) {
+                if expected.remove(&offset) {
+                    dropped += 1;
+                    let is_passed = offset < tables.stats(ID).first_offset.get();
+                    let is_new = new_gaps.iter().any(|(_, gap)| {
+                        (gap.start.offset..gap.end.offset).contains(&Offset::new(offset))
+                    });
+                    prop_assert!(is_passed || is_new);
+                }
+            }
+            checkpoint(&mut tables, cursor, &[], &[]);
+            expected.retain(|offset| *offset >= cursor);
+            prop_assert_eq!(held(&tables), Vec::from_iter(expected.iter().copied()));
+            prop_assert_eq!(tables.stats(ID).dropped, dropped);
+
+            let mut restored = earlier.clone();
+            restored.apply_rows(earlier.changes_to(&tables));
+            prop_assert_eq!(restored.digest(), tables.digest());
+            prop_assert_eq!(restored.stats(ID), tables.stats(ID));
+        }
+    }
+}
+
+#[test]
+fn gaps_that_contradict_the_stored_ones_are_ignored() {
+    let mut tables = ObjectTables::default();
+    append(&mut tables, 8);
+    evict(&mut tables, &[(2, 3)]);
+    for (start, end) in [(6, 5), (5, 5), (7, 9)] {
+        evict(&mut tables, &[(start, end)]);
+        assert_eq!(held(&tables), [0, 1, 3, 4, 5, 6, 7]);
     }
 }
