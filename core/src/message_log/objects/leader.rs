@@ -2,25 +2,32 @@
 //! that no acknowledged message counts against a limit:
 //!
 //! 1. It commits what the consumers have done.
-//! 2. It removes the messages that exceed a limit.
-//! 3. It commits the statuses that have changed to the metadata group.
+//! 2. It counts who holds the objects that are filling, and removes what exceeds a limit.
+//! 3. It commits the statuses and usages that have changed to the metadata group.
 //! 4. It removes the rows of deleted objects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
-use quorate_model::object::{Catalog, CatalogCommand, Fill, Object, ObjectStatus};
+use quorate_model::object::{
+    Catalog, CatalogCommand, Holding, Object, ObjectStatus, ObjectUsage, Overflow,
+};
 use quorate_model::quota::Quotas;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use tokio::time::Instant;
 
+use super::accounts::{self, Accounts, Part};
+use super::ledger::Ledger;
 use super::limits::{self, Removal};
 use super::snapshot::ObjectSnapshot;
+use super::usage::{self, Holders, Reporter};
+use super::v3;
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
@@ -35,6 +42,7 @@ const DROP_ALARM_TIME: Duration = Duration::from_secs(600);
 /// A request to the shard takes no more commands once they concern this many rows.
 const ROWS_PER_REQUEST: usize = 4_096;
 const STATUSES_PER_STEP: usize = 1_024;
+const USAGES_PER_STEP: usize = 32;
 
 /// Does the work while this core leads the shard. Never returns.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
@@ -45,12 +53,18 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             shard: &shard,
             last_review: None,
             dropped_at: BTreeMap::new(),
+            accounts: Arc::default(),
+            reporter: Reporter::default(),
         };
         let mut failures = FailureStreak::default();
         while shard.replica.leader_term().is_some() {
             let before_step = shard.objects();
             match leader.step().await {
-                Ok(()) => failures.record_success(),
+                Ok(Remaining::Nothing) => failures.record_success(),
+                Ok(Remaining::Work) => {
+                    failures.record_success();
+                    continue;
+                }
                 Err(error) if failures.record_failure(Instant::now()) => {
                     tracing::warn!(%error, "cannot maintain streams and queues");
                 }
@@ -72,12 +86,29 @@ struct Leader<'a> {
     last_review: Option<(Instant, u64)>,
     /// The objects whose status is `is_dropping`, each with the time of its latest drop.
     dropped_at: BTreeMap<ObjectId, Instant>,
+    /// Shared only with the blocking task that the current step awaits.
+    accounts: Arc<Mutex<Accounts>>,
+    reporter: Reporter,
+}
+
+/// A step's reads are bounded, so that checkpoints do not wait for a large object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Remaining {
+    Nothing,
+    Work,
 }
 
 /// What the limits need of the cluster state.
 struct Settings {
     catalog: Catalog,
     quotas: Quotas,
+    is_v3: bool,
+}
+
+impl Remaining {
+    const fn work_if(has_more: bool) -> Self {
+        if has_more { Self::Work } else { Self::Nothing }
+    }
 }
 
 impl Settings {
@@ -85,23 +116,68 @@ impl Settings {
         Self {
             catalog: state.view().catalog().clone(),
             quotas: *state.view().quotas(),
+            is_v3: state.view().cluster_version() < 4,
         }
     }
 
     /// `None` for an unknown object.
-    fn status(&self, id: ObjectId, tables: &ObjectTables, now: Timestamp) -> Option<ObjectStatus> {
+    fn status(
+        &self,
+        id: ObjectId,
+        tables: &ObjectTables,
+        accounts: &Accounts,
+        now: Timestamp,
+    ) -> Option<ObjectStatus> {
         let current = self.catalog.status(id);
         if id == ObjectId::DELAYED {
             return Some(limits::delayed_status(tables, &self.quotas, current));
         }
-        Some(limits::status(self.catalog.get(id)?, tables, current, now))
+        let object = self.catalog.get(id)?;
+        let mut status = limits::status(object, tables, current, now);
+        if self.is_v3 {
+            status.fill = v3::fill(object, tables, current.fill);
+        } else if object.spec.overflow == Overflow::Refuse {
+            let held_bytes = tables.waiting(id).bytes;
+            let ledger = accounts.ledger(id, Part::Waiting);
+            let counted = || ledger.map(Ledger::counted).unwrap_or_default();
+            let refusal = limits::refusal(held_bytes, object.spec.max_bytes, current, counted);
+            status.fill = refusal.fill;
+            status.refused_principals = refusal.keys;
+        }
+        Some(status)
     }
 
-    fn removals(&self, tables: &ObjectTables, now: Timestamp) -> Vec<(Object, Removal)> {
+    /// Whether the object must refuse more than it does, as far as its size shows that.
+    fn has_filled(&self, id: ObjectId, tables: &ObjectTables) -> bool {
+        let current = self.catalog.status(id);
+        if id == ObjectId::DELAYED {
+            let status = limits::delayed_status(tables, &self.quotas, current);
+            return status.fill > current.fill
+                || status.refused_principals.len() > current.refused_principals.len();
+        }
+        let Some(object) = self.catalog.get(id) else {
+            return false;
+        };
+        if self.is_v3 {
+            return v3::fill(object, tables, current.fill) > current.fill;
+        }
+        let held_bytes = tables.waiting(id).bytes;
+        let max_bytes = object.spec.max_bytes;
+        let is_newly_full = held_bytes >= max_bytes && !current.is_refusing();
+        object.spec.overflow == Overflow::Refuse
+            && (is_newly_full || limits::ceiling(held_bytes, max_bytes) > current.fill)
+    }
+
+    /// The removals that do not depend on who holds the messages.
+    fn removals(&self, tables: &ObjectTables, now: Timestamp) -> Vec<(ObjectId, Removal)> {
         let mut removals = Vec::new();
         for object in self.catalog.iter() {
-            if let Some(removal) = limits::removal(object, tables, now) {
-                removals.push((object.clone(), removal));
+            let mut removal = None;
+            if self.is_v3 {
+                removal = v3::removal(object, tables);
+            }
+            if let Some(removal) = removal.or_else(|| limits::by_age(object, tables, now)) {
+                removals.push((object.id, removal));
             }
         }
         removals
@@ -117,14 +193,7 @@ impl Leader<'_> {
             applied.borrow_and_update();
             let tables = self.shard.objects();
             let settings = self.log.peers.core().read_local(Settings::of);
-            let now = self.shard.replica.entry_time();
-            let has_filled = |id| {
-                let current = settings.catalog.status(id);
-                settings.status(id, &tables, now).is_some_and(|status| {
-                    status.fill > current.fill
-                        || status.refused_principals.len() > current.refused_principals.len()
-                })
-            };
+            let has_filled = |id| settings.has_filled(id, &tables);
             if seen.changed_ids(&tables).any(has_filled) {
                 return;
             }
@@ -135,7 +204,7 @@ impl Leader<'_> {
         }
     }
 
-    async fn step(&mut self) -> Result<(), RetentionError> {
+    async fn step(&mut self) -> Result<Remaining, RetentionError> {
         // The first step of a term also waits until this replica has all committed entries.
         let Some(term) = fetch::start_term(self.log.peers.core(), self.shard).await else {
             return Err(RetentionError::NotLeader);
@@ -147,13 +216,25 @@ impl Leader<'_> {
             .last_review
             .is_some_and(|(at, bytes)| bytes == total_bytes && at.elapsed() < IDLE_REVIEW_INTERVAL);
         if is_reviewed {
-            return checkpointed;
+            return checkpointed.map(|()| Remaining::Nothing);
         }
         self.last_review = Some((Instant::now(), total_bytes));
+        let counted = self.count_holders().await;
+        // Refusals come first, because each moment adds to an object's excess.
+        let mut changed = self.update_statuses().await?;
+        let dropping = self.dropped_at.len();
         let removed = self.remove_excess().await;
-        self.update_statuses().await?;
+        if self.dropped_at.len() > dropping {
+            changed.extend(self.update_statuses().await?);
+        }
+        self.report_usages(&changed).await?;
         self.forget_deleted().await?;
-        checkpointed.and(removed)
+        checkpointed?;
+        let remaining = counted?.max(removed?);
+        if remaining == Remaining::Work {
+            self.last_review = None;
+        }
+        Ok(remaining)
     }
 
     async fn checkpoint(&self, term: u64) -> Result<(), RetentionError> {
@@ -169,47 +250,131 @@ impl Leader<'_> {
         Ok(())
     }
 
-    async fn remove_excess(&mut self) -> Result<(), RetentionError> {
+    async fn count_holders(&self) -> Result<Remaining, RetentionError> {
+        let settings = self.log.peers.core().read_local(Settings::of);
+        if settings.is_v3 {
+            return Ok(Remaining::Nothing);
+        }
+        let tables = self.shard.objects();
+        if !self.accounts.lock().is_needed(&settings.catalog, &tables) {
+            return Ok(Remaining::Nothing);
+        }
+        let shard = self.shard.clone();
+        let accounts = Arc::clone(&self.accounts);
+        let count = move || {
+            let snapshot = ObjectSnapshot::of(&shard)?;
+            let mut accounts = accounts.lock();
+            accounts.update(&settings.catalog, &snapshot.tables);
+            accounts.count(&shard, &snapshot)
+        };
+        let has_more = self.shard.offload(count).await?;
+        Ok(Remaining::work_if(has_more))
+    }
+
+    async fn remove_excess(&mut self) -> Result<Remaining, RetentionError> {
         let core = self.log.peers.core();
         let now = self.shard.replica.entry_time();
         let local = core.read_local(Settings::of);
-        if local.removals(&self.shard.objects(), now).is_empty() {
-            return Ok(());
+        let tables = self.shard.objects();
+        let has_excess = self.accounts.lock().has_excess(&local.catalog, &tables);
+        if !has_excess && local.removals(&tables, now).is_empty() {
+            return Ok(Remaining::Nothing);
         }
         // The local state may have limits that an operator has raised since.
         let current = core.read_with_timeout(METADATA_TIMEOUT, Settings::of);
         let current = current.await?.value;
-        let snapshot = ObjectSnapshot::of(self.shard)?;
-        let removals = current.removals(&snapshot.tables, now);
+        let catalog = current.catalog.clone();
+        let shard = self.shard.clone();
+        let accounts = Arc::clone(&self.accounts);
         let build = move || {
+            let snapshot = ObjectSnapshot::of(&shard)?;
             let mut commands = Vec::new();
-            let mut alarming = Vec::new();
-            for (object, removal) in removals {
-                let stored = snapshot.progress(object.id).cursor;
-                let cursor = match removal.target {
-                    Some(target) => snapshot.seek(object.id, target)?,
-                    None => stored,
-                };
-                if removal.pending.is_empty() && cursor.passed == stored.passed {
-                    continue;
-                }
-                if limits::is_alarming(&object, &removal) {
-                    alarming.push(object.id);
-                }
-                let command = ObjectCommand::Remove {
-                    pending: removal.pending,
-                    cursor,
-                    is_expiry: removal.is_expiry,
-                };
-                commands.push((object.id, command));
+            for (id, removal) in current.removals(&snapshot.tables, now) {
+                let command = removal.command(id, &snapshot)?;
+                commands.extend(command.map(|command| (id, command)));
             }
-            Ok::<_, IndexError>((commands, alarming))
+            let mut evictions = Vec::new();
+            if has_excess {
+                let mut accounts = accounts.lock();
+                accounts.update(&current.catalog, &snapshot.tables);
+                evictions = accounts.evict(&shard, &snapshot, &current.catalog)?;
+            }
+            let remaining = Remaining::work_if(!evictions.is_empty());
+            commands.extend(evictions);
+            Ok::<_, IndexError>((commands, remaining))
         };
-        let (commands, alarming) = self.shard.offload(build).await?;
-        for id in alarming {
-            self.dropped_at.insert(id, Instant::now());
+        let (commands, remaining) = self.shard.offload(build).await?;
+        for (id, command) in &commands {
+            let object = catalog.get(*id);
+            if object.is_some_and(|object| limits::is_alarming(object, command)) {
+                self.dropped_at.insert(*id, Instant::now());
+            }
         }
-        self.commit(commands).await
+        self.commit(commands).await?;
+        Ok(remaining)
+    }
+
+    /// The objects whose status has `changed` go first.
+    async fn report_usages(&mut self, changed: &BTreeSet<ObjectId>) -> Result<(), RetentionError> {
+        let core = self.log.peers.core();
+        let settings = core.read_local(Settings::of);
+        if settings.is_v3 {
+            return Ok(());
+        }
+        let catalog = &settings.catalog;
+        let tables = self.shard.objects();
+        let now = Instant::now();
+        let urgent = changed.iter().filter_map(|id| catalog.get(*id));
+        let others = catalog
+            .iter()
+            .filter(|object| !changed.contains(&object.id));
+        let mut commands = Vec::new();
+        for object in urgent.chain(others) {
+            let id = object.id;
+            let old = catalog.usage(id);
+            let status = catalog.status(id);
+            let full_in_secs = self.reporter.seconds_left(object, status, &tables, now);
+            let is_urgent = changed.contains(&id);
+            let [waiting, dead_letters] = [Part::Waiting, Part::DeadLetters].map(|part| {
+                let accounts = self.accounts.lock();
+                self.reporter
+                    .holders((id, part), &accounts, &tables, is_urgent)
+            });
+            let new = ObjectUsage {
+                full_in_secs,
+                largest: self.name(waiting, &old.largest).await?,
+                largest_in_dead_letters: self
+                    .name(dead_letters, &old.largest_in_dead_letters)
+                    .await?,
+            };
+            if usage::is_material(old, &new) {
+                let usage = Box::new(new);
+                commands.push(Command::Catalog(Box::new(CatalogCommand::SetUsage {
+                    id,
+                    usage,
+                })));
+            }
+            if commands.len() >= USAGES_PER_STEP {
+                break;
+            }
+        }
+        self.reporter.retain(|id| catalog.contains(id));
+        if !commands.is_empty() {
+            tokio::time::timeout(METADATA_TIMEOUT, core.propose_many(commands)).await??;
+        }
+        Ok(())
+    }
+
+    async fn name(&self, holders: Holders, old: &[Holding]) -> Result<Vec<Holding>, IndexError> {
+        match holders {
+            Holders::Unchanged => Ok(old.to_vec()),
+            Holders::None => Ok(Vec::new()),
+            Holders::LargestOf(tally) => {
+                let shard = self.shard.clone();
+                let name = move || accounts::name_largest(&shard, &tally);
+                self.shard.offload(name).await
+            }
+        }
     }
 
     async fn forget_deleted(&self) -> Result<(), RetentionError> {
@@ -220,17 +385,19 @@ impl Leader<'_> {
         self.commit(commands).await
     }
 
-    async fn update_statuses(&mut self) -> Result<(), RetentionError> {
+    /// Returns the objects whose status has changed.
+    async fn update_statuses(&mut self) -> Result<BTreeSet<ObjectId>, RetentionError> {
         let core = self.log.peers.core();
         let settings = core.read_local(Settings::of);
         let catalog = &settings.catalog;
         let tables = self.shard.objects();
         let now = self.shard.replica.entry_time();
         let mut commands = Vec::from_iter(self.disk_alarm_change());
+        let mut changed = BTreeSet::new();
         let ids = catalog.iter().map(|object| object.id);
         for id in ids.chain([ObjectId::DELAYED]) {
             let current = catalog.status(id);
-            let Some(mut status) = settings.status(id, &tables, now) else {
+            let Some(mut status) = settings.status(id, &tables, &self.accounts.lock(), now) else {
                 continue;
             };
             if current.is_dropping {
@@ -243,15 +410,19 @@ impl Leader<'_> {
                 if let Some(object) = catalog.get(id) {
                     log_change(object, current, &status);
                 }
+                changed.insert(id);
                 let command = CatalogCommand::SetStatus { id, status };
                 commands.push(Command::Catalog(Box::new(command)));
             }
         }
-        self.dropped_at.retain(|id, _| catalog.contains(*id));
+        self.dropped_at.retain(|id, at| {
+            let is_raised = at.elapsed() < DROP_ALARM_TIME || catalog.status(*id).is_dropping;
+            is_raised && catalog.contains(*id)
+        });
         if !commands.is_empty() {
             tokio::time::timeout(METADATA_TIMEOUT, core.propose_many(commands)).await??;
         }
-        Ok(())
+        Ok(changed)
     }
 
     /// The limits of all objects together can exceed the disk. They are then refused while there is
@@ -286,7 +457,10 @@ impl Leader<'_> {
                     ObjectCommand::Checkpoint(checkpoint) => {
                         checkpoint.unacked.len() + checkpoint.acked.len()
                     }
-                    ObjectCommand::Remove { pending, .. } => pending.len(),
+                    ObjectCommand::Remove { pending, .. } | ObjectCommand::Retry(pending) => {
+                        pending.len()
+                    }
+                    ObjectCommand::Evict(eviction) => eviction.pending.len() + eviction.gaps.len(),
                     ObjectCommand::Resolve(..) | ObjectCommand::Forget => {
                         tables.pending_count(id) as usize
                     }
@@ -305,11 +479,11 @@ impl Leader<'_> {
 fn log_change(object: &Object, old: &ObjectStatus, new: &ObjectStatus) {
     let kind = object.spec.kind();
     let name = &object.name;
-    if old.fill == Fill::HasRoom && new.fill != Fill::HasRoom {
-        tracing::warn!(%name, "{kind} has reached its size limit; refusing its publishers");
+    if !old.is_refusing() && new.is_refusing() {
+        tracing::warn!(%name, "{kind} has reached its size limit; refusing its largest publishers");
     }
     if !old.is_dropping && new.is_dropping {
-        tracing::warn!(%name, "{kind} has reached a limit; dropping its oldest messages");
+        tracing::warn!(%name, "{kind} has reached a limit; dropping the oldest messages of its largest publishers");
     }
     if !old.has_dead_letters && new.has_dead_letters {
         tracing::warn!(%name, "{kind} has dead letters");

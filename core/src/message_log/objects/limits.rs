@@ -1,13 +1,15 @@
 //! Decides what an object's limits remove, and what its status is. Each decision depends only on
-//! that object's own settings and messages, and needs no I/O.
+//! that object's own settings and messages.
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::limits::Resource;
-use quorate_model::message_log::objects::{ObjectTables, Progress};
-use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus, Overflow};
+use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
+use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus};
 use quorate_model::quota::Quotas;
 
-use super::snapshot::SeekTarget;
+use super::holders::Tally;
+use super::snapshot::{ObjectSnapshot, SeekTarget};
+use crate::message_log::index::IndexError;
 
 /// Removing by age waits for a hundredth of that age, but at most this long, to need few entries.
 const MAX_AGE_SLACK_MS: u64 = 60_000;
@@ -26,23 +28,31 @@ pub(super) struct Removal {
     pub(super) is_expiry: bool,
 }
 
-pub(super) fn removal(object: &Object, tables: &ObjectTables, now: Timestamp) -> Option<Removal> {
-    let progress = tables.progress(object.id)?;
-    let expired = by_age(object, tables, progress, now);
-    match object.spec.overflow {
-        Overflow::Refuse => expired,
-        Overflow::DropOldest => by_size(object, tables, progress)
-            .or_else(|| by_dead_letters(object.id, tables))
-            .or(expired),
+impl Removal {
+    /// `None` if it would remove nothing. May wait for the disk.
+    pub(super) fn command(
+        self,
+        id: ObjectId,
+        snapshot: &ObjectSnapshot,
+    ) -> Result<Option<ObjectCommand>, IndexError> {
+        let stored = snapshot.progress(id).cursor;
+        let cursor = match self.target {
+            Some(target) => snapshot.seek(id, target)?,
+            None => stored,
+        };
+        if self.pending.is_empty() && cursor.passed == stored.passed {
+            return Ok(None);
+        }
+        Ok(Some(ObjectCommand::Remove {
+            pending: self.pending,
+            cursor,
+            is_expiry: self.is_expiry,
+        }))
     }
 }
 
-fn by_age(
-    object: &Object,
-    tables: &ObjectTables,
-    progress: &Progress,
-    now: Timestamp,
-) -> Option<Removal> {
+pub(super) fn by_age(object: &Object, tables: &ObjectTables, now: Timestamp) -> Option<Removal> {
+    let progress = tables.progress(object.id)?;
     let max_age_ms = object.spec.max_age_ms?;
     let cutoff = now.minus_millis(max_age_ms);
     let rows = || tables.pending_from(object.id, Offset::default());
@@ -60,53 +70,102 @@ fn by_age(
     })
 }
 
-fn by_size(object: &Object, tables: &ObjectTables, progress: &Progress) -> Option<Removal> {
-    let max_bytes = object.spec.max_bytes;
-    let held_bytes = tables.stats(object.id).held.bytes;
-    if held_bytes <= max_bytes {
-        return None;
-    }
-    // A little more than necessary, so that a full stream need not be trimmed for each message.
-    let mut excess = held_bytes - max_bytes + max_bytes / 128;
-    let mut pending = Vec::new();
-    let mut rows = tables.pending_from(object.id, Offset::default());
-    while excess > 0
-        && pending.len() < ObjectTables::ROWS_PER_COMMAND
-        && let Some((offset, row)) = rows.next()
-    {
-        pending.push(offset);
-        excess = excess.saturating_sub(row.bytes.into());
-    }
-    let moves_cursor = excess > 0 && rows.next().is_none();
-    Some(Removal {
-        pending,
-        target: moves_cursor.then_some(SeekTarget::Bytes(progress.cursor.passed.bytes + excess)),
-        is_expiry: false,
-    })
+/// A little less than the limit, so that a full stream need not be trimmed for each message.
+pub(super) const fn size_after_removal(max_bytes: u64) -> u64 {
+    max_bytes - max_bytes / 128
 }
 
-/// Too many pending messages would stop the queue.
-fn by_dead_letters(id: ObjectId, tables: &ObjectTables) -> Option<Removal> {
-    if tables.pending_count(id) < ObjectTables::MAX_PENDING {
-        return None;
+pub(super) fn oldest_waiting(id: ObjectId, tables: &ObjectTables, bytes: u64) -> Removal {
+    oldest(
+        id,
+        tables,
+        tables.retriable_from(id, Offset::default()),
+        bytes,
+    )
+}
+
+/// Removes `bytes` from the pending messages at `rows`, and then from the cursor on.
+pub(super) fn oldest(
+    id: ObjectId,
+    tables: &ObjectTables,
+    mut rows: impl Iterator<Item = Offset>,
+    bytes: u64,
+) -> Removal {
+    let (pending, rest) = take_rows(id, tables, &mut rows, bytes, u64::from);
+    let mut target = None;
+    if let Some(progress) = tables.progress(id)
+        && rest > 0
+        && rows.next().is_none()
+    {
+        let mut passed = progress.cursor.passed.bytes + rest;
+        for gap in tables.gaps_after(id, Offset::default()) {
+            if gap.start.passed.bytes >= passed {
+                break;
+            }
+            passed += gap.amount().bytes;
+        }
+        target = Some(SeekTarget::Bytes(passed));
     }
-    let oldest = tables.dead_letters_from(id, Offset::default());
-    let pending: Vec<Offset> = oldest.take(ObjectTables::ROWS_PER_COMMAND).collect();
-    (!pending.is_empty()).then_some(Removal {
+    Removal {
+        pending,
+        target,
+        is_expiry: false,
+    }
+}
+
+/// `weight` maps the size of a message to what it counts towards `excess`.
+pub(super) fn oldest_dead_letters(
+    id: ObjectId,
+    tables: &ObjectTables,
+    excess: u64,
+    weight: impl Fn(u32) -> u64,
+) -> Removal {
+    let mut rows = tables.dead_letters_from(id, Offset::default());
+    let (pending, _) = take_rows(id, tables, &mut rows, excess, weight);
+    Removal {
         pending,
         target: None,
         is_expiry: false,
-    })
+    }
 }
 
-/// Whether an operator must hear of the removal. A stream is meant to lose messages to its age
-/// limit, or to its size limit if that is the only one.
-pub(super) fn is_alarming(object: &Object, removal: &Removal) -> bool {
+/// Returns the first rows that fit into one command, and what is left of `excess` without them.
+fn take_rows(
+    id: ObjectId,
+    tables: &ObjectTables,
+    rows: &mut impl Iterator<Item = Offset>,
+    mut excess: u64,
+    weight: impl Fn(u32) -> u64,
+) -> (Vec<Offset>, u64) {
+    let mut taken = Vec::new();
+    while excess > 0
+        && taken.len() < ObjectTables::ROWS_PER_COMMAND
+        && let Some(offset) = rows.next()
+    {
+        taken.push(offset);
+        let freed = tables
+            .pending(id, offset)
+            .map_or(0, |row| weight(row.bytes));
+        excess = excess.saturating_sub(freed);
+    }
+    (taken, excess)
+}
+
+/// Whether an operator must hear of a removal. A stream is meant to lose its oldest messages to its
+/// age limit, or to its size limit if that is the only one.
+pub(super) fn is_alarming(object: &Object, command: &ObjectCommand) -> bool {
     let is_stream = object.spec.kind() == ObjectKind::Stream;
-    !is_stream || !removal.is_expiry && object.spec.max_age_ms.is_some()
+    let is_expiry = matches!(
+        command,
+        ObjectCommand::Remove {
+            is_expiry: true,
+            ..
+        }
+    );
+    !is_stream || !is_expiry && object.spec.max_age_ms.is_some()
 }
 
-/// Leaves `is_dropping` as it is.
+/// Refuses nobody, and leaves `is_dropping` as it is.
 pub(super) fn status(
     object: &Object,
     tables: &ObjectTables,
@@ -117,10 +176,6 @@ pub(super) fn status(
     let age_ms = stats.oldest.map_or(0, |oldest| now.millis_since(oldest));
     let alarm_age_ms = object.spec.alarm_age_ms();
     ObjectStatus {
-        fill: match object.spec.overflow {
-            Overflow::DropOldest => Fill::HasRoom,
-            Overflow::Refuse => fill(stats.held.bytes, object.spec.max_bytes, current.fill),
-        },
         is_lagging: alarm_age_ms.is_some_and(|limit| age_ms >= limit),
         has_dead_letters: stats.dead_letters > 0,
         is_dropping: current.is_dropping,
@@ -128,8 +183,95 @@ pub(super) fn status(
     }
 }
 
+/// Whom an object with the policy `Refuse` refuses, as in [`ObjectStatus`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Refusal {
+    pub(super) fill: Fill,
+    pub(super) keys: Vec<u64>,
+}
+
+/// The refusal that an object's size alone requires.
+pub(super) fn ceiling(held_bytes: u64, max_bytes: u64) -> Fill {
+    let excess = held_bytes.saturating_sub(max_bytes);
+    let reserve = MIN_RESERVE_BYTES.max(max_bytes / 4);
+    if excess >= reserve + max_bytes / 4 {
+        Fill::Overfull
+    } else if excess >= reserve {
+        Fill::Full
+    } else {
+        Fill::HasRoom
+    }
+}
+
+/// From `max_bytes` on, the largest holders are refused, and the others have another quarter of
+/// that. `counted` returns what the object's ledger has counted.
+pub(super) fn refusal(
+    held_bytes: u64,
+    max_bytes: u64,
+    current: &ObjectStatus,
+    counted: impl FnOnce() -> Tally,
+) -> Refusal {
+    // A refusal lasts until a tenth is free, so that it does not flap.
+    let margin = max_bytes / 10;
+    let threshold = max_bytes - if current.is_refusing() { margin } else { 0 };
+    if held_bytes < threshold {
+        return Refusal::default();
+    }
+    let everyone = |fill| Refusal {
+        fill,
+        keys: Vec::new(),
+    };
+    let ceiling = ceiling(held_bytes, max_bytes);
+    if ceiling != Fill::HasRoom {
+        return everyone(ceiling);
+    }
+    let tally = counted();
+    if tally.total() < max_bytes - 2 * margin {
+        // A new leader is still counting.
+        return Refusal {
+            fill: current.fill.min(Fill::Full),
+            keys: current.refused_principals.clone(),
+        };
+    }
+    // The more the object holds, the more of its holders are refused.
+    let cuts = tally.cuts(tally.total().saturating_sub(max_bytes) + max_bytes / 128);
+    let mut holders: Vec<u64> = cuts.holders.keys().copied().collect();
+    holders.retain(|holder| !cuts.clients.keys().any(|key| key.holder == *holder));
+    let of_clients = cuts.clients.keys().map(|key| tally.weight_of_client(*key));
+    let of_holders = holders.iter().map(|holder| tally.weight_of_holder(*holder));
+    let refused_bytes = of_clients.chain(of_holders).sum::<u64>().min(tally.total());
+    // What a flood had on its way when it was refused does not take the others' room.
+    let occupied = tally.total() - refused_bytes + refused_bytes.min(max_bytes);
+    let room = max_bytes / 4
+        - if current.fill == Fill::HasRoom {
+            0
+        } else {
+            margin
+        };
+    if refused_bytes == 0 || occupied >= max_bytes + room {
+        return everyone(Fill::Full);
+    }
+    // A device can evade the refusal of its client ID by taking another.
+    let is_nearly_full = occupied >= max_bytes + max_bytes / 16 * 3
+        || held_bytes >= max_bytes + MIN_RESERVE_BYTES.max(max_bytes / 4) / 4 * 3;
+    let mut keys = holders;
+    for key in cuts.clients.keys() {
+        keys.push(if is_nearly_full {
+            key.holder
+        } else {
+            key.client
+        });
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    Refusal {
+        fill: Fill::HasRoom,
+        keys,
+    }
+}
+
 /// A refusal lasts until a tenth is free, so that it does not flap.
-fn fill(held_bytes: u64, max_bytes: u64, current: Fill) -> Fill {
+pub(super) fn fill(held_bytes: u64, max_bytes: u64, current: Fill) -> Fill {
     let reserve = MIN_RESERVE_BYTES.max(max_bytes / 4);
     let margin = if current == Fill::HasRoom {
         0
@@ -168,5 +310,71 @@ pub(super) fn delayed_status(
         needs_publisher: held.messages > 0,
         refused_principals,
         ..ObjectStatus::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::holders::{ClientKey, Count};
+    use super::*;
+
+    const MAX_BYTES: u64 = 1_000_000;
+
+    /// Each entry has a holder, a client and its bytes.
+    fn refusal_of(held: &[(u64, u64, u64)], current: &ObjectStatus) -> Refusal {
+        let mut tally = Tally::default();
+        for &(holder, client, weight) in held {
+            let sample = Offset::default();
+            tally.add(ClientKey { holder, client }, Count { weight, sample });
+        }
+        refusal(tally.total(), MAX_BYTES, current, || tally)
+    }
+
+    fn refused(held: &[(u64, u64, u64)]) -> Vec<u64> {
+        let refusal = refusal_of(held, &ObjectStatus::default());
+        assert_eq!(refusal.fill, Fill::HasRoom);
+        refusal.keys
+    }
+
+    #[test]
+    fn full_object_refuses_only_its_largest_client() {
+        assert!(refused(&[(1, 10, MAX_BYTES - 1)]).is_empty());
+        assert_eq!(refused(&[(1, 10, MAX_BYTES)]), [10]);
+        let others = [(1, 11, 100_000), (2, 20, 300_000)];
+        assert_eq!(refused(&[others[0], others[1], (1, 10, 650_000)]), [10]);
+    }
+
+    #[test]
+    fn overshoot_of_a_flood_leaves_the_others_their_room() {
+        assert_eq!(refused(&[(1, 10, 30 * MAX_BYTES), (2, 20, 100_000)]), [10]);
+    }
+
+    #[test]
+    fn holder_that_changes_its_client_id_is_refused_before_the_room_is_gone() {
+        assert_eq!(refused(&[(1, 10, MAX_BYTES), (1, 11, 200_000)]), [1]);
+    }
+
+    #[test]
+    fn everyone_is_refused_once_the_room_is_gone_or_nobody_stands_out() {
+        let current = ObjectStatus::default();
+        let crowded = refusal_of(&[(1, 10, MAX_BYTES), (2, 20, 250_000)], &current);
+        assert_eq!(crowded.fill, Fill::Full);
+        let even: Vec<_> = (0..100).map(|n| (n, n, MAX_BYTES / 100)).collect();
+        assert_eq!(refusal_of(&even, &current).fill, Fill::Full);
+    }
+
+    #[test]
+    fn refusal_outlasts_a_new_leader_and_ends_when_a_tenth_is_free() {
+        let current = ObjectStatus {
+            refused_principals: vec![10],
+            ..ObjectStatus::default()
+        };
+        let uncounted = refusal(MAX_BYTES, MAX_BYTES, &current, Tally::default);
+        assert_eq!(uncounted.keys, [10]);
+        assert_eq!(refusal_of(&[(1, 10, 900_000)], &current).keys, [10]);
+        assert_eq!(
+            refusal_of(&[(1, 10, 899_999)], &current),
+            Refusal::default()
+        );
     }
 }

@@ -4,11 +4,23 @@
 //! - `sinks`: the reads and checkpoints of the workers of sinks.
 //! - `snapshot`: finds an object's messages in the index.
 //! - `read`: serves seeks, reads and listings on any replica.
+//! - `search`: finds, retries and purges messages by publisher or reason.
+//! - `holders`: counts who holds some messages, and decides who pays.
+//! - `ledger`, `accounts`: those counts for one object, and for all.
 //! - `limits`: decides what to remove, and what every node must know.
+//! - `forecast`, `usage`: what operators are told about an object that fills.
 //! - `leader`: commits checkpoints and those decisions.
+//! - `v3`: the size limits of cluster version 3.
 
+mod accounts;
+mod forecast;
+mod holders;
 pub(crate) mod leader;
+mod ledger;
 mod limits;
 pub(super) mod read;
+mod search;
 mod sinks;
 mod snapshot;
+mod usage;
+mod v3;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
 use quorate_model::message_log::objects::{
-    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, ObjectTables,
-    Progress, SeekError, Selection, StreamBatch, StreamPart, StreamPosition, StreamRead,
+    Amount, ListRequest, Listing, ObjectCursor, ObjectRequest, ObjectResponse, ObjectTables, Place,
+    Progress, Search, SeekError, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatch, MessageBatchWriter};
 use quorate_model::object::{MAX_OBJECTS, StreamStart};
@@ -16,8 +16,8 @@ use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::{timeout, timeout_at};
 
-use super::sinks;
-use super::snapshot::{ObjectSnapshot, SeekTarget};
+use super::snapshot::{HeldMessage, ObjectSnapshot, SeekTarget};
+use super::{search, sinks};
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
 use crate::message_log::server::LogServer;
@@ -96,12 +96,32 @@ pub(in crate::message_log) async fn serve(
             sinks::commit(log, shard, outcomes).await?;
             Ok(ObjectResponse::CommitSinks)
         }
+        ObjectRequest::Find(request) => {
+            let listing = search::find(log, shard, Search::clone(request)).await?;
+            Ok(ObjectResponse::Find(listing))
+        }
+        ObjectRequest::Resolve(action, request) => {
+            let resolution = search::resolve(log, shard, *action, Search::clone(request)).await?;
+            Ok(ObjectResponse::Resolve(resolution))
+        }
+        ObjectRequest::Skip(sink, offsets) => {
+            sinks::skip(log, shard, *sink, offsets.clone()).await?;
+            Ok(ObjectResponse::Skip)
+        }
     }
 }
 
 pub(super) fn check_count(objects: usize) -> Result<(), FeedRefusal> {
     if objects > MAX_OBJECTS {
         return Err(FeedRefusal::malformed("too many objects in a request"));
+    }
+    Ok(())
+}
+
+/// Fails unless every core can apply gaps.
+pub(super) fn check_version(core: &Core) -> Result<(), FeedRefusal> {
+    if core.read_local(|state| state.view().cluster_version()) < 4 {
+        return Err(FeedRefusal::unavailable("the upgrade is not finalized"));
     }
     Ok(())
 }
@@ -212,10 +232,9 @@ struct Candidates {
     stream: ObjectId,
     progress: Progress,
     requested: StreamOffset,
-    first_ordinal: u64,
-    /// Where the search for them has started.
-    start: Offset,
-    offsets: Vec<Offset>,
+    /// Where the search for them has started. Only its ordinal is known, and not its size.
+    start: Place,
+    held: Vec<HeldMessage>,
 }
 
 impl Candidates {
@@ -225,50 +244,66 @@ impl Candidates {
         limit: Amount,
     ) -> Result<Self, IndexError> {
         let progress = snapshot.progress(stream);
-        let mut first_ordinal = progress.ordinal(from.offset);
-        let mut start = from.shard_offset;
-        if first_ordinal <= progress.cursor.passed.messages {
-            first_ordinal = progress.cursor.passed.messages;
-            start = progress.cursor.offset;
+        let mut start = Place {
+            offset: from.shard_offset,
+            passed: Amount {
+                messages: progress.ordinal(from.offset),
+                bytes: 0,
+            },
+        };
+        if start.passed.messages <= progress.cursor.passed.messages {
+            start = progress.cursor.place();
         }
-        let mut offsets = Vec::new();
-        if first_ordinal < progress.appended.messages {
-            offsets = snapshot.offsets_from(stream, start, limit)?;
+        let mut held = Vec::new();
+        if start.passed.messages < progress.appended.messages {
+            held = snapshot.held_from(stream, start, limit)?;
         }
         Ok(Self {
             stream,
             progress,
             requested: from.offset,
-            first_ordinal,
             start,
-            offsets,
+            held,
         })
     }
 
+    fn offsets(&self) -> impl Iterator<Item = Offset> {
+        self.held.iter().map(|message| message.before.offset)
+    }
+
     /// `returned` has the offsets of the batch, and `end` is where reading has stopped.
-    fn into_part(self, returned: &[Offset], end: Offset) -> StreamPart {
+    fn into_part(self, tables: &ObjectTables, returned: &[Offset], end: Offset) -> StreamPart {
         let progress = &self.progress;
-        let examined = &self.offsets[..self.offsets.partition_point(|offset| *offset < end)];
+        let count = self.held.partition_point(|held| held.before.offset < end);
+        let examined = &self.held[..count];
         let mut messages = Vec::new();
-        for (count, offset) in (0..).zip(examined) {
-            if let Ok(index) = returned.binary_search(offset) {
-                messages.push((
-                    progress.stream_offset(self.first_ordinal + count),
-                    index as u32,
-                ));
+        for HeldMessage { before, .. } in examined {
+            if let Ok(index) = returned.binary_search(&before.offset) {
+                messages.push((progress.stream_offset(before.passed.messages), index as u32));
             }
         }
-        let next_ordinal = self.first_ordinal + examined.len() as u64;
+        let mut next = examined.last().map_or(self.start, |last| last.after);
+        // A reader must not wait before a gap at the end of the stream, as if that were messages.
+        if let Some(gap) = tables.gaps_after(self.stream, next.offset).next()
+            && gap.start.passed.messages <= next.passed.messages
+        {
+            next = gap.end;
+        }
+        // A reader chooses its position, which therefore need not agree with the stream.
+        let passed = next
+            .passed
+            .messages
+            .saturating_sub(progress.ordinal(self.requested));
         StreamPart {
             stream: self.stream,
             from: self.requested,
-            missed: self.first_ordinal - progress.ordinal(self.requested),
+            missed: passed.saturating_sub(count as u64),
             messages,
             next: StreamPosition {
-                offset: progress.stream_offset(next_ordinal),
-                shard_offset: examined.last().map_or(self.start, |last| last.next()),
+                offset: progress.stream_offset(next.passed.messages),
+                shard_offset: next.offset,
             },
-            is_at_end: next_ordinal >= progress.appended.messages,
+            is_at_end: next.passed.messages >= progress.appended.messages,
         }
     }
 }
@@ -294,14 +329,14 @@ fn read(
     let mut offsets = Vec::new();
     for stream in &request.streams {
         let candidates = Candidates::find(snapshot, *stream, stream_limit)?;
-        offsets.extend_from_slice(&candidates.offsets);
+        offsets.extend(candidates.offsets());
         streams.push(candidates);
     }
     offsets.sort_unstable();
     offsets.dedup();
     let (batch, returned) = load(shard, &offsets, request.topics.as_ref(), limit)?;
     let streams = streams.into_iter();
-    let parts = streams.map(|stream| stream.into_part(&returned, batch.next));
+    let parts = streams.map(|stream| stream.into_part(&snapshot.tables, &returned, batch.next));
     Ok(StreamBatch {
         parts: parts.collect(),
         batch,
@@ -354,13 +389,11 @@ fn list(
         messages: u64::from(request.limit).clamp(1, MAX_RESPONSE.messages),
         ..MAX_RESPONSE
     };
-    let offsets = select(snapshot, request, limit)?;
+    let offsets = snapshot.select(request.object, request.selection, request.from, limit)?;
     let (batch, returned) = load(shard, &offsets, None, limit)?;
     let mut next = None;
     if let Some(last) = returned.last() {
-        let from = last.next();
-        let following = select(snapshot, ListRequest { from, ..request }, Amount::one(1))?;
-        next = following.first().copied();
+        next = snapshot.first_selected(request.object, request.selection, last.next())?;
     }
     let row = |offset: &Offset| snapshot.tables.pending(request.object, *offset).cloned();
     Ok(Listing {
@@ -368,31 +401,4 @@ fn list(
         pending: returned.iter().map(row).collect(),
         next,
     })
-}
-
-fn select(
-    snapshot: &ObjectSnapshot,
-    request: ListRequest,
-    limit: Amount,
-) -> Result<Vec<Offset>, IndexError> {
-    let ListRequest { object, from, .. } = request;
-    let tables = &snapshot.tables;
-    let count = limit.messages as usize;
-    if request.selection == Selection::DeadLetters {
-        return Ok(tables.dead_letters_from(object, from).take(count).collect());
-    }
-    if object == ObjectId::DELAYED {
-        let rows = tables.pending_from(object, from).take(count);
-        return Ok(rows.map(|(offset, _)| offset).collect());
-    }
-    let mut offsets: Vec<Offset> = tables.retriable_from(object, from).take(count).collect();
-    if request.selection == Selection::Retries {
-        return Ok(offsets);
-    }
-    let progress = snapshot.progress(object);
-    if offsets.len() < count && progress.after_cursor().messages > 0 {
-        let from = from.max(progress.cursor.offset);
-        offsets.extend(snapshot.offsets_from(object, from, limit)?);
-    }
-    Ok(offsets)
 }

@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 
 use quorate_model::ids::{ObjectId, Offset, StreamOffset};
-use quorate_model::message_log::objects::{Amount, ObjectOutcomes, ObjectTables, SinkBatch};
+use quorate_model::message_log::objects::{
+    Amount, ObjectCommand, ObjectOutcomes, ObjectTables, SinkBatch,
+};
 use quorate_model::message_log::{ShardCommand, Urgency};
 use quorate_model::object::ObjectKind;
 use quorate_model::protocol::feed::FeedRefusal;
 
-use super::read::{catch_up, check_count, load, query, wait_for_objects};
+use super::read::{catch_up, check_count, check_version, load, query, wait_for_objects};
 use super::snapshot::ObjectSnapshot;
+use super::v3;
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
 use crate::message_log::server::LogServer;
@@ -20,6 +23,8 @@ const MAX_BATCH: Amount = Amount {
     messages: SinkBatch::MAX_MESSAGES as u64,
     bytes: 1 << 20,
 };
+/// Bounds the memory of a sink that makes dead letters faster than the leader removes them.
+const MAX_UNEVICTED_DEAD_LETTERS: u64 = 3 * ObjectTables::MAX_PENDING;
 
 pub(super) async fn read(
     core: &Core,
@@ -32,8 +37,14 @@ pub(super) async fn read(
         catch_up(core, shard).await?;
     }
     let from = from.unwrap_or_default();
+    let version = core.read_local(|state| state.view().cluster_version());
     query(shard, move |shard, snapshot| {
-        read_batch(shard, snapshot, sink, from)
+        let is_blocked = if version < 4 {
+            v3::is_blocked(sink, &snapshot.tables)
+        } else {
+            snapshot.tables.dead_letters(sink).messages >= MAX_UNEVICTED_DEAD_LETTERS
+        };
+        read_batch(shard, snapshot, sink, from, is_blocked)
     })
     .await
 }
@@ -43,10 +54,10 @@ fn read_batch(
     snapshot: &ObjectSnapshot,
     sink: ObjectId,
     from: Offset,
+    is_blocked: bool,
 ) -> Result<SinkBatch, IndexError> {
     let progress = snapshot.progress(sink);
     let start = from.max(progress.cursor.offset);
-    let is_blocked = snapshot.tables.pending_count(sink) >= ObjectTables::MAX_PENDING;
     let mut offsets = Vec::new();
     if !is_blocked && progress.after_cursor().messages > 0 {
         offsets = snapshot.offsets_from(sink, start, MAX_BATCH)?;
@@ -85,6 +96,37 @@ pub(super) async fn wait(
     }
     let ends: BTreeMap<ObjectId, StreamOffset> = sinks.iter().copied().collect();
     Ok(wait_for_objects(core, shard, &ends).await)
+}
+
+pub(super) async fn skip(
+    log: &LogServer,
+    shard: &Shard,
+    sink: ObjectId,
+    offsets: Vec<Offset>,
+) -> Result<(), FeedRefusal> {
+    let core = log.peers.core();
+    check_version(core)?;
+    if offsets.len() > SinkBatch::MAX_MESSAGES as usize || !offsets.is_sorted() {
+        return Err(FeedRefusal::malformed("too many offsets, or not in order"));
+    }
+    let kind = core.read_local(|state| Some(state.view().catalog().get(sink)?.spec.kind()));
+    if kind != Some(ObjectKind::Sink) {
+        return Err(FeedRefusal::unavailable("this core knows no such sink"));
+    }
+    // The worker may have read from a replica that is ahead of this one.
+    catch_up(core, shard).await?;
+    if shard.objects().gap_count(sink) >= ObjectTables::MAX_GAPS {
+        return Ok(());
+    }
+    let mut eviction = query(shard, move |_, snapshot| snapshot.eviction(sink, &offsets)).await?;
+    eviction.pending.clear();
+    if eviction.gaps.is_empty() {
+        return Ok(());
+    }
+    let command = ObjectCommand::Evict(Box::new(eviction));
+    let commands = vec![ShardCommand::Object(sink, Box::new(command))];
+    let written = log.write(shard.number, commands, Urgency::Immediate).await;
+    written.map(drop).map_err(FeedRefusal::unavailable)
 }
 
 pub(super) async fn commit(

@@ -1,20 +1,31 @@
 //! Finds an object's messages in the index of the object shard.
 //!
 //! No message stores its ordinal. The shard keeps all of an object's messages from its cursor on,
-//! so counting from there yields the same number on every replica. Whole blocks are counted from
-//! their totals in memory, and only the postings of the first and the last are read.
+//! apart from gaps, which say how many they stand for. Counting from there thus yields the same
+//! number on every replica. Whole blocks are counted from their totals in memory, and only the
+//! postings of the first and the last are read.
+
+use std::iter::Peekable;
+use std::ops::Range;
 
 use quorate_model::ids::{ObjectId, Offset, Revision, Timestamp};
-use quorate_model::message_log::BacklogSize;
 use quorate_model::message_log::objects::{
-    Amount, ObjectCheckpoint, ObjectCommand, ObjectCursor, ObjectOutcomes, ObjectTables, Progress,
+    Amount, Eviction, Gap, ObjectCheckpoint, ObjectCommand, ObjectCursor, ObjectOutcomes,
+    ObjectTables, Place, Progress, Selection,
 };
+use quorate_model::message_log::{BacklogSize, FetchedMessage};
 use quorate_model::state::ReadPosition;
 
 use crate::message_log::Shard;
-use crate::message_log::index::{Coverage, IndexError, IndexSnapshot, Subscriptions};
+use crate::message_log::index::{Coverage, IndexError, IndexSnapshot, Posting, Subscriptions};
 
-/// The most blocks whose postings one call of `offsets_from` loads.
+/// The most messages that one call of `visit_page` visits, and what it may read for them.
+const PAGE: Amount = Amount {
+    messages: 8_192,
+    bytes: 2 << 20,
+};
+const PAGE_SCANNED_BYTES: usize = 8 << 20;
+/// The most blocks whose postings one call of `held_from` loads.
 const MAX_BLOCKS: usize = 16;
 
 /// The objects and the index at the same entry. Its methods may wait for the disk.
@@ -32,6 +43,54 @@ pub(super) enum SeekTarget {
     /// The size of all earlier messages.
     Bytes(u64),
     Time(Timestamp),
+}
+
+/// The places before and after a message that an object holds after its cursor.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeldMessage {
+    pub(super) before: Place,
+    pub(super) after: Place,
+}
+
+/// Counts an object's messages while its postings are visited in order. The postings of the
+/// messages in a gap exist only until a compaction.
+struct Walk<I: Iterator<Item = Gap>> {
+    gaps: Peekable<I>,
+    passed: Amount,
+}
+
+impl<I: Iterator<Item = Gap>> Walk<I> {
+    /// How much of `offsets` is outside gaps.
+    fn enter(&mut self, offsets: Range<Offset>) -> Coverage {
+        while let Some(gap) = self.gaps.next_if(|gap| gap.end.offset <= offsets.start) {
+            self.passed = gap.end.passed;
+        }
+        match self.gaps.peek() {
+            Some(gap) if gap.start.offset <= offsets.start && gap.end.offset >= offsets.end => {
+                Coverage::Nothing
+            }
+            Some(gap) if gap.start.offset < offsets.end => Coverage::NeedsPostings,
+            _ => Coverage::Everything,
+        }
+    }
+
+    /// `None` if the message is in a gap.
+    fn pass(&mut self, posting: &Posting) -> Option<HeldMessage> {
+        let offsets = posting.offset..posting.offset.next();
+        if self.enter(offsets.clone()) == Coverage::Nothing {
+            return None;
+        }
+        let before = Place {
+            offset: offsets.start,
+            passed: self.passed,
+        };
+        self.passed = self.passed + amount(posting.size());
+        let after = Place {
+            offset: offsets.end,
+            passed: self.passed,
+        };
+        Some(HeldMessage { before, after })
+    }
 }
 
 impl SeekTarget {
@@ -78,12 +137,15 @@ impl ObjectSnapshot {
         if progress.after_cursor().messages == 0 {
             return Ok(self.end(&progress));
         }
-        let start = progress.cursor.offset;
+        let last_gap = self.last_gap_before(id, target);
+        let from = last_gap.map_or(progress.cursor.place(), |gap| gap.end);
+        let start = from.offset;
         let subscription = subscription(id, start);
-        let mut passed = progress.cursor.passed;
+        let mut walk = self.walk(id, from);
         for extent in self.index.extents_after(start) {
             let matches = extent.matches(&subscription);
-            if matches.is_empty() {
+            let held = walk.enter(extent.offsets.clone());
+            if matches.is_empty() || held == Coverage::Nothing {
                 continue;
             }
             let lists = || matches.iter().map(|found| found.list);
@@ -91,27 +153,102 @@ impl ObjectSnapshot {
                 lists().all(|list| extent.coverage_from(list, start) == Coverage::Everything);
             let after_extent = ObjectCursor {
                 offset: extent.offsets.end,
-                passed: passed + amount(lists().map(|list| list.totals.size()).sum()),
+                passed: walk.passed + amount(lists().map(|list| list.totals.size()).sum()),
                 time: extent.block.bounds.max_time,
             };
-            if is_whole && !target.is_reached(after_extent) {
-                passed = after_extent.passed;
+            if is_whole && held == Coverage::Everything && !target.is_reached(after_extent) {
+                walk.passed = after_extent.passed;
                 continue;
             }
             let postings = self.index.postings(extent)?;
             for posting in extent.unconsumed(&postings, &matches) {
+                let Some(message) = walk.pass(&posting) else {
+                    continue;
+                };
                 let before_message = ObjectCursor {
                     offset: posting.offset,
-                    passed,
+                    passed: message.before.passed,
                     time: posting.time,
                 };
                 if target.is_reached(before_message) {
                     return Ok(before_message);
                 }
-                passed = passed + amount(posting.size());
             }
         }
         Ok(self.end(&progress))
+    }
+
+    /// The last gap before which no message has reached `target`, as far as is known without
+    /// postings.
+    fn last_gap_before(&self, id: ObjectId, target: SeekTarget) -> Option<Gap> {
+        let last_where = |is_before: &dyn Fn(Amount) -> bool| {
+            let gaps = self.tables.gaps_after(id, Offset::default());
+            gaps.take_while(|gap| is_before(gap.start.passed)).last()
+        };
+        match target {
+            SeekTarget::Offset(offset) => self.tables.last_gap_up_to(id, offset),
+            SeekTarget::Ordinal(ordinal) => last_where(&|passed| passed.messages <= ordinal),
+            SeekTarget::Bytes(bytes) => last_where(&|passed| passed.bytes <= bytes),
+            SeekTarget::Time(time) => {
+                let extents = self.index.extents();
+                let earlier = extents.take_while(|extent| extent.block.bounds.max_time < time);
+                self.tables.last_gap_up_to(id, earlier.last()?.offsets.end)
+            }
+        }
+    }
+
+    fn walk(&self, id: ObjectId, from: Place) -> Walk<impl Iterator<Item = Gap>> {
+        Walk {
+            gaps: self.tables.gaps_after(id, from.offset).peekable(),
+            passed: from.passed,
+        }
+    }
+
+    /// What removes the messages at `offsets`, which must ascend. Others than the object's are
+    /// ignored.
+    pub(super) fn eviction(
+        &self,
+        id: ObjectId,
+        offsets: &[Offset],
+    ) -> Result<Eviction, IndexError> {
+        let cursor = self.progress(id).cursor;
+        let (pending, later) = offsets.split_at(offsets.partition_point(|at| *at < cursor.offset));
+        let mut eviction = Eviction {
+            pending: pending.to_vec(),
+            cursor,
+            ..Eviction::default()
+        };
+        let Some((first, last)) = later.first().zip(later.last()) else {
+            return Ok(eviction);
+        };
+        let mut from = self.seek(id, SeekTarget::Offset(*first))?.place();
+        let mut is_in_gap = false;
+        while from.offset <= *last {
+            let held = self.held_from(id, from, PAGE)?;
+            if held.is_empty() {
+                break;
+            }
+            for HeldMessage { before, after } in held {
+                let is_removed = later.binary_search(&before.offset).is_ok();
+                match eviction.gaps.last_mut() {
+                    Some(gap) if is_removed && is_in_gap => gap.end = after,
+                    _ if is_removed => eviction.gaps.push(Gap {
+                        start: before,
+                        end: after,
+                    }),
+                    _ => {}
+                }
+                is_in_gap = is_removed;
+                from = after;
+            }
+        }
+        // `apply` would also move the cursor past this gap, but cannot tell the next message's time.
+        if let Some(gap) = eviction.gaps.first()
+            && gap.start.passed == cursor.passed
+        {
+            eviction.cursor = self.seek(id, SeekTarget::Offset(gap.end.offset))?;
+        }
+        Ok(eviction)
     }
 
     /// The commands that commit `outcomes`.
@@ -136,37 +273,123 @@ impl ObjectSnapshot {
         Ok(!first.is_empty())
     }
 
-    /// The offsets of the object's next messages: at least one if there is any, and no more once
-    /// `limit` is reached. `from` must not be before the object's cursor.
+    /// The offsets of the messages from [`Self::held_from`].
     pub(super) fn offsets_from(
         &self,
         id: ObjectId,
-        from: Offset,
+        offset: Offset,
         limit: Amount,
     ) -> Result<Vec<Offset>, IndexError> {
-        let subscription = subscription(id, from);
-        let mut offsets = Vec::new();
+        let passed = Amount::default();
+        let held = self.held_from(id, Place { offset, passed }, limit)?;
+        Ok(held.iter().map(|message| message.before.offset).collect())
+    }
+
+    /// The object's next messages: at least one if there is any, and no more once `limit` is
+    /// reached. `from` must not be before the object's cursor.
+    pub(super) fn held_from(
+        &self,
+        id: ObjectId,
+        from: Place,
+        limit: Amount,
+    ) -> Result<Vec<HeldMessage>, IndexError> {
+        let subscription = subscription(id, from.offset);
+        let mut walk = self.walk(id, from);
+        let mut held = Vec::new();
         let mut found = Amount::default();
         let mut blocks = 0;
-        for extent in self.index.extents_after(from) {
+        for extent in self
+            .index
+            .extents_after(self.tables.next_held(id, from.offset))
+        {
             let matches = extent.matches(&subscription);
-            if matches.is_empty() {
+            if matches.is_empty() || walk.enter(extent.offsets.clone()) == Coverage::Nothing {
                 continue;
             }
             let postings = self.index.postings(extent)?;
             for posting in extent.unconsumed(&postings, &matches) {
-                offsets.push(posting.offset);
+                let Some(message) = walk.pass(&posting) else {
+                    continue;
+                };
+                held.push(message);
                 found = found + amount(posting.size());
                 if found.messages >= limit.messages || found.bytes >= limit.bytes {
-                    return Ok(offsets);
+                    return Ok(held);
                 }
             }
             blocks += 1;
-            if blocks >= MAX_BLOCKS && !offsets.is_empty() {
+            if blocks >= MAX_BLOCKS && !held.is_empty() {
                 break;
             }
         }
+        Ok(held)
+    }
+
+    /// The offsets of the first messages of `selection`, at or after `from`.
+    pub(super) fn select(
+        &self,
+        id: ObjectId,
+        selection: Selection,
+        from: Offset,
+        limit: Amount,
+    ) -> Result<Vec<Offset>, IndexError> {
+        let tables = &self.tables;
+        let count = limit.messages as usize;
+        if selection == Selection::DeadLetters {
+            return Ok(tables.dead_letters_from(id, from).take(count).collect());
+        }
+        if id == ObjectId::DELAYED {
+            let rows = tables.pending_from(id, from).take(count);
+            return Ok(rows.map(|(offset, _)| offset).collect());
+        }
+        let mut offsets: Vec<Offset> = tables.retriable_from(id, from).take(count).collect();
+        if selection == Selection::Retries {
+            return Ok(offsets);
+        }
+        let progress = self.progress(id);
+        if offsets.len() < count && progress.after_cursor().messages > 0 {
+            let from = from.max(progress.cursor.offset);
+            offsets.extend(self.offsets_from(id, from, limit)?);
+        }
         Ok(offsets)
+    }
+
+    pub(super) fn first_selected(
+        &self,
+        id: ObjectId,
+        selection: Selection,
+        from: Offset,
+    ) -> Result<Option<Offset>, IndexError> {
+        let first = self.select(id, selection, from, Amount::one(1))?;
+        Ok(first.first().copied())
+    }
+
+    /// Reads the first messages of `selection` in `range`, until `visitor` returns `false`. Returns
+    /// the offset before which it has visited all.
+    pub(super) fn visit_page(
+        &self,
+        shard: &Shard,
+        id: ObjectId,
+        selection: Selection,
+        range: Range<Offset>,
+        mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
+    ) -> Result<Offset, IndexError> {
+        let mut offsets = self.select(id, selection, range.start, PAGE)?;
+        let selected_end = match offsets.last() {
+            Some(last) => last.next().min(range.end),
+            None => range.end,
+        };
+        offsets.retain(|offset| *offset < range.end);
+        let mut visited = 0;
+        let read_end = shard.read_messages_while(&offsets, PAGE_SCANNED_BYTES, |message| {
+            visited += 1;
+            visitor(message)
+        })?;
+        if visited < offsets.partition_point(|offset| *offset < read_end) {
+            // Retention has overtaken the read, and only a new snapshot shows what it has removed.
+            return Err(IndexError::Outdated);
+        }
+        Ok(read_end.min(selected_end))
     }
 }
 

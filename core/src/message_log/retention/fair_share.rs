@@ -131,7 +131,26 @@ fn fraction_above(usage: Usage, level: u64) -> f64 {
 /// The space that is freed by cutting `usage` down to `level`. A message that others hold too is
 /// freed only if they are cut as well, so only a share of it counts.
 fn freed(usage: Usage, level: u64) -> u64 {
-    (usage.share as f64 * fraction_above(usage, level)).ceil() as u64
+    let size = usage.size.stored_bytes;
+    if level >= size {
+        return 0;
+    }
+    scale(usage.share, size - level, size)
+}
+
+/// The [`level`] for holders that share no message, as those of an object.
+pub(in crate::message_log) fn level_of_sizes(
+    sizes: impl Iterator<Item = u64> + Clone,
+    excess: u64,
+) -> u64 {
+    let usage = |stored_bytes| Usage {
+        size: BacklogSize {
+            stored_bytes,
+            ..BacklogSize::default()
+        },
+        share: stored_bytes,
+    };
+    level(&sizes.map(usage), excess)
 }
 
 /// The highest level that frees `excess` bytes, or 0 if none does.

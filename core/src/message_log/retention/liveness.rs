@@ -204,12 +204,11 @@ fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
         .iter()
         .filter_map(|key| ObjectId::from_key(key.as_str()))
     {
-        if objects
-            .progress(id)
-            .is_some_and(|progress| progress.cursor.offset <= last)
-        {
+        let held = objects.max_held_bytes_in(id, list.totals.first..last.next());
+        if held >= size.bytes {
             return size.stored_bytes;
         }
+        bytes += held * size.stored_bytes / size.bytes;
         let rows = objects.pending_from(id, list.totals.first);
         for (_, row) in rows.take_while(|(offset, _)| *offset <= last) {
             bytes += u64::from(row.bytes) + overhead;

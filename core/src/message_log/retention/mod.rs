@@ -21,7 +21,7 @@ pub(crate) mod compaction;
 pub(crate) mod disk_space;
 pub(crate) mod drops;
 pub(super) mod error;
-mod fair_share;
+pub(super) mod fair_share;
 mod grace;
 mod liveness;
 pub(crate) mod purge;

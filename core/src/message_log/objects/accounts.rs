@@ -1,0 +1,257 @@
+//! The leader's ledgers of all objects, and the work that one step spends on them.
+//!
+//! An object has a ledger of its waiting messages while it is at least half full, and one of its
+//! dead letters while it has any. A new leader counts them all again.
+
+use std::collections::BTreeMap;
+
+use quorate_model::ids::ObjectId;
+use quorate_model::message_log::Record;
+use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
+use quorate_model::object::{Catalog, Holding, Object, Overflow, Publisher};
+
+use super::holders::{Cuts, Largest, Tally};
+use super::ledger::{Ledger, PageBudget};
+use super::limits;
+use super::snapshot::ObjectSnapshot;
+use crate::message_log::Shard;
+use crate::message_log::index::IndexError;
+
+/// Counting follows both the appends and the evictions, so it gets more than those.
+const PAGES_TO_COUNT: u32 = 24;
+const PAGES_TO_EVICT: u32 = 12;
+const REPORTED_HOLDERS: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Accounts {
+    ledgers: BTreeMap<(ObjectId, Part), Ledger>,
+    /// What the ledgers have been told about. Empty while there are none.
+    seen: ObjectTables,
+    /// Where the previous step has used up its budgets. The next starts after that.
+    last_counted: Option<(ObjectId, Part)>,
+    last_evicted: Option<(ObjectId, Part)>,
+}
+
+/// Each part of an object has the object's size limit for itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    Waiting,
+    DeadLetters,
+}
+
+impl Accounts {
+    /// Opens and closes ledgers, and tells them what has changed. Does no I/O.
+    pub(super) fn update(&mut self, catalog: &Catalog, tables: &ObjectTables) {
+        self.ledgers.retain(|(id, part), ledger| {
+            let limit = catalog.get(*id).map(|object| object.spec.max_bytes);
+            // Lower than for opening, so that an object is not counted again and again.
+            let is_needed = part.needs_ledger(*id, tables, ledger.limit() / 3);
+            limit == Some(ledger.limit()) && is_needed
+        });
+        if !self.ledgers.is_empty() {
+            self.report_changes(tables);
+        }
+        for object in catalog.iter() {
+            for part in Part::with_ledgers(object, tables) {
+                let open = || Ledger::new(object.id, part.selection(), object.spec.max_bytes);
+                self.ledgers.entry((object.id, part)).or_insert_with(open);
+            }
+        }
+        for ((id, _), ledger) in &mut self.ledgers {
+            let progress = tables.progress(*id);
+            ledger.on_cursor(progress.map(|progress| progress.cursor).unwrap_or_default());
+        }
+        self.seen = if self.ledgers.is_empty() {
+            ObjectTables::default()
+        } else {
+            tables.clone()
+        };
+    }
+
+    fn report_changes(&mut self, tables: &ObjectTables) {
+        for (id, offset) in self.seen.changed_pending(tables) {
+            let rows = [self.seen.pending(id, offset), tables.pending(id, offset)];
+            for part in [Part::Waiting, Part::DeadLetters] {
+                if let Some(ledger) = self.ledgers.get_mut(&(id, part)) {
+                    ledger.on_row_changed(offset, rows);
+                }
+            }
+        }
+        for (id, gap) in self.seen.new_gaps(tables) {
+            if let Some(ledger) = self.ledgers.get_mut(&(id, Part::Waiting)) {
+                ledger.on_gap(gap.start.offset..gap.end.offset);
+            }
+        }
+    }
+
+    /// Whether there is any ledger, or `update` would open one.
+    pub(super) fn is_needed(&self, catalog: &Catalog, tables: &ObjectTables) -> bool {
+        let needs_ledger = |object| Part::with_ledgers(object, tables).next().is_some();
+        !self.ledgers.is_empty() || catalog.iter().any(needs_ledger)
+    }
+
+    pub(super) fn ledger(&self, id: ObjectId, part: Part) -> Option<&Ledger> {
+        self.ledgers.get(&(id, part))
+    }
+
+    /// The ledgers after `last`, and then the others.
+    fn in_turn(&self, last: Option<(ObjectId, Part)>) -> Vec<(ObjectId, Part)> {
+        let mut keys: Vec<_> = self.ledgers.keys().copied().collect();
+        let passed = keys.partition_point(|key| Some(*key) <= last);
+        keys.rotate_left(passed);
+        keys
+    }
+
+    /// Counts some messages of the `snapshot` last passed to `update`. Returns whether any are
+    /// left. May wait for the disk.
+    pub(super) fn count(
+        &mut self,
+        shard: &Shard,
+        snapshot: &ObjectSnapshot,
+    ) -> Result<bool, IndexError> {
+        let mut budget = PageBudget(PAGES_TO_COUNT);
+        for key in self.in_turn(self.last_counted) {
+            if let Some(ledger) = self.ledgers.get_mut(&key) {
+                ledger.count(shard, snapshot, &mut budget)?;
+            }
+            if budget.is_used_up() {
+                self.last_counted = Some(key);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether [`Self::evict`] has anything to do.
+    pub(super) fn has_excess(&self, catalog: &Catalog, tables: &ObjectTables) -> bool {
+        let mut ledgers = self.ledgers.iter();
+        ledgers.any(|((id, part), ledger)| {
+            let object = catalog.get(*id);
+            object.is_some_and(|object| part.excess(object, tables, ledger) > 0)
+        })
+    }
+
+    /// Returns commands that remove some of what exceeds the size limits. May wait for the disk.
+    pub(super) fn evict(
+        &mut self,
+        shard: &Shard,
+        snapshot: &ObjectSnapshot,
+        catalog: &Catalog,
+    ) -> Result<Vec<(ObjectId, ObjectCommand)>, IndexError> {
+        let mut budget = PageBudget(PAGES_TO_EVICT);
+        let mut commands = Vec::new();
+        for (id, part) in self.in_turn(self.last_evicted) {
+            let Some((object, ledger)) = catalog.get(id).zip(self.ledger(id, part)) else {
+                continue;
+            };
+            let excess = part.excess(object, &snapshot.tables, ledger);
+            if excess == 0 {
+                continue;
+            }
+            let is_out_of_gaps = snapshot.tables.gap_count(id) >= ObjectTables::MAX_GAPS;
+            let tally = ledger.counted();
+            let mut cuts = if tally.is_even(excess) || is_out_of_gaps {
+                Cuts {
+                    oldest: excess,
+                    ..Cuts::default()
+                }
+            } else {
+                tally.cuts(excess)
+            };
+            if cuts.oldest > 0 {
+                let removal = match part {
+                    Part::Waiting => limits::oldest_waiting(id, &snapshot.tables, cuts.oldest),
+                    Part::DeadLetters => {
+                        let weight = |bytes| ledger.weight(bytes);
+                        limits::oldest_dead_letters(id, &snapshot.tables, cuts.oldest, weight)
+                    }
+                };
+                let command = removal.command(id, snapshot)?;
+                commands.extend(command.map(|command| (id, command)));
+            }
+            for offsets in ledger.find_payments(shard, snapshot, &mut cuts, &mut budget)? {
+                let mut eviction = snapshot.eviction(id, &offsets)?;
+                eviction.is_drop = true;
+                commands.push((id, ObjectCommand::Evict(Box::new(eviction))));
+            }
+            if budget.is_used_up() {
+                self.last_evicted = Some((id, part));
+                break;
+            }
+        }
+        Ok(commands)
+    }
+}
+
+impl Part {
+    const fn selection(self) -> Selection {
+        match self {
+            Self::Waiting => Selection::Waiting,
+            Self::DeadLetters => Selection::DeadLetters,
+        }
+    }
+
+    pub(super) fn bytes(self, id: ObjectId, tables: &ObjectTables) -> u64 {
+        match self {
+            Self::Waiting => tables.waiting(id).bytes,
+            Self::DeadLetters => tables.dead_letters(id).bytes,
+        }
+    }
+
+    fn with_ledgers(object: &Object, tables: &ObjectTables) -> impl Iterator<Item = Self> {
+        let parts = [Self::Waiting, Self::DeadLetters].into_iter();
+        parts.filter(|part| part.needs_ledger(object.id, tables, object.spec.max_bytes / 2))
+    }
+
+    fn needs_ledger(self, id: ObjectId, tables: &ObjectTables, min_waiting_bytes: u64) -> bool {
+        match self {
+            Self::Waiting => self.bytes(id, tables) >= min_waiting_bytes,
+            Self::DeadLetters => self.bytes(id, tables) > 0,
+        }
+    }
+
+    /// How much of what is counted must be removed.
+    fn excess(self, object: &Object, tables: &ObjectTables, ledger: &Ledger) -> u64 {
+        let limit = object.spec.max_bytes;
+        let held = match (self, object.spec.overflow) {
+            (Self::Waiting, Overflow::Refuse) => return 0,
+            (Self::Waiting, Overflow::DropOldest) => tables.waiting(object.id).bytes,
+            (Self::DeadLetters, _) => ledger.counted_weight(),
+        };
+        if held <= limit {
+            return 0;
+        }
+        let counted = ledger.counted_weight().min(held);
+        counted.saturating_sub(limits::size_after_removal(limit))
+    }
+}
+
+/// Reads the names of the largest holders. May wait for the disk.
+pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>, IndexError> {
+    let mut holdings = Vec::new();
+    for largest in tally.largest().into_iter().take(REPORTED_HOLDERS) {
+        let Some(publisher) = name(shard, largest)? else {
+            continue;
+        };
+        let percent = (largest.count.weight * 100).div_ceil(tally.total()) as u8;
+        holdings.push(Holding { publisher, percent });
+    }
+    Ok(holdings)
+}
+
+/// `None` for anonymous clients of which none stands out.
+fn name(shard: &Shard, largest: Largest) -> Result<Option<Publisher>, IndexError> {
+    let mut publisher = None;
+    shard.read_messages_while(&[largest.count.sample], usize::MAX, |message| {
+        publisher = Record::decode(message.body).map(|record| Publisher::of(record.author));
+        true
+    })?;
+    if largest.is_one_client {
+        return Ok(publisher);
+    }
+    let principal = publisher.and_then(|publisher| publisher.principal);
+    Ok(principal.map(|principal| Publisher {
+        principal: Some(principal),
+        client_id: None,
+    }))
+}

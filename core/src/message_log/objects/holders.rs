@@ -1,0 +1,347 @@
+//! Counts which publishers hold an object's messages, and decides which of them pay for its space.
+//! Does no I/O.
+//!
+//! The rule is that of the [sessions](fair_share): the largest *holders* are cut down to a common
+//! level, and within each, its largest clients. A holder is a principal. Anonymous clients are one
+//! holder together, because a device can take any number of client IDs.
+//!
+//! A [`Tally`] counts only the largest holders and clients (Misra and Gries, 1982), so its size does
+//! not depend on their number. A count is never too high, and too low by less than 1/64 of the total.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use quorate_model::ids::Offset;
+use quorate_model::message_log::Author;
+
+use crate::message_log::retention::fair_share;
+
+/// A tally keeps at least this many holders, and at most twice as many. The same goes for clients.
+const COUNTERS: usize = 64;
+/// Nobody is cut down to less than this part of the object. Finding a holder's messages reads those
+/// around them too, so this also bounds that work.
+const MIN_PART: u64 = 32;
+/// Sizes that differ by less than this part of the larger count as equal.
+const TOLERANCE: u64 = 8;
+
+/// Identifies a client and its holder by the keys that brokers compare with an object's status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClientKey {
+    pub(super) holder: u64,
+    pub(super) client: u64,
+}
+
+/// The *weight* of some messages, usually their size, and who holds the most of it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tally {
+    total: u64,
+    holders: Counters<u64>,
+    clients: Counters<ClientKey>,
+}
+
+#[derive(Clone, Debug)]
+struct Counters<K>(BTreeMap<K, Count>);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Count {
+    pub(super) weight: u64,
+    /// That of a recent message, from which the names can be read.
+    pub(super) sample: Offset,
+}
+
+/// The weight that each payer has yet to give up, starting with its oldest messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cuts {
+    pub(super) clients: BTreeMap<ClientKey, u64>,
+    /// What a holder owes beyond the cuts of its clients. Any of its messages counts.
+    pub(super) holders: BTreeMap<u64, u64>,
+    /// What the payers cannot free. The oldest messages count, whoever holds them.
+    pub(super) oldest: u64,
+}
+
+/// A holder that stands out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Largest {
+    /// That of its largest client if `is_one_client`.
+    pub(super) count: Count,
+    /// One client holds at least half of what the holder does.
+    pub(super) is_one_client: bool,
+}
+
+impl ClientKey {
+    pub(super) fn of(author: Author<'_>) -> Self {
+        Self {
+            holder: author.holder_key(),
+            client: author.client_key(),
+        }
+    }
+
+    const fn range_of(holder: u64) -> RangeInclusive<Self> {
+        let first = Self { holder, client: 0 };
+        let client = u64::MAX;
+        first..=Self { holder, client }
+    }
+}
+
+impl Tally {
+    pub(super) const fn total(&self) -> u64 {
+        self.total
+    }
+
+    pub(super) fn add(&mut self, key: ClientKey, count: Count) {
+        self.total += count.weight;
+        self.holders.add(key.holder, count);
+        self.clients.add(key, count);
+        self.holders.shrink();
+        self.clients.shrink();
+    }
+
+    /// Loses nothing, so the result has more counters until it is [shrunk](Self::shrink).
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.total += other.total;
+        for (key, count) in &other.holders.0 {
+            self.holders.add(*key, *count);
+        }
+        for (key, count) in &other.clients.0 {
+            self.clients.add(*key, *count);
+        }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.holders.shrink();
+        self.clients.shrink();
+    }
+
+    /// Whether no holder stands out, nor any client of a holder.
+    pub(super) fn is_even(&self, excess: u64) -> bool {
+        let floor = self.floor(excess);
+        let has_even_clients = |(holder, count): (&u64, &Count)| {
+            let clients = self.clients_of(*holder).map(|(_, count)| count.weight);
+            is_even(clients, count.weight, floor)
+        };
+        let holders = self.holders.0.values().map(|count| count.weight);
+        is_even(holders, self.total, floor) && self.holders.0.iter().all(has_even_clients)
+    }
+
+    /// Chooses who frees `excess`.
+    pub(super) fn cuts(&self, excess: u64) -> Cuts {
+        let floor = self.floor(excess);
+        let mut cuts = Cuts {
+            oldest: excess,
+            ..Cuts::default()
+        };
+        let holders = self.holders.0.iter().map(|(key, count)| (*key, *count));
+        for (holder, owed) in cut(holders, excess, floor) {
+            // A level is a whole number, so the cuts can add up to a little more than the excess.
+            cuts.oldest = cuts.oldest.saturating_sub(owed);
+            let clients = cut(self.clients_of(holder), owed, floor);
+            let by_clients: u64 = clients.iter().map(|(_, owed)| owed).sum();
+            if by_clients < owed {
+                cuts.holders.insert(holder, owed - by_clients);
+            }
+            cuts.clients.extend(clients);
+        }
+        cuts
+    }
+
+    pub(super) fn weight_of_holder(&self, holder: u64) -> u64 {
+        self.holders.0.get(&holder).map_or(0, |count| count.weight)
+    }
+
+    pub(super) fn weight_of_client(&self, key: ClientKey) -> u64 {
+        self.clients.0.get(&key).map_or(0, |count| count.weight)
+    }
+
+    /// The largest first.
+    pub(super) fn largest(&self) -> Vec<Largest> {
+        let floor = self.floor(0);
+        let mut largest = Vec::new();
+        for (holder, count) in &self.holders.0 {
+            if count.weight <= floor {
+                continue;
+            }
+            let clients = self.clients_of(*holder).map(|(_, count)| count);
+            let client = clients.max_by_key(|client| client.weight);
+            let client = client.filter(|client| 2 * client.weight >= count.weight);
+            largest.push(Largest {
+                count: client.unwrap_or(*count),
+                is_one_client: client.is_some(),
+            });
+        }
+        largest.sort_by_key(|largest| Reverse(largest.count.weight));
+        largest
+    }
+
+    fn floor(&self, excess: u64) -> u64 {
+        assert!(excess <= self.total, "the excess is part of the total");
+        (self.total - excess) / MIN_PART
+    }
+
+    fn clients_of(&self, holder: u64) -> impl Iterator<Item = (ClientKey, Count)> {
+        let clients = self.clients.0.range(ClientKey::range_of(holder));
+        clients.map(|(key, count)| (*key, *count))
+    }
+}
+
+impl Cuts {
+    /// Whether the tally has messages of a payer.
+    pub(super) fn has_payer_in(&self, tally: &Tally) -> bool {
+        let has_client = |key: &ClientKey| tally.weight_of_client(*key) > 0;
+        let has_holder = |holder: &u64| tally.weight_of_holder(*holder) > 0;
+        self.clients.keys().any(has_client) || self.holders.keys().any(has_holder)
+    }
+
+    /// Returns whether a message is to be removed, and if so, deducts it.
+    pub(super) fn take(&mut self, key: ClientKey, weight: u64) -> bool {
+        deduct(&mut self.clients, key, weight) || deduct(&mut self.holders, key.holder, weight)
+    }
+}
+
+fn deduct<K: Ord>(owed: &mut BTreeMap<K, u64>, key: K, weight: u64) -> bool {
+    let Some(rest) = owed.get_mut(&key) else {
+        return false;
+    };
+    if *rest > weight {
+        *rest -= weight;
+    } else {
+        owed.remove(&key);
+    }
+    true
+}
+
+/// What each has to give up so that they free `excess` together, without going below `floor`.
+fn cut<K>(counts: impl Iterator<Item = (K, Count)>, excess: u64, floor: u64) -> Vec<(K, u64)> {
+    let weights = counts.map(|(key, count)| (key, count.weight));
+    let mut large: Vec<(K, u64)> = weights.filter(|(_, weight)| *weight > floor).collect();
+    let sizes = large.iter().map(|(_, weight)| *weight);
+    let level = fair_share::level_of_sizes(sizes, excess).max(floor);
+    large.retain(|(_, weight)| *weight > level);
+    for (_, weight) in &mut large {
+        *weight -= level;
+    }
+    large
+}
+
+/// `weights` are the known parts of `total`.
+fn is_even(weights: impl Iterator<Item = u64>, total: u64, floor: u64) -> bool {
+    let mut smallest = u64::MAX;
+    let mut largest = 0;
+    let mut known = 0;
+    for weight in weights {
+        smallest = smallest.min(weight);
+        largest = largest.max(weight);
+        known += weight;
+    }
+    let are_equal = known == total && smallest >= largest - largest / TOLERANCE;
+    are_equal || largest <= floor
+}
+
+impl<K: Ord> Counters<K> {
+    fn add(&mut self, key: K, added: Count) {
+        let count = self.0.entry(key).or_default();
+        count.weight += added.weight;
+        count.sample = count.sample.max(added.sample);
+    }
+
+    /// Subtracts the same from all, so that a newcomer has the same chance as the others.
+    fn shrink(&mut self) {
+        if self.0.len() <= 2 * COUNTERS {
+            return;
+        }
+        let mut weights: Vec<u64> = self.0.values().map(|count| count.weight).collect();
+        let (_, &mut cut, _) =
+            weights.select_nth_unstable_by_key(COUNTERS, |weight| Reverse(*weight));
+        self.0.retain(|_, count| count.weight > cut);
+        for count in self.0.values_mut() {
+            count.weight -= cut;
+        }
+    }
+}
+
+impl<K> Default for Counters<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn key(holder: u64, client: u64) -> ClientKey {
+        ClientKey { holder, client }
+    }
+
+    fn tally(messages: impl IntoIterator<Item = (ClientKey, u64)>) -> Tally {
+        let mut tally = Tally::default();
+        for (key, weight) in messages {
+            let sample = Offset::new(key.client);
+            tally.add(key, Count { weight, sample });
+        }
+        tally
+    }
+
+    #[test]
+    fn only_the_largest_holder_of_an_object_pays() {
+        let tally = tally([(key(1, 1), 6_000), (key(2, 2), 4_000), (key(3, 3), 10)]);
+        assert!(!tally.is_even(100));
+        assert!(tally.cuts(100).clients.into_iter().eq([(key(1, 1), 100)]));
+        let both = tally.cuts(4_000);
+        assert!(both.clients.into_values().eq([3_000, 1_000]));
+        assert_eq!(both.oldest, 0);
+    }
+
+    #[test]
+    fn largest_client_of_a_shared_login_pays_among_any_number_of_others() {
+        let fleet = (1..20_000).flat_map(|client| [(key(1, client), 8), (key(1, 0), 2)]);
+        let tally = tally(fleet);
+        assert!(tally.clients.0.len() <= 2 * COUNTERS);
+        assert!(!tally.is_even(2_000));
+        let cuts = tally.cuts(2_000);
+        assert!(cuts.clients.into_iter().eq([(key(1, 0), 2_000)]));
+        assert!(cuts.holders.is_empty());
+    }
+
+    #[test]
+    fn holder_cannot_hide_behind_many_client_ids() {
+        let flood = (0..5_000).map(|client| (key(1, client), 10));
+        let tally = tally(flood.chain([(key(2, 0), 20_000)]));
+        let cuts = tally.cuts(1_000);
+        assert!(cuts.clients.is_empty());
+        assert!(cuts.holders.into_iter().eq([(1, 1_000)]));
+        let kinds = tally.largest().into_iter().map(|held| held.is_one_client);
+        assert!(kinds.eq([false, true]));
+    }
+
+    #[test]
+    fn even_load_has_no_largest_holder() {
+        for publishers in [1, 3, 100, 130, 5_000] {
+            let own_logins = (0..20_000).map(|n| (key(n % publishers, 0), 100));
+            assert!(tally(own_logins).is_even(1_000), "{publishers}");
+            let one_login = (0..20_000).map(|n| (key(0, n % publishers), 100));
+            assert!(tally(one_login).is_even(1_000), "{publishers}");
+        }
+    }
+
+    #[test]
+    fn flood_far_beyond_the_limit_spares_a_single_message() {
+        let tally = tally([(key(1, 1), 200_000_000), (key(2, 2), 100)]);
+        let excess = tally.total() - 1_000_000;
+        assert!(!tally.is_even(excess));
+        let mut cuts = tally.cuts(excess);
+        assert_eq!(cuts.oldest, 0);
+        assert!(!cuts.take(key(2, 2), 100));
+        assert!(cuts.take(key(1, 1), excess));
+        assert_eq!(cuts, Cuts::default());
+    }
+
+    #[test]
+    fn small_holders_share_what_the_largest_cannot_free() {
+        let fleet = (1..=95).map(|holder| (key(holder, 0), 1_000));
+        let tally = tally(fleet.chain([(key(0, 0), 5_000)]));
+        let cuts = tally.cuts(4_000);
+        assert!(cuts.clients.into_iter().eq([(key(0, 0), 2_000)]));
+        assert_eq!(cuts.oldest, 2_000);
+    }
+}

@@ -1,0 +1,332 @@
+//! What the leader knows about who holds an object's messages. The index has no publishers, so it
+//! reads the messages, and keeps a [`Tally`] for each *span* of offsets.
+//!
+//! ```text
+//! offsets:  | span | span | to be counted again | span |  yet to be counted
+//!           |<- counted ->|
+//! ```
+//!
+//! A span is forgotten when its messages change, and counted again. Decisions use only the spans
+//! before the first such hole. Whoever is among the largest of a part that exceeds the limit by
+//! itself would also pay for the whole.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::Record;
+use quorate_model::message_log::objects::{
+    ObjectCursor, ObjectTables, Pending, Selection, message_size,
+};
+
+use super::holders::{ClientKey, Count, Cuts, Tally};
+use super::snapshot::ObjectSnapshot;
+use crate::message_log::Shard;
+use crate::message_log::index::IndexError;
+
+/// An object at its limit has about this many spans, unless they would exceed `MAX_SPAN_WEIGHT`.
+const SPANS: u64 = 128;
+/// Bounds the work that one change causes. A span takes up to 12 KB of memory.
+const MAX_SPAN_WEIGHT: u64 = 16 << 20;
+
+pub(super) struct Ledger {
+    id: ObjectId,
+    /// `Waiting` or `DeadLetters`.
+    selection: Selection,
+    limit: u64,
+    /// By their start. They are disjoint.
+    spans: BTreeMap<Offset, Span>,
+    /// The spans may still count the messages from here to the object's cursor, which weigh less
+    /// than one span.
+    cursor: ObjectCursor,
+    /// Rises whenever the counts change.
+    version: u64,
+}
+
+struct Span {
+    end: Offset,
+    tally: Tally,
+}
+
+/// How many more pages of messages a step may read.
+pub(super) struct PageBudget(pub(super) u32);
+
+/// A message of a page.
+struct Counted {
+    offset: Offset,
+    key: ClientKey,
+    weight: u64,
+}
+
+impl PageBudget {
+    pub(super) const fn is_used_up(&self) -> bool {
+        self.0 == 0
+    }
+}
+
+impl Ledger {
+    pub(super) fn new(id: ObjectId, selection: Selection, limit: u64) -> Self {
+        Self {
+            id,
+            selection,
+            limit,
+            spans: BTreeMap::new(),
+            cursor: ObjectCursor::default(),
+            version: 0,
+        }
+    }
+
+    pub(super) const fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    pub(super) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Many small dead letters use up their budget as a few large ones do, which bounds their rows.
+    pub(super) fn weight(&self, bytes: u32) -> u64 {
+        match self.selection {
+            Selection::DeadLetters => {
+                u64::from(bytes).max(self.limit.div_ceil(ObjectTables::MAX_PENDING))
+            }
+            Selection::Waiting | Selection::Retries => bytes.into(),
+        }
+    }
+
+    /// Adds up the spans before the first hole.
+    pub(super) fn counted(&self) -> Tally {
+        let mut total = Tally::default();
+        for (_, span) in self.leading_spans() {
+            total.merge(&span.tally);
+        }
+        total
+    }
+
+    /// The total of [`Self::counted`], which takes much less work.
+    pub(super) fn counted_weight(&self) -> u64 {
+        self.leading_spans()
+            .map(|(_, span)| span.tally.total())
+            .sum()
+    }
+
+    fn leading_spans(&self) -> impl Iterator<Item = (Offset, &Span)> {
+        let mut next = Offset::default();
+        self.spans.iter().map_while(move |(start, span)| {
+            let is_adjacent = *start == next;
+            next = span.end;
+            is_adjacent.then_some((*start, span))
+        })
+    }
+
+    /// A consumer changes the rows near the cursor all the time. Those are noticed later, by
+    /// [`Self::on_cursor`].
+    pub(super) fn on_row_changed(&mut self, offset: Offset, rows: [Option<&Pending>; 2]) {
+        let counts_dead_letters = self.selection == Selection::DeadLetters;
+        let [was_counted, is_counted] =
+            rows.map(|row| row.is_some_and(|row| row.is_dead_letter() == counts_dead_letters));
+        let is_settled = counts_dead_letters || offset < self.cursor.offset;
+        if was_counted != is_counted && is_settled {
+            self.forget(offset..offset.next());
+        }
+    }
+
+    pub(super) fn on_gap(&mut self, offsets: Range<Offset>) {
+        if self.selection == Selection::Waiting {
+            self.forget(offsets);
+        }
+    }
+
+    pub(super) fn on_cursor(&mut self, cursor: ObjectCursor) {
+        let passed = (cursor.passed - self.cursor.passed).bytes;
+        let is_significant = passed >= (self.limit / SPANS).clamp(1, MAX_SPAN_WEIGHT);
+        if self.selection == Selection::Waiting && is_significant {
+            self.forget(self.cursor.offset..cursor.offset);
+            self.cursor = cursor;
+        }
+    }
+
+    fn forget(&mut self, offsets: Range<Offset>) {
+        while let Some((&start, span)) = self.spans.range(..offsets.end).next_back()
+            && span.end > offsets.start
+        {
+            self.spans.remove(&start);
+            self.version += 1;
+        }
+    }
+
+    /// Counts the oldest messages that are not counted. May wait for the disk.
+    pub(super) fn count(
+        &mut self,
+        shard: &Shard,
+        snapshot: &ObjectSnapshot,
+        budget: &mut PageBudget,
+    ) -> Result<(), IndexError> {
+        let progress = snapshot.progress(self.id);
+        let (end, held) = match self.selection {
+            Selection::DeadLetters => (progress.cursor.offset, 0),
+            Selection::Waiting | Selection::Retries => {
+                let held = snapshot.tables.waiting(self.id).bytes;
+                (snapshot.end(&progress).offset, held)
+            }
+        };
+        let span_weight = (self.limit.max(held) / SPANS).min(MAX_SPAN_WEIGHT);
+        let counted = self.leading_spans().last();
+        let mut from = counted.map_or_else(Offset::default, |(_, span)| span.end);
+        while from < end && !budget.is_used_up() {
+            let next = self.spans.range(from..).next();
+            if let Some((_, span)) = next.filter(|(start, _)| **start == from) {
+                from = span.end;
+                continue;
+            }
+            let hole = from..next.map_or(end, |(start, _)| *start);
+            let (messages, page_end) = self.read_page(shard, snapshot, hole, budget)?;
+            self.add_spans(from..page_end, &messages, span_weight);
+            from = page_end;
+        }
+        self.join_small_spans(span_weight);
+        Ok(())
+    }
+
+    fn add_spans(&mut self, offsets: Range<Offset>, messages: &[Counted], span_weight: u64) {
+        let mut start = offsets.start;
+        let mut tally = Tally::default();
+        for message in messages {
+            if tally.total() > 0 && tally.total() + message.weight > span_weight {
+                let end = message.offset;
+                let tally = std::mem::take(&mut tally);
+                self.spans.insert(start, Span { end, tally });
+                start = end;
+            }
+            let count = Count {
+                weight: message.weight,
+                sample: message.offset,
+            };
+            tally.add(message.key, count);
+            self.version += 1;
+        }
+        let end = offsets.end;
+        self.spans.insert(start, Span { end, tally });
+    }
+
+    fn join_small_spans(&mut self, span_weight: u64) {
+        let mut joined: Vec<(Offset, Span)> = Vec::with_capacity(self.spans.len());
+        for (start, span) in std::mem::take(&mut self.spans) {
+            let can_take = |previous: &Span| {
+                let weight = previous.tally.total() + span.tally.total();
+                previous.end == start && (weight <= span_weight || span.tally.total() == 0)
+            };
+            match joined.last_mut() {
+                Some((_, previous)) if can_take(previous) => {
+                    previous.end = span.end;
+                    previous.tally.merge(&span.tally);
+                    previous.tally.shrink();
+                }
+                _ => joined.push((start, span)),
+            }
+        }
+        self.spans = joined.into_iter().collect();
+    }
+
+    /// Finds the oldest messages of those that pay, and returns their offsets, page by page. May
+    /// wait for the disk.
+    pub(super) fn find_payments(
+        &self,
+        shard: &Shard,
+        snapshot: &ObjectSnapshot,
+        cuts: &mut Cuts,
+        budget: &mut PageBudget,
+    ) -> Result<Vec<Vec<Offset>>, IndexError> {
+        let mut pages = Vec::new();
+        let mut from = Offset::default();
+        let end = self
+            .leading_spans()
+            .last()
+            .map_or(from, |(_, span)| span.end);
+        for (start, span) in self.leading_spans() {
+            from = from.max(start);
+            while from < span.end && cuts.has_payer_in(&span.tally) && !budget.is_used_up() {
+                let (mut messages, page_end) =
+                    self.read_page(shard, snapshot, from..end, budget)?;
+                messages.retain(|message| cuts.take(message.key, message.weight));
+                if !messages.is_empty() {
+                    pages.push(messages.iter().map(|message| message.offset).collect());
+                }
+                from = page_end;
+            }
+        }
+        Ok(pages)
+    }
+
+    /// Returns the first messages in `offsets`, and up to where that has covered them.
+    fn read_page(
+        &self,
+        shard: &Shard,
+        snapshot: &ObjectSnapshot,
+        offsets: Range<Offset>,
+        budget: &mut PageBudget,
+    ) -> Result<(Vec<Counted>, Offset), IndexError> {
+        let mut messages = Vec::new();
+        let end = snapshot.visit_page(shard, self.id, self.selection, offsets, |message| {
+            let author = Record::decode(message.body).map(|record| record.author);
+            messages.push(Counted {
+                offset: message.offset,
+                key: ClientKey::of(author.unwrap_or_default()),
+                weight: self.weight(message_size(message.topic, message.body)),
+            });
+            true
+        })?;
+        if !messages.is_empty() {
+            budget.0 -= 1;
+        }
+        Ok((messages, end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::message_log::objects::Amount;
+
+    use super::*;
+
+    /// Has 200 messages that fill a span each. A message's holder is its offset.
+    fn ledger() -> Ledger {
+        let mut ledger = Ledger::new(ObjectId::new(1), Selection::Waiting, 100 * SPANS);
+        let message = |number| Counted {
+            offset: Offset::new(number),
+            key: ClientKey {
+                holder: number,
+                client: number,
+            },
+            weight: 100,
+        };
+        let messages: Vec<Counted> = (0..200).map(message).collect();
+        ledger.add_spans(Offset::new(0)..Offset::new(200), &messages, 100);
+        ledger
+    }
+
+    #[test]
+    fn spans_behind_a_changed_one_do_not_count_until_it_does() {
+        let mut ledger = ledger();
+        assert_eq!(ledger.counted_weight(), 20_000);
+        ledger.on_gap(Offset::new(10)..Offset::new(12));
+        assert_eq!(ledger.counted().total(), 1_000);
+        ledger.add_spans(Offset::new(10)..Offset::new(12), &[], 100);
+        ledger.join_small_spans(100);
+        assert_eq!(ledger.counted_weight(), 19_800);
+        assert_eq!(ledger.spans.len(), 198);
+    }
+
+    #[test]
+    fn cursor_forgets_spans_only_once_it_has_passed_one() {
+        let mut ledger = ledger();
+        for (bytes, spans) in [(99, 200), (100, 199)] {
+            ledger.on_cursor(ObjectCursor {
+                offset: Offset::new(1),
+                passed: Amount { messages: 1, bytes },
+                ..ObjectCursor::default()
+            });
+            assert_eq!(ledger.spans.len(), spans);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Decides what the leader reports to operators about an object: the time until it is full, and its
+//! largest holders. Each report is a command to the metadata group, so only material changes count.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_model::ids::ObjectId;
+use quorate_model::message_log::objects::ObjectTables;
+use quorate_model::object::{Holding, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow};
+use tokio::time::Instant;
+
+use super::accounts::{Accounts, Part};
+use super::forecast::Forecast;
+use super::holders::Tally;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const MATERIAL_PERCENT: u8 = 5;
+
+#[derive(Default)]
+pub(super) struct Reporter {
+    forecasts: BTreeMap<ObjectId, Forecast>,
+    /// The version of each ledger from which the holders were last named, and when that was.
+    named: BTreeMap<(ObjectId, Part), (u64, Instant)>,
+}
+
+/// What is to become of the holders in a report.
+pub(super) enum Holders {
+    Unchanged,
+    None,
+    LargestOf(Tally),
+}
+
+impl Reporter {
+    pub(super) fn retain(&mut self, exists: impl Fn(ObjectId) -> bool) {
+        self.forecasts.retain(|id, _| exists(*id));
+        self.named.retain(|(id, _), _| exists(*id));
+    }
+
+    /// `None` once the object drops or refuses, which has an alarm of its own.
+    pub(super) fn seconds_left(
+        &mut self,
+        object: &Object,
+        status: &ObjectStatus,
+        tables: &ObjectTables,
+        now: Instant,
+    ) -> Option<u64> {
+        let spec = &object.spec;
+        let bytes = tables.waiting(object.id).bytes;
+        let is_meant_to_fill =
+            spec.kind() == ObjectKind::Stream && spec.overflow == Overflow::DropOldest;
+        if is_meant_to_fill || !Forecast::is_needed(bytes, spec.max_bytes) {
+            self.forecasts.remove(&object.id);
+            return None;
+        }
+        let forecast = self.forecasts.entry(object.id);
+        let forecast = forecast.or_insert_with(|| Forecast::new(now, bytes));
+        let seconds = forecast.update(now, bytes, spec.max_bytes);
+        let is_at_limit = status.is_dropping && bytes >= spec.max_bytes - spec.max_bytes / 10;
+        if is_at_limit || status.is_refusing() {
+            return None;
+        }
+        seconds
+    }
+
+    /// An alarm must name its cause from the start, so a new status `is_urgent`.
+    pub(super) fn holders(
+        &mut self,
+        key: (ObjectId, Part),
+        accounts: &Accounts,
+        tables: &ObjectTables,
+        is_urgent: bool,
+    ) -> Holders {
+        let (id, part) = key;
+        let Some(ledger) = accounts.ledger(id, part) else {
+            self.named.remove(&key);
+            return Holders::None;
+        };
+        let is_due = self.named.get(&key).is_none_or(|(version, at)| {
+            *version != ledger.version() && (is_urgent || at.elapsed() >= INTERVAL)
+        });
+        let expected = part.bytes(id, tables).min(ledger.limit());
+        if !is_due || ledger.counted_weight() < expected - expected / 4 {
+            return Holders::Unchanged;
+        }
+        self.named.insert(key, (ledger.version(), Instant::now()));
+        Holders::LargestOf(ledger.counted())
+    }
+}
+
+pub(super) fn is_material(old: &ObjectUsage, new: &ObjectUsage) -> bool {
+    let is_same_time = match (old.full_in_secs, new.full_in_secs) {
+        (Some(old), Some(new)) => old.abs_diff(new) <= (old / 5).max(INTERVAL.as_secs()),
+        (old, new) => old == new,
+    };
+    !is_same_time
+        || !are_alike(&old.largest, &new.largest)
+        || !are_alike(&old.largest_in_dead_letters, &new.largest_in_dead_letters)
+}
+
+fn are_alike(old: &[Holding], new: &[Holding]) -> bool {
+    let is_alike = |(old, new): (&Holding, &Holding)| {
+        old.publisher == new.publisher && old.percent.abs_diff(new.percent) < MATERIAL_PERCENT
+    };
+    old.len() == new.len() && old.iter().zip(new).all(is_alike)
+}
