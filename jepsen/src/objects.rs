@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_admin::api::{
-    ObjectSettings, ObjectType, OptionValue, Secret, SizeSetting, TestOptions,
+    ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Secret, SizeSetting, TestOptions,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_checkers::objects::{
@@ -43,6 +43,8 @@ pub(crate) async fn create(
         }
         Kind::Sink { batch_size } => {
             let millis = |count: u64| OptionValue::Text(Secret::new(format!("{count}ms")));
+            // The checkers excuse no loss at a sink's limit.
+            settings.overflow = Some(OverflowPolicy::Refuse);
             settings.url = Some(Secret::new(webhook.url(&object.name)));
             settings.options = Some(BTreeMap::from([
                 ("batch_size".to_owned(), OptionValue::Number(batch_size)),

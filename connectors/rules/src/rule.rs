@@ -49,6 +49,11 @@ impl Rule {
         self.statement.selects_all
     }
 
+    /// Whether the rule has a `WHERE` clause.
+    pub fn has_filter(&self) -> bool {
+        self.statement.filter.is_some()
+    }
+
     /// Maps an input object to an output object, or to `None` if `WHERE` filters it out. Matching
     /// the `FROM` topics is left to the caller.
     pub fn evaluate<'a>(

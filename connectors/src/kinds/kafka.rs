@@ -30,7 +30,7 @@ use crate::contract::{
     Attempt, Delivery, Incoming, IncomingMessage, Kind, MESSAGE_ID, Open, OpenedSink, OpenedSource,
     Outcome, Sink, Source, Unavailable, encode_all,
 };
-use crate::loop_guard::{LOOP_GUARD, LoopGuard, TRAIL};
+use crate::loop_guard::{BRIDGE_USERS, History, LOOP_GUARD, LoopGuard};
 use crate::settings::{
     Context, Input, InvalidSetting, OptionSpec, PASSWORD, Settings, TIMEOUT, USERNAME,
 };
@@ -72,7 +72,16 @@ pub(super) const SINK: Kind = Kind {
     name: "Kafka",
     schemes: &["kafka", "kafkas"],
     example_url: "kafka://HOST:9092/TOPIC",
-    own_options: &[SINK_TOPIC, KEY, BODY, HEADER, COMPRESSION, SASL, LOOP_GUARD],
+    own_options: &[
+        SINK_TOPIC,
+        KEY,
+        BODY,
+        HEADER,
+        COMPRESSION,
+        SASL,
+        LOOP_GUARD,
+        BRIDGE_USERS,
+    ],
     open: Open::Sink(open_sink),
 };
 
@@ -153,7 +162,12 @@ fn client_builder(settings: &Settings) -> Result<ClientBuilder, InvalidSetting> 
 
 fn loop_guard(settings: &Settings) -> Result<Option<LoopGuard>, InvalidSetting> {
     let address = bootstrap_addresses(settings).join(",");
-    let guard = LoopGuard::new(&settings.context, &address, None);
+    let guard = LoopGuard::new(
+        &settings.context,
+        &address,
+        None,
+        settings.get(BRIDGE_USERS),
+    );
     Ok(settings.is_on(LOOP_GUARD)?.then_some(guard))
 }
 
@@ -382,11 +396,11 @@ impl RecordFormat {
             headers.insert(name.to_owned(), value.as_bytes().to_vec());
         }
         if let Some(guard) = &self.guard {
-            let trail = guard.outbound(trail_of(&headers), message.topic, topic);
-            headers.insert(
-                TRAIL.to_owned(),
-                trail.ok_or(Outcome::Skipped)?.into_bytes(),
-            );
+            let author = message.record.author;
+            let marks = guard.outbound(history_of(&headers), author, message.topic, topic)?;
+            for (name, value) in marks {
+                headers.insert(name.to_owned(), value.into_bytes());
+            }
         }
         Ok(headers)
     }
@@ -416,9 +430,8 @@ impl RecordFormat {
     }
 }
 
-fn trail_of(headers: &BTreeMap<String, Vec<u8>>) -> &str {
-    let bytes = headers.get(TRAIL).map_or(&[][..], Vec::as_slice);
-    str::from_utf8(bytes).unwrap_or_default()
+fn history_of(headers: &BTreeMap<String, Vec<u8>>) -> History<'_> {
+    History::new(|name| str::from_utf8(headers.get(name)?).ok())
 }
 
 /// As in the Java client.
@@ -890,12 +903,13 @@ impl KafkaSource<'_> {
             pairs.insert(String::from("kafka-key"), property_text(key));
         }
         if let Some(guard) = &self.guard {
-            let Some(trail) =
-                guard.inbound(trail_of(&record.headers), &self.position.topic, &topic)
-            else {
+            let history = history_of(&record.headers);
+            let Some(marks) = guard.inbound(history, &self.position.topic, &topic) else {
                 return Incoming::Skipped;
             };
-            pairs.insert(TRAIL.to_owned(), trail);
+            for (name, value) in marks {
+                pairs.insert(name.to_owned(), value);
+            }
         }
         if let Err(error) = pairs
             .keys()

@@ -29,7 +29,7 @@ use crate::contract::{
     Attempt, Delivery, Incoming, IncomingMessage, Kind, MESSAGE_ID, Open, OpenedSink, OpenedSource,
     Outcome, Sink, Source, Unavailable,
 };
-use crate::loop_guard::{LOOP_GUARD, LoopGuard, TRAIL};
+use crate::loop_guard::{BRIDGE_USERS, History, LOOP_GUARD, LoopGuard, derived_client_id};
 use crate::settings::{InvalidSetting, OptionSpec, PASSWORD, Settings, USERNAME};
 use crate::sockets::SocketPermit;
 
@@ -85,6 +85,7 @@ pub(super) const SINK: Kind = Kind {
         MAX_INFLIGHT,
         PIPELINE,
         LOOP_GUARD,
+        BRIDGE_USERS,
     ],
     open: Open::Sink(open_sink),
 };
@@ -134,11 +135,7 @@ impl<'a> Bridge<'a> {
                 TopicName::new(prefix).map_err(|error| option.invalid(error))?;
             }
         }
-        let context = &settings.context;
-        let derived_id = format!(
-            "quorate-{}-{:08x}",
-            context.name, context.fingerprint as u32
-        );
+        let derived_id = derived_client_id(&settings.context);
         Ok(Self {
             settings,
             endpoint: settings.endpoint(1883, ("mqtts", 8883))?,
@@ -171,7 +168,12 @@ impl<'a> Bridge<'a> {
 
     fn loop_guard(&self, connection: &Connection) -> Option<LoopGuard> {
         let address = self.endpoint.to_string();
-        let guard = LoopGuard::new(&self.settings.context, &address, connection.cluster_id());
+        let guard = LoopGuard::new(
+            &self.settings.context,
+            &address,
+            connection.cluster_id(),
+            self.settings.get(BRIDGE_USERS),
+        );
         self.guards_loops.then_some(guard)
     }
 }
@@ -181,20 +183,22 @@ fn replace_prefix(topic: &str, old: &str, new: &str) -> String {
     [new, topic.strip_prefix(old).unwrap_or(topic)].concat()
 }
 
-fn trail_of(properties: UserProperties<'_>) -> &str {
-    let found = properties.iter().find(|(name, _)| *name == TRAIL);
-    found.map_or("", |(_, trail)| trail)
+fn history_of(properties: UserProperties<'_>) -> History<'_> {
+    History::new(|wanted| {
+        let found = properties.iter().find(|(name, _)| *name == wanted);
+        found.map(|(_, value)| value)
+    })
 }
 
 /// Replaces any properties that have the names of the `added` ones.
 fn with_properties<'b>(
     existing: UserProperties<'_>,
-    added: &[(&str, &str)],
+    added: &[(&str, String)],
     buffer: &'b mut Vec<u8>,
 ) -> UserProperties<'b> {
     let mut pairs: Vec<(&str, &str)> = existing.iter().collect();
     pairs.retain(|(name, _)| added.iter().all(|(added, _)| added != name));
-    pairs.extend(added);
+    pairs.extend(added.iter().map(|(name, value)| (*name, value.as_str())));
     UserProperties::build(pairs, buffer)
 }
 
@@ -345,14 +349,10 @@ impl MqttSink<'_> {
         let mut parsed = Vec::new();
         let mut properties =
             parse_properties(message.record.properties, &mut parsed).unwrap_or_default();
-        let mut added = vec![(MESSAGE_ID, message.id.as_str())];
-        let trail;
+        let mut added = vec![(MESSAGE_ID, message.id.clone())];
         if let Some(guard) = &self.guard {
-            let previous = trail_of(properties.user_properties);
-            trail = guard
-                .outbound(previous, message.topic, &topic)
-                .ok_or(Outcome::Skipped)?;
-            added.push((TRAIL, &trail));
+            let history = history_of(properties.user_properties);
+            added.extend(guard.outbound(history, message.record.author, message.topic, &topic)?);
         }
         let mut rebuilt = Vec::new();
         properties.user_properties =
@@ -569,11 +569,10 @@ impl MqttSource<'_> {
         );
         if let Some(guard) = &self.guard {
             let existing = properties.user_properties;
-            let Some(trail) = guard.inbound(trail_of(existing), remote_topic, &topic) else {
+            let Some(marks) = guard.inbound(history_of(existing), remote_topic, &topic) else {
                 return Incoming::Skipped;
             };
-            properties.user_properties =
-                with_properties(existing, &[(TRAIL, &trail)], &mut rebuilt);
+            properties.user_properties = with_properties(existing, &marks, &mut rebuilt);
         }
         let mut encoded = Vec::new();
         write_properties(&properties, &mut encoded);

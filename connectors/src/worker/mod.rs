@@ -6,14 +6,18 @@
 //!
 //! - `supervisor`: starts and stops the workers.
 //! - `sink`, `source`: one worker.
+//! - `lookahead`: frees the messages that a sink's rule excludes, while its worker is behind.
 //! - `sink_log`: the requests to the object shard, which all sinks of the node share.
 //! - `retry`: a worker's status and backoff.
 //! - `host`: what the node provides.
 
 mod host;
+mod lookahead;
 mod retry;
 mod sink;
 mod sink_log;
+#[cfg(test)]
+mod sink_tests;
 mod source;
 mod supervisor;
 #[cfg(test)]

@@ -16,8 +16,6 @@ use crate::settings::PASSWORD;
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The largest share by which a pause is shorter than the backoff.
 const MAX_JITTER: f64 = 0.25;
-/// Limits the reason of a dead letter, of which every core keeps up to 100,000 per sink.
-pub(super) const MAX_REASON_BYTES: usize = 256;
 pub(super) const MAX_ERROR_BYTES: usize = 1_024;
 /// Masking anything shorter would garble the text, and reveal it by its context.
 const MIN_MASKED_BYTES: usize = 6;
@@ -80,6 +78,10 @@ impl Retrier {
 
     pub(super) fn status(&self) -> MutexGuard<'_, Status> {
         self.status.lock()
+    }
+
+    pub(super) fn shared_status(&self) -> Arc<Mutex<Status>> {
+        Arc::clone(&self.status)
     }
 
     pub(super) fn on_success(&mut self) {

@@ -1,7 +1,7 @@
 //! The worker of a sink. It delivers one batch at a time, and reads the next meanwhile, so its memory
 //! does not depend on its lag.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_model::cluster::clock::ClockOffset;
@@ -14,7 +14,8 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::host::Host;
-use super::retry::{MAX_REASON_BYTES, Retrier, State, sanitize, timed_out, within};
+use super::lookahead::Lookahead;
+use super::retry::{Retrier, State, sanitize, timed_out, within};
 use super::sink_log::{CHECKPOINT_INTERVAL, SinkLog, cursor_only};
 use crate::contract::{Delivery, Opener, Outcome, Sink, Unavailable};
 use crate::message::Message;
@@ -32,6 +33,7 @@ pub(super) struct SinkWorker<'a> {
     opener: &'a dyn Opener,
     settings: &'a Settings,
     retrier: &'a mut Retrier,
+    lookahead: Arc<Lookahead<'a>>,
     timeout: Duration,
     batch_delay: Duration,
     /// In messages per second.
@@ -53,6 +55,15 @@ enum Origin {
     Pending,
 }
 
+/// Why the worker has left a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// All its messages are settled, or the worker is to stop.
+    Finished,
+    /// The sink no longer holds all of its unsettled messages, so they must be read anew.
+    Outdated,
+}
+
 /// A batch in progress. Its two lists correspond.
 struct Batch<'b> {
     origin: Origin,
@@ -69,6 +80,7 @@ impl<'a> SinkWorker<'a> {
         settings: &'a Settings,
         retrier: &'a mut Retrier,
     ) -> Result<Self, InvalidSetting> {
+        let lookahead = Lookahead::new(id, host, log, settings, retrier.shared_status());
         Ok(Self {
             id,
             host,
@@ -76,6 +88,7 @@ impl<'a> SinkWorker<'a> {
             opener,
             settings,
             retrier,
+            lookahead: Arc::new(lookahead),
             timeout: settings.duration(TIMEOUT)?,
             batch_delay: settings.duration(BATCH_DELAY)?,
             max_rate: settings.max_rate()?,
@@ -87,13 +100,23 @@ impl<'a> SinkWorker<'a> {
     }
 
     pub(super) async fn run(mut self) {
-        while !self.is_stopping() {
-            if let Err(error) = self.step().await {
-                self.retrier.on_failure(error).await;
-            }
+        let lookahead = Arc::clone(&self.lookahead);
+        tokio::select! {
+            biased;
+            () = self.deliver_until_stopped() => {}
+            never = lookahead.run() => match never {},
         }
         if let Some(cursor) = self.cursor {
             self.log.commit(vec![cursor_only(self.id, cursor)]).await;
+        }
+    }
+
+    async fn deliver_until_stopped(&mut self) {
+        while !self.is_stopping() {
+            self.lookahead.on_worker_busy();
+            if let Err(error) = self.step().await {
+                self.retrier.on_failure(error).await;
+            }
         }
     }
 
@@ -112,7 +135,7 @@ impl<'a> SinkWorker<'a> {
         if read.has_retries {
             let retries = log.read_retries(id).await?;
             if !retries.is_empty() {
-                return self.process(&retries, Origin::Pending).await;
+                return self.process(&retries, Origin::Pending).await.map(drop);
             }
         }
         if read.is_blocked {
@@ -122,21 +145,28 @@ impl<'a> SinkWorker<'a> {
             )));
         }
         if read.has_more {
+            let failures_before = self.retrier.status().failures;
             let next = log.read(id, Some(read.batch.next));
             let (processed, next) =
                 tokio::join!(self.process(&read.batch, Origin::AfterCursor), next);
             processed?;
-            self.prefetched = next.ok();
-        } else if read.batch.is_empty() {
-            self.cursor = Some(read.batch.next);
-            self.confirm_health().await?;
-            self.idle_until(log.wait(id, read.end)).await;
-            self.idle_until(sleep_until(next_read)).await;
-        } else {
-            self.process(&read.batch, Origin::AfterCursor).await?;
-            self.confirm_health().await?;
-            self.idle_until(sleep_until(next_read)).await;
+            // During an outage, messages of the next batch may have been removed.
+            if self.retrier.status().failures == failures_before {
+                self.prefetched = next.ok();
+            }
+            return Ok(());
         }
+        if read.batch.is_empty() {
+            self.cursor = Some(read.batch.next);
+        } else if self.process(&read.batch, Origin::AfterCursor).await? == Ending::Outdated {
+            return Ok(());
+        }
+        self.confirm_health().await?;
+        self.lookahead.on_worker_caught_up();
+        if read.batch.is_empty() {
+            self.idle_until(log.wait(id, read.end)).await;
+        }
+        self.idle_until(sleep_until(next_read)).await;
         Ok(())
     }
 
@@ -183,27 +213,8 @@ impl<'a> SinkWorker<'a> {
         &mut self,
         messages: &MessageBatch,
         origin: Origin,
-    ) -> Result<(), Unavailable> {
+    ) -> Result<Ending, Unavailable> {
         let stored: Vec<FetchedMessage<'_>> = messages.messages().collect();
-        let max_messages = self
-            .max_rate
-            .map_or(usize::MAX, |rate| rate.div_ceil(PACED_BATCHES_PER_SECOND));
-        for batch in stored.chunks(max_messages) {
-            self.process_batch(batch, origin).await?;
-            // A stop can leave messages unsettled, which the next batch's cursor would pass.
-            if self.is_stopping() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Delivers the messages, and records the outcomes of those that have been settled.
-    async fn process_batch(
-        &mut self,
-        stored: &[FetchedMessage<'_>],
-        origin: Origin,
-    ) -> Result<(), Unavailable> {
         let mut clock = ClockOffset::default();
         self.host.view(&mut |view| clock = view.clock_offset());
         let decoded: Option<Vec<Message<'_>>> = stored
@@ -217,18 +228,45 @@ impl<'a> SinkWorker<'a> {
             deliveries.push(self.prepare(message, now, clock));
             consume_budget().await;
         }
-        let batch = Batch {
-            origin,
-            stored,
-            deliveries: &deliveries,
+        let mut start = 0;
+        while start < deliveries.len() {
+            let end = start + self.batch_len(&deliveries[start..]);
+            let batch = Batch {
+                origin,
+                stored: &stored[start..end],
+                deliveries: &deliveries[start..end],
+            };
+            let ending = self.process_batch(&batch).await;
+            // Either can leave messages unsettled, which the next batch's cursor would pass.
+            if ending == Ending::Outdated || self.is_stopping() {
+                return Ok(ending);
+            }
+            start = end;
+        }
+        Ok(Ending::Finished)
+    }
+
+    /// The messages that the rule has settled do not count, so that a flood of them needs few
+    /// checkpoints.
+    fn batch_len(&self, deliveries: &[Delivery<'_>]) -> usize {
+        let Some(max_rate) = self.max_rate else {
+            return deliveries.len();
         };
-        let result = self.deliver(&batch).await;
-        let outcomes = self.outcomes(&batch);
-        if result.is_err() {
+        let max_messages = max_rate.div_ceil(PACED_BATCHES_PER_SECOND);
+        let mut to_send = (0..deliveries.len()).filter(|index| !deliveries[*index].is_settled());
+        let last = to_send.nth(max_messages - 1);
+        last.map_or(deliveries.len(), |last| last + 1)
+    }
+
+    /// Delivers the messages, and records the outcomes of those that have been settled.
+    async fn process_batch(&mut self, batch: &Batch<'_>) -> Ending {
+        let ending = self.deliver(batch).await;
+        let outcomes = self.outcomes(batch);
+        if ending == Ending::Outdated {
             // Only a linearizable read is sure to see the messages that this makes pending.
             self.log.commit(vec![outcomes]).await;
             self.cursor = None;
-            return result;
+            return ending;
         }
         let cursor = outcomes.cursor;
         if outcomes.unacked.is_empty() && outcomes.acked.is_empty() {
@@ -238,7 +276,7 @@ impl<'a> SinkWorker<'a> {
             self.log.commit(vec![outcomes]).await;
         }
         self.cursor = Some(cursor);
-        Ok(())
+        ending
     }
 
     /// Applies the rule, which may settle the delivery.
@@ -270,20 +308,30 @@ impl<'a> SinkWorker<'a> {
         delivery
     }
 
-    /// Retries the same batch, so that its requests keep their IDs. Fails instead if a limit may have
-    /// removed some of its messages, which must not hold back the others.
-    async fn deliver(&mut self, batch: &Batch<'_>) -> Result<(), Unavailable> {
-        let mut unsettled: Vec<&Delivery<'_>> = batch.deliveries.iter().collect();
-        self.record_progress(batch, &mut unsettled);
-        self.wait_for_rate(unsettled.len()).await;
-        while !unsettled.is_empty() && !self.is_stopping() {
-            match self.attempt(batch, &mut unsettled).await {
-                Ok(()) => {}
-                Err(error) if self.is_dropping() => return Err(error),
-                Err(error) => self.retrier.on_failure(error).await,
+    /// Retries the same batch, so that its requests keep their IDs, for as long as the sink holds
+    /// its unsettled messages. One that has been removed must not hold back the others.
+    async fn deliver(&mut self, batch: &Batch<'_>) -> Ending {
+        let mut unsettled = Vec::with_capacity(batch.deliveries.len());
+        for (stored, delivery) in batch.stored.iter().zip(batch.deliveries) {
+            if batch.origin == Origin::AfterCursor && is_done(delivery) {
+                self.lookahead.count_excluded(stored.offset);
+            } else {
+                unsettled.push(delivery);
             }
         }
-        Ok(())
+        self.record_progress(batch, &mut unsettled);
+        self.wait_for_rate(unsettled.len()).await;
+        let stop = &self.settings.context.stop;
+        while !unsettled.is_empty() && !self.is_stopping() {
+            if let Err(error) = self.attempt(batch, &mut unsettled).await {
+                self.retrier.on_failure(error).await;
+                let check = is_outdated(self.log, self.id, batch);
+                if stop.run_until_cancelled(check).await == Some(true) {
+                    return Ending::Outdated;
+                }
+            }
+        }
+        Ending::Finished
     }
 
     /// Waits until `max_rate` allows more messages, and charges `count` of them.
@@ -295,13 +343,6 @@ impl<'a> SinkWorker<'a> {
             let seconds = count as f64 / max_rate as f64;
             self.next_send = Instant::now() + Duration::from_secs_f64(seconds);
         }
-    }
-
-    fn is_dropping(&self) -> bool {
-        let mut is_dropping = false;
-        self.host
-            .view(&mut |view| is_dropping = view.catalog().status(self.id).is_dropping);
-        is_dropping
     }
 
     /// Sends the `unsettled` deliveries once. The timeout restarts whenever one is settled.
@@ -398,13 +439,37 @@ impl<'a> SinkWorker<'a> {
             Timestamp::default(),
         );
         if let Some(Outcome::Rejected(reason)) = delivery.outcome.get() {
-            let reason = sanitize(reason, &self.retrier.secrets, MAX_REASON_BYTES);
+            let reason = sanitize(reason, &self.retrier.secrets, Failure::MAX_REASON_BYTES);
             row.due = Timestamp::NEVER;
             row.failed_attempts = 1;
             row.last_failure = Some(Failure::Sink(reason.into()));
         }
         row
     }
+}
+
+/// Whether a limit, an operator or another worker has taken any of the batch's unsettled messages.
+/// False if that cannot be found out.
+async fn is_outdated(log: &SinkLog, sink: ObjectId, batch: &Batch<'_>) -> bool {
+    let mut unsettled = Vec::new();
+    for (stored, delivery) in batch.stored.iter().zip(batch.deliveries) {
+        if !delivery.is_settled() {
+            unsettled.push(stored.offset);
+        }
+    }
+    let Some(&first) = unsettled.first() else {
+        return false;
+    };
+    let current = match batch.origin {
+        Origin::AfterCursor => log.read(sink, Some(first)).await.map(|read| read.batch),
+        Origin::Pending => log.read_retries(sink).await,
+    };
+    let Ok(current) = current else {
+        return false;
+    };
+    let held: Vec<Offset> = current.messages().map(|message| message.offset).collect();
+    let is_gone = |offset: &Offset| *offset < current.next && held.binary_search(offset).is_err();
+    unsettled.iter().any(is_gone)
 }
 
 /// Whether the sink may forget the message.

@@ -79,6 +79,16 @@ impl SinkLog {
         }
     }
 
+    /// Frees messages after the sink's cursor. Needs cluster version 4.
+    pub(super) async fn skip(
+        &self,
+        sink: ObjectId,
+        offsets: Vec<Offset>,
+    ) -> Result<(), Unavailable> {
+        let request = ObjectRequest::Skip(sink, offsets);
+        self.host.request_objects(request).await.map(drop)
+    }
+
     /// Waits until the sink has grown beyond `end`, or has retries. May return early.
     pub(super) async fn wait(&self, sink: ObjectId, end: StreamOffset) {
         let (wake, woken) = oneshot::channel();

@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId};
-use quorate_model::object::{Catalog, Object, ObjectKind, ObjectName, ObjectSpec, Options};
+use quorate_model::object::{
+    Catalog, Object, ObjectKind, ObjectName, ObjectSpec, Options, placement_weight,
+};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
 use tokio::task::JoinHandle;
@@ -47,7 +49,7 @@ fn serving_nodes(view: &ClusterView) -> Vec<NodeId> {
 }
 
 fn choose_node(nodes: &[NodeId], name: &ObjectName) -> Option<NodeId> {
-    let weight = |node: &NodeId| stable_hash(node.get(), name.as_str().as_bytes());
+    let weight = |node: &NodeId| placement_weight(*node, name.as_str());
     nodes.iter().copied().max_by_key(weight)
 }
 

@@ -13,6 +13,7 @@
 //! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`, `push`: serve appends and reads, as calls and as subscriptions.
+//! - `authorization`: limits what a replicant may change.
 //! - `tail`: passes the newest messages to the nodes that have sessions for them.
 //! - `catch_up`: reads the messages that sessions have missed.
 //! - `backlog`, `survey`: measure given backlogs, and find the largest.
@@ -24,6 +25,7 @@
 //! - `leader_balance`: spreads shard leadership across the cores.
 
 mod append_credit;
+mod authorization;
 mod backlog;
 mod catch_up;
 pub(crate) mod export;

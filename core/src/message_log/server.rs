@@ -5,6 +5,7 @@
 //! the older messages of specific sessions. Both select messages by the subscriptions in this core's
 //! copy of the cluster state.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ use crate::message_log::shards::{Shards, object_shard};
 use crate::message_log::shared::fetch;
 use crate::message_log::survey::Survey;
 use crate::message_log::tail::{self, MAX_WAIT};
-use crate::message_log::{Shard, backlog, catch_up};
+use crate::message_log::{Shard, authorization, backlog, catch_up};
 use crate::peers::client::Peers;
 use crate::state::members::is_live;
 
@@ -131,15 +132,12 @@ impl LogServer {
     ) -> Result<LogResponse, FeedRefusal> {
         let request =
             wire::decode_request::<ShardCommand>(bytes).map_err(FeedRefusal::malformed)?;
-        let is_allowed = |from: &KnownPeer| {
-            request.origin == from.origin()
-                && (from.roles.is_core() || request.commands.iter().all(may_replicant_propose))
-        };
-        if !from.is_none_or(is_allowed) {
-            let detail = String::from(
-                "a node may only append messages, and release or look up IDs, under its own ID",
-            );
+        if from.is_some_and(|from| request.origin != from.origin()) {
+            let detail = String::from("a node may write only under its own ID");
             return Err(FeedRefusal::NotAllowed { detail });
+        }
+        if from.is_some_and(|from| !from.roles.is_core()) {
+            authorization::check_write(self.peers.core(), shard, &request.commands)?;
         }
         self.check_live(from)?;
         let shard = self.shard(shard)?;
@@ -252,7 +250,16 @@ impl LogServer {
         request: &ObjectRequest,
     ) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
+        let core = self.peers.core();
+        if object_shard(core) != Some(shard) {
+            return Err(FeedRefusal::unavailable("this is not the object shard"));
+        }
         let shard = self.shard(shard)?;
+        let mut request = Cow::Borrowed(request);
+        if let Some(replicant) = from.filter(|from| !from.roles.is_core()) {
+            authorization::restrict_request(core, replicant.node, &mut request).await?;
+        }
+        let request = &*request;
         let response = objects::read::serve(self, &shard, request).await?;
         Ok(LogResponse::Objects(response))
     }
@@ -532,15 +539,4 @@ impl LogCores for LogServer {
             }
         })
     }
-}
-
-/// The other commands are reserved for the shard's leader.
-const fn may_replicant_propose(command: &ShardCommand) -> bool {
-    matches!(
-        command,
-        ShardCommand::Append { .. }
-            | ShardCommand::ReleaseIds { .. }
-            | ShardCommand::LookUpId { .. }
-            | ShardCommand::ReceivedAt { .. }
-    )
 }

@@ -20,6 +20,7 @@
 //! - `state`, `schema`, `compaction`, `snapshot`, `delta`: the state machine of a shard, and its
 //!   encoded forms.
 //! - `objects`: what the object shard adds for streams, queues and delayed messages.
+//! - `validation`: what a core checks before it proposes a replicant's commands.
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `delayed`: whether a delayed message is held back.
 //! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
@@ -40,6 +41,7 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod validation;
 
 pub use backlog::{
     BacklogQuery, BacklogSize, BacklogSpan, Holder, HolderUsage, ShardBacklogs, ShardSize,
@@ -57,6 +59,7 @@ pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, TailMessages, Urg
 pub use record::{Author, Delay, Record};
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
+pub use validation::check_replicant_write;
 
 pub use crate::cluster::alarm::{LargeBacklog, LogAlarm};
 pub use crate::cluster::log_layout::{LogLayout, PlacementEvent, ReplicaState, ShardPlacement};

@@ -6,7 +6,8 @@ use std::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
-use crate::ids::ObjectId;
+use crate::ids::{NodeId, ObjectId};
+use crate::stable_hash::stable_hash;
 use crate::table::Schema;
 
 /// Limits each of a connector's settings, its secrets and its position.
@@ -50,6 +51,11 @@ pub struct ConnectorState {
     serde::Deserialize,
 )]
 pub struct Options(Vec<(String, String)>);
+
+/// Of the serving nodes, the one with the highest weight runs the connector of this name.
+pub fn placement_weight(node: NodeId, name: &str) -> u64 {
+    stable_hash(node.get(), name.as_bytes())
+}
 
 impl Options {
     pub fn get(&self, name: &str) -> Option<&str> {

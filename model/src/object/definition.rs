@@ -175,7 +175,7 @@ impl ObjectId {
 }
 
 impl ObjectSpec {
-    /// The default settings, with which only a stream loses messages.
+    /// The default settings, with which only a queue refuses messages when it is full.
     pub fn new(kind: ObjectKind, topics: Vec<TopicFilter>) -> Self {
         let mode = match kind {
             ObjectKind::Stream => Mode::Stream {
@@ -201,6 +201,8 @@ impl ObjectSpec {
         };
         if kind == ObjectKind::Stream {
             spec.max_age_ms = Some(7 * DAY_MS);
+        }
+        if matches!(kind, ObjectKind::Stream | ObjectKind::Sink) {
             spec.overflow = Overflow::DropOldest;
         }
         spec

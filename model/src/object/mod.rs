@@ -22,7 +22,9 @@ pub use catalog::{
     Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
     ObjectStatus,
 };
-pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
+pub use connector::{
+    ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options, placement_weight,
+};
 pub use definition::{
     ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
     ObjectName, ObjectSpec, Overflow, QueueSpec,

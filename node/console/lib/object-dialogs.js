@@ -50,7 +50,7 @@ export const DEFAULTS = {
     max_backoff: '1m',
     alarm_age: '15m',
   },
-  sink: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse', alarm_age: '15m' },
+  sink: { max_bytes: '1GB', max_age: 'off', overflow: 'drop-oldest', alarm_age: '15m' },
   source: {},
 };
 

@@ -1,6 +1,7 @@
 //! Sinks and sources between two real nodes. `testing/e2e` tests the other servers.
 
 use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Packet;
 use serde_json::Value;
 
 use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_contains};
@@ -89,7 +90,43 @@ fn bridge_survives_restarts_keeps_dead_letters_and_does_not_loop() {
     wait_for_output(&hub, "stream read all", "poison");
     wait_for_count(&edge, "sink show up", "/stats/bytes", 0);
 
+    check_copied_trail(&edge, &hub);
+    check_excluded_messages_are_freed(&edge);
     check_secrets(&edge);
+}
+
+fn check_copied_trail(edge: &Node, hub: &Node) {
+    let mut observer = connect_v5(hub.mqtt_address(), "observer");
+    observer.subscribe_to("site/t/c", QoS::AtMostOnce);
+    publish(edge, "t/c", &["original"]);
+    let received = observer.receive();
+    let Packet::Publish(bridged) = received.packet() else {
+        panic!("expected a message");
+    };
+    let mut forged = message("t/c", QoS::AtLeastOnce, b"forged");
+    forged.properties.user_properties = bridged.properties.user_properties;
+    connect_v5(edge.mqtt_address(), "device").publish(&forged);
+    wait_for_output(hub, "stream read all", "forged");
+}
+
+fn check_excluded_messages_are_freed(node: &Node) {
+    let rule = r#"SELECT * FROM "w" WHERE payload = 'wanted'"#;
+    let url = "http://127.0.0.1:1";
+    node.run_cli(&[
+        "sink",
+        "create",
+        "trial",
+        "--sql",
+        rule,
+        "--to",
+        url,
+        "--no-test",
+    ])
+    .expect_success();
+    publish(node, "w", &["wanted", "other", "other", "wanted", "other"]);
+    wait_for_count(node, "sink show trial", "/stats/messages", 2);
+    let shown = stdout(node, "sink show trial --json");
+    assert_contains(&shown, "drop-oldest");
 }
 
 fn check_secrets(node: &Node) {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{ObjectId, Offset, StreamOffset};
+use quorate_model::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
-    Amount, ObjectCommand, ObjectOutcomes, ObjectTables, SinkBatch,
+    Amount, Failure, ObjectCommand, ObjectOutcomes, ObjectTables, Pending, SinkBatch, message_size,
 };
 use quorate_model::message_log::{ShardCommand, Urgency};
 use quorate_model::object::ObjectKind;
@@ -25,6 +25,8 @@ const MAX_BATCH: Amount = Amount {
 };
 /// Bounds the memory of a sink that makes dead letters faster than the leader removes them.
 const MAX_UNEVICTED_DEAD_LETTERS: u64 = 3 * ObjectTables::MAX_PENDING;
+/// Far more than the entries of one batch, even after a compaction has moved its messages.
+const MAX_VERIFIED_BYTES: usize = 256 << 20;
 
 pub(super) async fn read(
     core: &Core,
@@ -144,6 +146,9 @@ pub(super) async fn commit(
         if kind != Some(ObjectKind::Sink) {
             return Err(FeedRefusal::unavailable("this core knows no such sink"));
         }
+        if !sink.unacked.iter().all(|(_, row)| is_sink_row(row)) {
+            return Err(FeedRefusal::malformed("a pending message is invalid"));
+        }
         rows += 1 + sink.unacked.len() + sink.acked.len();
     }
     if rows > ObjectTables::ROWS_PER_COMMAND {
@@ -154,11 +159,73 @@ pub(super) async fn commit(
     }
     // The worker may have read from a replica that is ahead of this one.
     catch_up(core, shard).await?;
-    let checkpoints = query(shard, move |_, snapshot| snapshot.checkpoints(&outcomes)).await?;
+    let checkpoints = query(shard, move |shard, snapshot| {
+        let verify = |sink| verify_outcomes(shard, &snapshot.tables, sink);
+        let verified: Result<Vec<_>, _> = outcomes.iter().map(verify).collect();
+        snapshot.checkpoints(&verified?)
+    })
+    .await?;
     let commands = checkpoints
         .into_iter()
         .map(|(id, command)| ShardCommand::Object(id, Box::new(command)))
         .collect();
     let written = log.write(shard.number, commands, Urgency::Immediate).await;
     written.map(drop).map_err(FeedRefusal::unavailable)
+}
+
+/// A worker reports only dead letters, and messages that it has yet to attempt.
+fn is_sink_row(row: &Pending) -> bool {
+    match &row.last_failure {
+        Some(Failure::Sink(reason)) => {
+            row.is_dead_letter()
+                && row.failed_attempts <= 1
+                && reason.len() <= Failure::MAX_REASON_BYTES
+        }
+        Some(_) => false,
+        None => row.due == Timestamp::default() && row.failed_attempts == 0,
+    }
+}
+
+/// Leaves out the messages that the sink no longer holds, and takes the time and size of the others
+/// from the log. Fails if a row is not that of one of the sink's messages, which no read would get
+/// past.
+fn verify_outcomes(
+    shard: &Shard,
+    tables: &ObjectTables,
+    reported: &ObjectOutcomes,
+) -> Result<ObjectOutcomes, IndexError> {
+    let id = reported.id;
+    let is_held = |offset: Offset| tables.holds_any(id, offset, offset);
+    let rows = reported.unacked.iter().cloned();
+    let mut rows: BTreeMap<Offset, Pending> = rows.filter(|(offset, _)| is_held(*offset)).collect();
+    let offsets: Vec<Offset> = rows.keys().copied().collect();
+    let key = id.key();
+    let mut unacked = Vec::with_capacity(offsets.len());
+    shard.read_messages_while(&offsets, MAX_VERIFIED_BYTES, |message| {
+        let is_own = message
+            .filters
+            .object_keys()
+            .any(|other| other == key.as_str());
+        if is_own && let Some(mut row) = rows.remove(&message.offset) {
+            row.time = message.time;
+            row.bytes = message_size(message.topic, message.body);
+            unacked.push((message.offset, row));
+        }
+        is_own
+    })?;
+    if !rows.is_empty() {
+        // Unless the row is forged, a new snapshot shows that its message has been removed.
+        return Err(IndexError::Outdated);
+    }
+    // Only an operator or a limit may remove a dead letter.
+    let is_retry = |offset: &Offset| {
+        let row = tables.pending(id, *offset);
+        row.is_some_and(|row| !row.is_dead_letter())
+    };
+    Ok(ObjectOutcomes {
+        id,
+        cursor: reported.cursor,
+        unacked,
+        acked: reported.acked.iter().copied().filter(is_retry).collect(),
+    })
 }

@@ -168,6 +168,8 @@ impl Pending {
 const OUTSIDE_FILTER_CODE: u8 = 0x8F;
 
 impl Failure {
+    /// Limits the reason of a sink's dead letter, of which every core keeps up to 100,000 per sink.
+    pub const MAX_REASON_BYTES: usize = 256;
     /// The consumer's filter does not match a message from before a change of the queue's topics.
     pub const OUTSIDE_FILTER: Self = Self::Rejected(OUTSIDE_FILTER_CODE);
 }

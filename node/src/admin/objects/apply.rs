@@ -41,8 +41,8 @@ async fn export_declarations(State(node): HandlerState) -> Result<Json<Declarati
 /// Create and update the objects that a TOML file declares, or none if it has an error.
 ///
 /// Each `[[stream]]`, `[[queue]]`, `[[sink]]` or `[[source]]` table has the fields of
-/// `ObjectSettings`. An omitted setting means its default, except for `original_topics`. No
-/// connection is tested.
+/// `ObjectSettings`. An omitted setting means its default, except for `original_topics` and a
+/// sink's `overflow`. No connection is tested.
 #[utoipa::path(
     post, path = "/api/v1/declarations/import", tag = "streams and queues",
     params(ApplyOptions, DiscardOptions),

@@ -32,11 +32,14 @@ pub(super) fn defaults(kind: ObjectKind) -> ObjectSpec {
     ObjectSpec::new(kind, Vec::new())
 }
 
-/// All settings of an object. The defaults of its consumer settings depend on the cluster.
+/// All settings of an object. The defaults of its consumer settings, and of a sink's overflow
+/// policy, depend on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Declaration {
     pub(super) spec: ObjectSpec,
     given: ConsumerSettings,
+    /// This is a sink, and its overflow policy was not given.
+    omits_overflow: bool,
 }
 
 impl Declaration {
@@ -47,19 +50,28 @@ impl Declaration {
                 original_topics: spec.original_topics(),
                 prefetch: spec.prefetch(),
             },
+            omits_overflow: false,
         }
     }
 
     /// Until the upgrade is finalized, the defaults are those of version 3.
-    pub(super) fn into_new(self, cluster_version: u16) -> ObjectSpec {
+    pub(super) fn into_new(mut self, cluster_version: u16) -> ObjectSpec {
         if cluster_version < 4 {
+            // Version 3 would drop the oldest messages, whichever publisher has filled the sink.
+            if self.omits_overflow {
+                self.spec.overflow = Overflow::Refuse;
+            }
             return self.spec.into_v3().with_consumer_settings(self.given);
         }
         self.spec
     }
 
-    /// A file that was written for version 3 changes nothing for an object's consumers.
+    /// A file that was written for version 3 changes nothing for an object's consumers, nor what a
+    /// full sink does.
     pub(super) fn into_update_of(mut self, existing: &ObjectSpec) -> ObjectSpec {
+        if self.omits_overflow {
+            self.spec.overflow = existing.overflow;
+        }
         let current = existing.original_topics();
         self.given.original_topics = self.given.original_topics.or(current);
         if existing.is_v3() && self.given.original_topics == current {
@@ -89,8 +101,12 @@ pub(super) fn parse_new(
     };
     let name = parse_name(name)?;
     let spec = merge(defaults(kind), settings)?;
-    let given = consumer_settings(settings)?;
-    Ok((name, Declaration { spec, given }))
+    let declaration = Declaration {
+        spec,
+        given: consumer_settings(settings)?,
+        omits_overflow: kind == ObjectKind::Sink && settings.overflow.is_none(),
+    };
+    Ok((name, declaration))
 }
 
 /// Overrides `spec` with the given settings, and validates the result. That of a sink or source is a

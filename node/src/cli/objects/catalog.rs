@@ -38,7 +38,7 @@ pub(in crate::cli) struct SettingArgs {
     /// Age at which messages are removed, or off [initially: 7d for a stream, otherwise off]
     #[arg(long, value_name = "DURATION")]
     max_age: Option<String>,
-    /// What to do at the size limit [initially: drop-oldest for a stream, otherwise refuse]
+    /// What to do at the size limit [initially: refuse for a queue, otherwise drop-oldest]
     #[arg(long, value_name = "POLICY")]
     overflow: Option<Overflow>,
 }

@@ -15,7 +15,7 @@ use quorate_broker::BrokerAdmin;
 use quorate_connectors::{Attempt, Unavailable, Workers};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, ObjectId};
-use quorate_model::object::{ConnectorState, ObjectKind, ObjectSpec};
+use quorate_model::object::{ConnectorState, ObjectKind, ObjectSpec, Overflow};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
@@ -36,6 +36,8 @@ const FOUND: &str = "position ";
 /// The default timeout and backoff would outlast the load of a run.
 pub(super) fn spec(kind: ObjectKind, topics: Vec<TopicFilter>) -> Option<ObjectSpec> {
     let mut spec = ObjectSpec::new(kind, topics);
+    // The checkers excuse no loss at a sink's limit.
+    spec.overflow = Overflow::Refuse;
     let connector = spec.connector_mut()?;
     connector.url = String::from("memory://server");
     connector.options.set("timeout", "1s");

@@ -2,16 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use quorate_model::ids::Timestamp;
-use quorate_model::message_log::objects::{Failure, ObjectOutcomes, Pending, SinkBatch};
+use quorate_model::ids::{StreamOffset, Timestamp};
+use quorate_model::message_log::objects::{
+    BulkAction, Failure, MessageFilter, ObjectOutcomes, Pending, Search, SinkBatch, StreamPosition,
+    StreamRead,
+};
+use quorate_model::object::StreamStart;
 
 use super::*;
 use crate::script::{cluster, run};
 use crate::scripted::qos1;
 
 fn request(sim: &Script, request: ObjectRequest) -> Option<ObjectResponse> {
-    let node = sim.node(1);
-    sim.block_on(1, node.message_log().request_objects(request))
+    request_from(sim, 1, request)
+}
+
+fn request_from(sim: &Script, machine: u64, request: ObjectRequest) -> Option<ObjectResponse> {
+    let node = sim.node(machine);
+    sim.block_on(machine, node.message_log().request_objects(request))
         .ok()
 }
 
@@ -65,6 +73,134 @@ fn late_checkpoint_of_a_former_worker_changes_nothing() {
             Some(ObjectResponse::AwaitSinks(vec![id]))
         );
         assert_eq!(list(sim, id, Selection::Retries).batch.count(), 1);
+    });
+}
+
+/// A checkpoint that makes the message a dead letter, with a wrong time and size.
+fn rejection(id: ObjectId, offset: Offset, reason: &str) -> ObjectRequest {
+    let mut row = Pending::new(Timestamp::NEVER, u32::MAX, 0, Timestamp::NEVER);
+    row.last_failure = Some(Failure::Sink(reason.into()));
+    ObjectRequest::CommitSinks(vec![ObjectOutcomes {
+        id,
+        cursor: Offset::new(offset.get().saturating_add(1)),
+        unacked: vec![(offset, row)],
+        acked: Vec::new(),
+    }])
+}
+
+#[test]
+fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
+    run(cluster(1, 2), |sim| {
+        let id = create(sim, "s", spec(ObjectKind::Sink, "s"));
+        create(sim, "q", spec(ObjectKind::Queue, "q"));
+        // While the nodes are new, either may have had the sink before the other.
+        sim.sleep(30_000);
+        // This also opens each node's connection to the log, which a script's request cannot do.
+        for (machine, topic) in [(2, "s/t"), (2, "s/t"), (3, "q/t"), (2, "s/t")] {
+            sim.connect(machine, "publisher").publish(&qos1(topic, b""));
+        }
+        let held = stats(sim, id).held;
+        let first = read_sink(sim, id).batch.messages().next().unwrap().offset;
+        let is_accepted =
+            |machine| request_from(sim, machine, rejection(id, first, "no")).is_some();
+        let (own, other) = match [2, 3].map(is_accepted) {
+            [true, false] => (2, 3),
+            [false, true] => (3, 2),
+            accepted => panic!("{accepted:?}"),
+        };
+
+        let pass_all = ObjectOutcomes {
+            id,
+            cursor: Offset::MAX,
+            ..ObjectOutcomes::default()
+        };
+        // It is ignored, so that it cannot fail the cursors of the node's own sinks.
+        request_from(sim, other, ObjectRequest::CommitSinks(vec![pass_all])).unwrap();
+        let queued = first.next().next();
+        let last = queued.next();
+        assert_eq!(
+            request_from(sim, other, ObjectRequest::Skip(id, vec![last])),
+            None
+        );
+        let search = Search {
+            page: ListRequest {
+                object: id,
+                selection: Selection::DeadLetters,
+                from: Offset::default(),
+                limit: 100,
+            },
+            end: Offset::MAX,
+            filter: MessageFilter::default(),
+        };
+        for forged in [
+            rejection(id, queued, "the queue's message"),
+            rejection(id, Offset::MAX, "no message"),
+            rejection(id, last, &"x".repeat(1_000)),
+            ObjectRequest::Resolve(BulkAction::Purge, Box::new(search)),
+        ] {
+            assert_eq!(request_from(sim, own, forged), None);
+        }
+        let stats = stats(sim, id);
+        assert_eq!((stats.held, stats.dead_letters), (held, 1));
+    });
+}
+
+/// A panic on the core fails the run.
+#[test]
+fn extreme_values_in_a_replicants_requests_change_nothing() {
+    run(cluster(1, 1), |sim| {
+        let sink = create(sim, "s", spec(ObjectKind::Sink, "s"));
+        let stream = create(sim, "h", spec(ObjectKind::Stream, "s"));
+        let mut publisher = sim.connect(2, "publisher");
+        for _ in 0..3 {
+            publisher.publish(&qos1("s/t", b""));
+        }
+        let before = [stats(sim, sink), stats(sim, stream)];
+        let extremes = [0, 1, u64::MAX];
+        for object in [sink, stream, ObjectId::DELAYED, ObjectId::new(u64::MAX)] {
+            for (a, b) in extremes.into_iter().flat_map(|a| extremes.map(|b| (a, b))) {
+                let position = StreamPosition {
+                    offset: StreamOffset::new(a),
+                    shard_offset: Offset::new(b),
+                };
+                let page = ListRequest {
+                    object,
+                    selection: Selection::Waiting,
+                    from: Offset::new(a),
+                    limit: b as u32,
+                };
+                let search = Box::new(Search {
+                    page,
+                    end: Offset::new(b),
+                    filter: MessageFilter::default(),
+                });
+                for request in [
+                    ObjectRequest::Seek(object, StreamStart::Offset(position.offset)),
+                    ObjectRequest::Seek(object, StreamStart::Time(Timestamp::new(a))),
+                    ObjectRequest::Read(StreamRead {
+                        streams: vec![(object, position); 2],
+                        topics: None,
+                        max_messages: a as u32,
+                        max_bytes: b as u32,
+                        waits: false,
+                    }),
+                    ObjectRequest::List(page),
+                    ObjectRequest::Find(search.clone()),
+                    ObjectRequest::Resolve(BulkAction::Count, search),
+                    ObjectRequest::ReadSink(object, Some(Offset::new(a))),
+                    ObjectRequest::Skip(object, vec![Offset::MAX, Offset::new(100)]),
+                    ObjectRequest::CommitSinks(vec![ObjectOutcomes {
+                        id: object,
+                        acked: vec![Offset::new(a), Offset::new(b)],
+                        ..ObjectOutcomes::default()
+                    }]),
+                ] {
+                    request_from(sim, 2, request);
+                }
+            }
+        }
+        assert_eq!([stats(sim, sink), stats(sim, stream)], before);
+        assert_eq!(read(sim, sink).batch.count(), 3);
     });
 }
 
