@@ -251,8 +251,18 @@ groups:
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is full.
           description: >-
-            Publishes that match it are refused. Add a queue's consumers, restore a sink's target,
-            or raise `--max-bytes`.
+            It refuses publishes. `quorate {{ $labels.kind }} show {{ $labels.name }}` names its
+            largest publishers. Stop one, add a queue's consumers, restore a sink's target, or raise
+            `--max-bytes`.
+
+      - alert: QuorateObjectFilling
+        expr: min by (job, namespace, kind, name) (quorate_object_full_in_seconds)
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} is filling up.
+          description: >-
+            It reaches its size limit in about {{ $value | humanizeDuration }}.
+            `quorate {{ $labels.kind }} show {{ $labels.name }}` names its largest publishers.
 
       - alert: QuorateObjectDropping
         expr: max by (job, namespace, kind, name) (quorate_object_dropping) > 0
@@ -260,8 +270,8 @@ groups:
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} loses messages.
           description: >-
-            Add a queue's consumers, restore a sink's target, or raise the limits with
-            `quorate {{ $labels.kind }} update`.
+            `quorate {{ $labels.kind }} show {{ $labels.name }}` names its largest publishers. Stop
+            one, add a queue's consumers, restore a sink's target, or raise the limits.
 
       - alert: QuorateObjectLagging
         expr: max by (job, namespace, kind, name) (quorate_object_lagging) > 0
@@ -298,7 +308,8 @@ groups:
         annotations:
           summary: The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.job }} has dead letters.
           description: >-
-            Run `quorate {{ $labels.kind }} dead-letters {{ $labels.name }}`; retry or purge them.
+            `quorate {{ $labels.kind }} show {{ $labels.name }}` names their publishers. Retry or
+            purge them with `quorate {{ $labels.kind }} dead-letters {{ $labels.name }}`.
 
       - alert: QuorateNoDiskForObjects
         expr: max by (job, namespace) (quorate_object_shard_full) > 0
@@ -319,7 +330,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A stream of {{ $labels.job }} removed messages before a reader got to them.
-          description: Check the nodes' logs. Speed the reader up, or raise the stream's limits.
+          description: Look for a flood with `quorate stream show`, or else speed the reader up.
 
   - name: quorate-certificates
     rules:

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorate_admin::api::{
-    ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Secret, SizeSetting, TestOptions,
+    MessageSelector, ObjectSettings, ObjectType, OptionValue, OverflowPolicy, Secret, SizeSetting,
+    TestOptions,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 use quorate_checkers::objects::{
@@ -72,7 +73,12 @@ pub(crate) async fn is_drained(client: &AdminClient, object: &Object) -> bool {
     let pages = [
         client.list_delayed(&SMALLEST_PAGE).await,
         client
-            .list_waiting_messages(object_type(object), &object.name, &SMALLEST_PAGE)
+            .list_waiting_messages(
+                object_type(object),
+                &object.name,
+                &MessageSelector::default(),
+                &SMALLEST_PAGE,
+            )
             .await,
     ];
     pages
@@ -84,7 +90,12 @@ pub(crate) async fn dump(client: &AdminClient, object: &Object) -> anyhow::Resul
     let mut dump = QueueDump {
         queue: object.name.clone(),
         waiting: client
-            .list_waiting_messages(object_type(object), &object.name, &SMALLEST_PAGE)
+            .list_waiting_messages(
+                object_type(object),
+                &object.name,
+                &MessageSelector::default(),
+                &SMALLEST_PAGE,
+            )
             .await?
             .total,
         dead_letters: Vec::new(),
@@ -95,7 +106,12 @@ pub(crate) async fn dump(client: &AdminClient, object: &Object) -> anyhow::Resul
     };
     loop {
         let page = client
-            .list_dead_letters(object_type(object), &object.name, &request)
+            .list_dead_letters(
+                object_type(object),
+                &object.name,
+                &MessageSelector::default(),
+                &request,
+            )
             .await?;
         for message in page.messages {
             let bytes = message.payload.encoding.decode(&message.payload.data)?;

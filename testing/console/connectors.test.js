@@ -194,7 +194,7 @@ test('a viewer can browse, but is offered no changes', async (tab) => {
   await tab.logIn((await cluster.post('api-keys', { role: 'viewer', name: 'victor' })).key);
   for (const [location, text, buttons] of [
     ['sinks', 'mail', []],
-    ['sink?name=mail&view=dead-letters', 'mail/1', ['View', 'View']],
+    ['sink?name=mail&view=dead-letters', 'mail/1', ['Export all', 'View', 'View']],
     ['sources', 'inbox', []],
     ['source?name=inbox', 'source:inbox', []],
     ['rule-tester', 'needs the admin role', []],

@@ -1,5 +1,6 @@
 // Streams, queues and delayed messages.
 const assert = require('node:assert/strict');
+const fs = require('node:fs');
 const { suite } = require('./support/suite');
 const { waitUntil } = require('./support/wait');
 
@@ -23,14 +24,19 @@ async function open(tab, location) {
   await tab.page.goto(`${cluster.url}/#/${location}`);
 }
 
-/** Creates a queue with dead letters on the topics `NAME/0`, `NAME/1` and so on. */
-async function createFailedQueue(name, count) {
+/**
+ * Creates a queue with dead letters on the topics `NAME/0`, `NAME/1` and so on, and one more if
+ * there is a `publishAnother`.
+ */
+async function createFailedQueue(name, count, publishAnother) {
   await create('queue', name, { max_attempts: 1 });
   const customHandleAcks = (topic, payload, packet, ack) => ack(UNSPECIFIED_ERROR);
   const worker = await cluster.connect(name, { node: 'rep1', customHandleAcks });
   await worker.subscribeAsync(`$queue/${name}`, { qos: 1 });
   for (let index = 0; index < count; index++) await publish(`${name}/${index}`);
-  await waitUntil(async () => (await cluster.get(`queues/${name}`)).stats.dead_letters === count);
+  await publishAnother?.();
+  const total = publishAnother ? count + 1 : count;
+  await waitUntil(async () => (await cluster.get(`queues/${name}`)).stats.dead_letters === total);
   await worker.endAsync();
 }
 
@@ -167,6 +173,58 @@ test('an alarm leads to dead letters, which are retried and purged', async (tab)
   await tab.sees('No dead letters');
 });
 
+test("one publisher's dead letters are exported, retried and purged", async (tab) => {
+  const other = await cluster.connect('other', { node: 'rep1' });
+  const deadLetters = async () => (await cluster.get('queues/mixed')).stats.dead_letters;
+  await createFailedQueue('mixed', 2, () => other.publishAsync('mixed/other', 'x', { qos: 1 }));
+  await open(tab, 'queue?name=mixed&view=dead-letters');
+  await tab.fill(tab.main, { 'Client ID': 'publisher' });
+  await tab.seesNoRow('Dead letters', 'mixed/other');
+
+  const download = tab.page.waitForEvent('download');
+  await tab.button('Export matching').click();
+  const lines = fs
+    .readFileSync(await (await download).path(), 'utf8')
+    .trim()
+    .split('\n');
+  assert.deepEqual(
+    lines.map((line) => JSON.parse(line).payload.data),
+    [MARKUP, MARKUP],
+  );
+
+  await tab.button('Purge matching').click();
+  await tab.button('Purge', tab.dialog).click();
+  await tab.sees('discards 2 messages', tab.dialog);
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Purge');
+  await tab.sees('Purged 2 dead letters', tab.page);
+  assert.equal(await deadLetters(), 1);
+
+  await tab.fill(tab.main, { 'Client ID': '', Reason: '0x80' });
+  await tab.seesRow('Dead letters', 'mixed/other');
+  await tab.complete(tab.button('Retry matching'), 'Retry');
+  await tab.sees('Retrying 1 dead letter', tab.page);
+});
+
+test('the publisher that floods a stream is named and purged', async (tab) => {
+  await create('stream', 'flooded', { max_bytes: '20KB' });
+  await publish('flooded/quiet');
+  const flooder = await cluster.connect(MARKUP, { node: 'rep1' });
+  for (let index = 0; index < 40; index++) {
+    await flooder.publishAsync('flooded/noise', 'x'.repeat(1000), { qos: 1 });
+  }
+  await open(tab, 'stream?name=flooded');
+  await tab.seesRow('Largest publishers', MARKUP, /\d+%/);
+  await tab.sees(`quorate ban add 'client:${MARKUP}'`);
+  await tab.checkAccessibility();
+
+  await tab.button('Purge', tab.rows('Largest publishers', MARKUP)).click();
+  await tab.button('Purge', tab.dialog).click();
+  await tab.sees(/discards \d+ messages/, tab.dialog);
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Purge');
+  await tab.sees(/Purged \d+ messages/, tab.page);
+  assert.equal((await cluster.get('streams/flooded')).stats.messages, 1);
+});
+
 test('delayed messages are cancelled', async (tab) => {
   for (const lamp of [1, 2, 3]) await publish(`$delayed/7200/lamp/${lamp}`);
   await open(tab, 'delayed');
@@ -186,7 +244,7 @@ test('a viewer can browse, but is offered no changes', async (tab) => {
   await tab.logIn((await cluster.post('login', operator)).key);
   for (const [location, table, buttons] of [
     ['queues', 'Queues', []],
-    ['queue?name=mail&view=dead-letters', 'Dead letters', ['View']],
+    ['queue?name=mail&view=dead-letters', 'Dead letters', ['Export all', 'View']],
     ['delayed', 'Delayed messages', ['View']],
   ]) {
     await tab.page.goto(`${cluster.url}/#/${location}`);

@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::connector::{MAX_CONNECTOR_BYTES, Options};
 use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
+use super::publisher::ObjectUsage;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, ObjectId, Timestamp};
 use crate::session::event::selects_disconnects;
@@ -24,6 +25,8 @@ pub struct Catalog {
     pub(crate) objects: Table<Objects>,
     /// Has no row for a default status.
     pub(crate) statuses: Table<Statuses>,
+    /// Has no row for a default usage.
+    pub(crate) usages: Table<Usages>,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
     connectors: OrdSet<ObjectId>,
@@ -86,6 +89,11 @@ pub enum CatalogCommand {
         id: ObjectId,
         status: ObjectStatus,
     },
+    /// Needs cluster version 4.
+    SetUsage {
+        id: ObjectId,
+        usage: Box<ObjectUsage>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
@@ -112,6 +120,7 @@ pub enum CatalogChange {
     ObjectSet(Object),
     ObjectRemoved(ObjectId),
     StatusSet(ObjectId, ObjectStatus),
+    UsageSet(ObjectId, Box<ObjectUsage>),
 }
 
 static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
@@ -121,6 +130,12 @@ static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
     has_dead_letters: false,
     needs_publisher: false,
     refused_principals: Vec::new(),
+};
+
+static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
+    full_in_secs: None,
+    largest: Vec::new(),
+    largest_in_dead_letters: Vec::new(),
 };
 
 impl ObjectStatus {
@@ -169,6 +184,15 @@ impl Catalog {
     /// The statuses that differ from the default.
     pub fn statuses(&self) -> impl Iterator<Item = (ObjectId, &ObjectStatus)> {
         self.statuses.iter().map(|(id, status)| (*id, status))
+    }
+
+    pub fn usage(&self, id: ObjectId) -> &ObjectUsage {
+        self.usages.get(&id).unwrap_or(&DEFAULT_USAGE)
+    }
+
+    /// The usages that differ from the default.
+    pub fn usages(&self) -> impl Iterator<Item = (ObjectId, &ObjectUsage)> {
+        self.usages.iter().map(|(id, usage)| (*id, usage))
     }
 
     /// `None` unless the object exists and can have consumers.
@@ -264,7 +288,12 @@ impl Catalog {
             CatalogCommand::SetStatus { id, status } if self.contains(id) => {
                 Ok(CatalogChange::StatusSet(id, status))
             }
-            CatalogCommand::SetStatus { .. } => Err(CatalogRejection::Deleted),
+            CatalogCommand::SetUsage { id, usage } if self.contains(id) => {
+                Ok(CatalogChange::UsageSet(id, usage))
+            }
+            CatalogCommand::SetStatus { .. } | CatalogCommand::SetUsage { .. } => {
+                Err(CatalogRejection::Deleted)
+            }
         }
     }
 
@@ -295,6 +324,7 @@ impl Catalog {
                     self.by_name.remove(&(object.spec.kind(), object.name));
                 }
                 self.statuses.remove(&id);
+                self.usages.remove(&id);
                 self.connectors.remove(&id);
                 self.capturing_disconnects.remove(&id);
                 self.by_topic = Arc::default();
@@ -306,6 +336,13 @@ impl Catalog {
                     self.statuses.insert(id, status);
                 }
             }
+            CatalogChange::UsageSet(id, usage) => {
+                if *usage == DEFAULT_USAGE {
+                    self.usages.remove(&id);
+                } else {
+                    self.usages.insert(id, *usage);
+                }
+            }
         }
     }
 
@@ -315,7 +352,7 @@ impl Catalog {
         }
     }
 
-    /// Changes with the objects' names and settings, but not with their statuses.
+    /// Changes with the objects' names and settings, but not with their statuses or usages.
     pub fn definitions_digest(&self) -> Digest {
         self.objects.digest()
     }
@@ -324,12 +361,14 @@ impl Catalog {
         self.objects
             .digest()
             .with(self.statuses.digest())
+            .with(self.usages.digest())
             .with(self.last_id.digest())
     }
 
     pub(crate) fn validate(&self) {
         self.objects.validate();
         self.statuses.validate();
+        self.usages.validate();
         assert_eq!(self.by_name.len(), self.objects.len());
     }
 }
@@ -338,7 +377,7 @@ impl CatalogCommand {
     pub const fn secrets(&self) -> Option<&Options> {
         match self {
             Self::Create { secrets, .. } | Self::Update { secrets, .. } => Some(secrets),
-            Self::Delete { .. } | Self::SetStatus { .. } => None,
+            Self::Delete { .. } | Self::SetStatus { .. } | Self::SetUsage { .. } => None,
         }
     }
 
@@ -353,6 +392,7 @@ impl CatalogCommand {
             Self::Update { expected, spec, .. } => expected.encoded_bytes() + spec.encoded_bytes(),
             Self::Delete { .. } => 0,
             Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
+            Self::SetUsage { id, usage } => Usages::row_bytes(id, usage),
         };
         512 + contents + self.secret_bytes()
     }
@@ -361,6 +401,8 @@ impl CatalogCommand {
 pub(crate) struct Objects;
 
 pub(crate) struct Statuses;
+
+pub(crate) struct Usages;
 
 impl Schema for Objects {
     const TAG: u8 = 90;
@@ -398,6 +440,37 @@ impl Schema for Statuses {
 
     fn row_bytes(_: &ObjectId, status: &ObjectStatus) -> usize {
         32 + 8 * status.refused_principals.len()
+    }
+}
+
+impl Schema for Usages {
+    const TAG: u8 = 89;
+    type Key = ObjectId;
+    type Value = ObjectUsage;
+
+    fn hash(id: &ObjectId, usage: &ObjectUsage, hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+        hasher.write_option(usage.full_in_secs);
+        for holdings in [&usage.largest, &usage.largest_in_dead_letters] {
+            hasher.write_u64(holdings.len() as u64);
+            for holding in holdings {
+                hasher.write_u64(u64::from(holding.percent));
+                for name in [&holding.publisher.principal, &holding.publisher.client_id] {
+                    hasher.write_u64(u64::from(name.is_some()));
+                    hasher.write_str(name.as_deref().unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    fn row_bytes(_: &ObjectId, usage: &ObjectUsage) -> usize {
+        let length = |name: &Option<String>| name.as_ref().map_or(0, String::len);
+        let mut bytes = 64;
+        for holding in usage.largest.iter().chain(&usage.largest_in_dead_letters) {
+            let publisher = &holding.publisher;
+            bytes += 64 + length(&publisher.principal) + length(&publisher.client_id);
+        }
+        bytes
     }
 }
 

@@ -38,6 +38,7 @@ impl CatalogCommand {
             Self::Create { spec, .. } => spec.is_v3(),
             Self::Update { expected, spec, .. } => expected.is_v3() && spec.is_v3(),
             Self::Delete { .. } | Self::SetStatus { .. } => true,
+            Self::SetUsage { .. } => false,
         }
     }
 }

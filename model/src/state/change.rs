@@ -113,8 +113,9 @@ pub enum Change {
 const _: () = assert!(size_of::<ArchivedChange>() <= 32);
 
 impl Change {
-    pub const fn affects_catalog(&self) -> bool {
-        matches!(self, Self::Catalog(_))
+    /// False for a usage, which changes often and which only operators read.
+    pub fn affects_catalog(&self) -> bool {
+        matches!(self, Self::Catalog(change) if !matches!(**change, CatalogChange::UsageSet(..)))
     }
 
     /// Whether the change can alter what a connected client may do.

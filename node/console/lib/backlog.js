@@ -1,27 +1,30 @@
 /** The waiting messages and dead letters of a queue or sink. */
 
 import { present } from './assert.js';
-import { mono, muted, prose, relativeTime } from './components.js';
+import { clientLink, mono, muted, prose, relativeTime } from './components.js';
 import { confirmDialog, formDialog } from './dialog.js';
 import { h } from './dom.js';
 import { button, removeButton, segmented } from './form.js';
 import { NONE, count, plural } from './format.js';
-import { segment } from './http.js';
+import { MAX_PAGE_SIZE, segment } from './http.js';
 import { CONTENT_COLUMNS, viewButton } from './messages.js';
+import { untilComplete } from './publishers.js';
 import { param, setParams } from './router.js';
 import { api, isAdmin } from './session.js';
-import { actionsColumn, column, endpoint, list, paged } from './table.js';
+import { actionsColumn, column, endpoint, list, paged, searchField } from './table.js';
 import { toast } from './toast.js';
 
 /** @import { Child } from './dom.js' */
 /** @import { Choice } from './form.js' */
-/** @import { Column, ListSpec } from './table.js' */
+/** @import { Failure } from './http.js' */
+/** @import { Column, Empty, ListSpec } from './table.js' */
 
 /**
  * @typedef {`${'queues' | 'sinks'}/{}`} Backlog
  * @typedef {`${Backlog}/dead-letters`} DeadLetters
  * @typedef {Column<Api.StoredMessageInfo>} MessageColumn
- * @typedef {ListSpec<Api.StoredMessagePage, Api.StoredMessageInfo, never>} MessageList
+ * @typedef {Record<'user' | 'client' | 'reason', string>} Selector
+ * @typedef {ListSpec<Api.StoredMessagePage, Api.StoredMessageInfo, keyof Selector>} MessageList
  */
 
 /** @type {Choice[]} */
@@ -31,7 +34,14 @@ const VIEWS = [
 ];
 
 /** @type {MessageColumn[]} */
-const COLUMNS = [column('Stored', (message) => relativeTime(message.time)), ...CONTENT_COLUMNS];
+const COLUMNS = [
+  column('Stored', (message) => relativeTime(message.time)),
+  ...CONTENT_COLUMNS,
+  column('Publisher', (message) => clientLink(message.client)),
+];
+
+/** How long the browser has to start a download. */
+const DOWNLOAD_TIMEOUT_MS = 60_000;
 
 /**
  * @param {string} title
@@ -44,7 +54,7 @@ export function reasonColumn(title) {
 /**
  * @typedef {object} View
  * @property {string} explanation Shown if there are no messages.
- * @property {MessageColumn[]} columns Those after the time, topic and payload.
+ * @property {MessageColumn[]} columns Those after the time, topic, payload and publisher.
  */
 
 /**
@@ -77,6 +87,35 @@ export function backlogBrowser(signal, path, { waiting, dead }) {
   return [h('div', segmented('Messages to show', VIEWS, param('view'), select)), content];
 }
 
+function filters() {
+  return [
+    searchField('Exact name', 'user', 'User'),
+    searchField('Exact ID', 'client', 'Client ID'),
+    searchField('Part of the text', 'reason', 'Reason'),
+  ];
+}
+
+/** @returns {Selector} */
+function currentSelector() {
+  return { user: param('user'), client: param('client'), reason: param('reason') };
+}
+
+function isFiltered() {
+  return Object.values(currentSelector()).some(Boolean);
+}
+
+/**
+ * @param {Empty} unfiltered
+ * @returns {(page: Api.StoredMessagePage) => Empty}
+ */
+function explainEmpty(unfiltered) {
+  return ({ next }) => {
+    if (!isFiltered()) return unfiltered;
+    if (next) return ['No matches on this page', 'Select Next to search further.', 'search'];
+    return ['No matches', 'Try another user, client ID or reason.', 'search'];
+  };
+}
+
 /**
  * @param {View} view
  * @returns {MessageList}
@@ -84,7 +123,8 @@ export function backlogBrowser(signal, path, { waiting, dead }) {
 function waitingMessages({ explanation, columns }) {
   return {
     label: 'Waiting messages',
-    empty: ['No waiting messages', explanation, 'queue'],
+    filters: filters(),
+    empty: explainEmpty(['No waiting messages', explanation, 'queue']),
     columns: [...COLUMNS, ...columns, actionsColumn(viewButton)],
   };
 }
@@ -97,8 +137,9 @@ function waitingMessages({ explanation, columns }) {
 function deadLetters(path, { explanation, columns }) {
   return {
     label: 'Dead letters',
-    empty: ['No dead letters', explanation, 'good'],
-    above: ({ total }) => total > 0 && isAdmin() && bulkActions(path, total),
+    filters: filters(),
+    empty: explainEmpty(['No dead letters', explanation, 'good']),
+    above: ({ total }) => total > 0 && bulkActions(path, total),
     columns: [
       ...COLUMNS,
       ...columns,
@@ -112,16 +153,86 @@ function deadLetters(path, { explanation, columns }) {
  * @param {number} total
  */
 function bulkActions(path, total) {
-  const subject = `all dead letters (currently ${count(total)})`;
+  const selector = currentSelector();
   return h(
     'div.card-header',
     h('h2', plural(total, 'dead letter')),
     h(
       'div.buttons',
-      button('Retry all', () => retry(path, subject), { admin: true }),
-      button('Purge all', () => purge(path, subject), { kind: 'danger', admin: true }),
+      button(isFiltered() ? 'Export matching' : 'Export all', () => download(path, selector)),
+      isAdmin() && (isFiltered() ? actionsOnMatching(path, selector) : actionsOnAll(path, total)),
     ),
   );
+}
+
+/**
+ * @param {DeadLetters} path
+ * @param {number} total
+ */
+function actionsOnAll(path, total) {
+  const subject = `all dead letters (currently ${count(total)})`;
+  return [
+    button('Retry all', () => retry(path, subject), { admin: true }),
+    button('Purge all', () => purge(path, subject), { kind: 'danger', admin: true }),
+  ];
+}
+
+/**
+ * @param {DeadLetters} path
+ * @param {Selector} selector
+ */
+function actionsOnMatching(path, selector) {
+  const retryMatching = () =>
+    formDialog({
+      title: 'Retry dead letters',
+      text: 'Deliver the dead letters that match the filters again, on all pages?',
+      action: 'Retry',
+      submit: () =>
+        untilComplete((from) =>
+          api.post(`${path}/matching/retry`, undefined, { query: { ...selector, from } }),
+        ),
+      done: (total) => toast(`Retrying ${plural(total, 'dead letter')}`),
+    });
+  const purgeMatching = () =>
+    confirmDialog({
+      title: 'Purge dead letters',
+      text: 'Delete the dead letters that match the filters, on all pages? They are counted first.',
+      action: 'Purge',
+      submit: (_, force) =>
+        untilComplete((from) => api.delete(`${path}/matching`, { ...selector, from, force })),
+      done: (total) => toast(`Purged ${plural(total, 'dead letter')}`),
+    });
+  return [
+    button('Retry matching', retryMatching, { admin: true }),
+    button('Purge matching', purgeMatching, { kind: 'danger', admin: true }),
+  ];
+}
+
+/**
+ * Saves the selected dead letters in a file, as one JSON object per line.
+ *
+ * @param {DeadLetters} path
+ * @param {Selector} selector
+ */
+async function download(path, selector) {
+  // The browser can keep a blob on disk.
+  const parts = [];
+  /** @type {Maybe<string>} */
+  let from = null;
+  try {
+    do {
+      /** @type {Api.StoredMessagePage} */
+      const page = await api.get(path, { ...selector, from, limit: MAX_PAGE_SIZE });
+      parts.push(new Blob(page.messages.map((message) => `${JSON.stringify(message)}\n`)));
+      from = page.next;
+    } while (from);
+  } catch (error) {
+    toast('The export failed', prose(/** @type {Failure} */ (error).message), 'bad');
+    return;
+  }
+  const href = URL.createObjectURL(new Blob(parts, { type: 'application/jsonl' }));
+  h('a', { href, download: `${param('name')}-dead-letters.jsonl` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_TIMEOUT_MS);
 }
 
 /**

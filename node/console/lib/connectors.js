@@ -19,7 +19,8 @@ import { h } from './dom.js';
 import { button } from './form.js';
 import { capitalise, count, plural } from './format.js';
 import { OVERFLOW_LABELS } from './object-dialogs.js';
-import { conditionNotice, objectPage, statusBadges } from './objects.js';
+import { objectPage, statusBadges, statusNotices } from './objects.js';
+import { publisherCards } from './publishers.js';
 import { isAdmin } from './session.js';
 import { column } from './table.js';
 
@@ -70,8 +71,9 @@ export function connectorPage(signal, { counters, figures, actions, ...spec }) {
     edit: editConnector,
     actions: (object) => [actions?.(object), isAdmin() && pauseButton(object)],
     summary: (object) => [
-      object.status.map((condition) => conditionNotice(condition, EXPLANATIONS.get(condition))),
+      statusNotices(object, EXPLANATIONS),
       figures?.(object),
+      publisherCards(object),
       h('div.columns', activityCard(object, counters), settingsCard(object)),
       object.connector?.sql && card({ title: 'Rule' }, codeBlock(object.connector.sql)),
     ],

@@ -25,6 +25,7 @@ import {
   editObject,
   objectPath,
 } from './object-dialogs.js';
+import { faultNotice, publisherCards, purgePublisher } from './publishers.js';
 import { Resource, live, orNull } from './resource.js';
 import { param } from './router.js';
 import { api, isAdmin } from './session.js';
@@ -59,6 +60,7 @@ import { column, countColumn, endpoint, list, paged, searchField } from './table
 const NEARLY_FULL_PERCENT = 80;
 const OBJECT_ALARMS = [
   'object_full',
+  'object_filling',
   'object_dropping',
   'no_disk_for_objects',
   'connector_failing',
@@ -66,7 +68,7 @@ const OBJECT_ALARMS = [
 const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([
-  ['full', 'Publishes that match its topic filters are refused until it has room.'],
+  ['full', 'It refuses publishes until it has room, those of its largest publishers first.'],
   ['dropping', 'It is losing messages to its limits. Raise them to keep more.'],
   ['lagging', 'A waiting message has reached the alarm age. Start or add consumers.'],
   ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
@@ -156,8 +158,9 @@ export function subscribablePage(signal, { tile, examples, ...spec }) {
     ...spec,
     edit: editObject,
     summary: (object) => [
-      object.status.map((condition) => conditionNotice(condition)),
+      statusNotices(object),
       keyFigures(object, 'Messages', tile),
+      publisherCards(object),
       h('div.columns', settingsCard(object), examplesCard(examples(object.name))),
     ],
   });
@@ -233,6 +236,8 @@ export function objectAlarmLinks(alarm, summary) {
 function adminButtons(object, edit) {
   return [
     button('Edit', () => edit(object), { admin: true }),
+    object.kind !== 'source' &&
+      button('Purge publisher', () => purgePublisher(object), { admin: true }),
     button('Delete', () => deleteObject(object), { kind: 'danger', admin: true }),
   ];
 }
@@ -245,11 +250,25 @@ export function statusBadges({ status: conditions, stats, connector }) {
 }
 
 /**
- * @param {string} condition
- * @param {string} [explanation]
+ * @param {Api.ObjectInfo} object
+ * @param {Map<string, string>} [explanations] They replace those for a stream or queue.
  */
-export function conditionNotice(condition, explanation = EXPLANATIONS.get(condition)) {
-  return notice(conditionTone(condition), humanise(condition), explanation);
+export function statusNotices(object, explanations) {
+  /** @param {string} condition */
+  function explain(condition) {
+    if (condition === 'filling') return timeLeft(object);
+    return explanations?.get(condition) ?? EXPLANATIONS.get(condition);
+  }
+  const notices = object.status.map((condition) =>
+    notice(conditionTone(condition), humanise(condition), explain(condition)),
+  );
+  return [notices, faultNotice(object)];
+}
+
+/** @param {Api.ObjectInfo} object */
+function timeLeft({ overflow, full_in_secs }) {
+  const effect = overflow === 'refuse' ? 'refuse publishes' : 'drop messages';
+  return `At this rate, it will ${effect} in about ${duration(full_in_secs)}.`;
 }
 
 /** @param {Maybe<Api.ObjectStatistics>} stats */
@@ -276,6 +295,7 @@ function usage({ stats, max_bytes }) {
 export function keyFigures(object, messagesLabel, ownTile) {
   const { stats, max_bytes } = object;
   if (!stats) return notice('warn', 'No statistics', 'The message log did not respond.');
+  const deadLetterBudget = stats.dead_letters > 0 ? ', and as much for dead letters' : '';
   return tiles([
     {
       label: messagesLabel,
@@ -283,7 +303,11 @@ export function keyFigures(object, messagesLabel, ownTile) {
       detail: `${count(stats.appended)} captured in total`,
     },
     ownTile(stats, object),
-    { label: 'Size', value: bytes(stats.bytes), detail: `of ${bytes(max_bytes)}` },
+    {
+      label: 'Size',
+      value: bytes(stats.bytes),
+      detail: `of ${bytes(max_bytes)}${deadLetterBudget}`,
+    },
     { label: 'Oldest', value: oldestAge(stats), detail: 'message age' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },
     { label: 'Expired', value: count(stats.expired), detail: 'by the age limit' },

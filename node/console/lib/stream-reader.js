@@ -25,7 +25,7 @@ import { api } from './session.js';
  * @property {{begin: number, end: number}} [range]
  */
 
-/** The offsets that one backward page searches for a topic filter. */
+/** The offsets that one backward page searches for a topic filter, or among gaps. */
 const FILTER_WINDOW = 1_000;
 /** Shrinks the window of a stream whose messages are large. */
 const WINDOW_BYTES = 2 * 1024 * 1024;
@@ -78,7 +78,8 @@ async function readForwards(path, { start, offset, time, from, topic, limit }, s
 async function readBackwards(path, { from, topic, limit }, previous, signal) {
   const stats = await readStats(path, signal);
   const end = from ? Number(from) : stats.next_offset;
-  const width = Math.min(topic ? FILTER_WINDOW : limit, messagesIn(WINDOW_BYTES, stats));
+  const isSparse = topic || hasGaps(stats);
+  const width = Math.min(isSparse ? FILTER_WINDOW : limit, messagesIn(WINDOW_BYTES, stats));
 
   const earlier = previous?.range && { messages: previous.messages, ...previous.range };
   const isAdjacent = earlier && earlier.end >= end - width && earlier.end <= end;
@@ -147,7 +148,16 @@ function messagesIn(bytes, stats) {
 }
 
 /**
- * Returns the offset after the last message before `end`. A restore leaves unused offsets.
+ * A restore leaves unused offsets, and so does the removal of one publisher's messages.
+ *
+ * @param {Stats} stats
+ */
+function hasGaps(stats) {
+  return stats.next_offset - stats.first_offset > stats.messages;
+}
+
+/**
+ * Returns the offset after the last message before `end`.
  *
  * @param {StreamPath} path
  * @param {Stats} stats
@@ -155,8 +165,7 @@ function messagesIn(bytes, stats) {
  * @param {AbortSignal} signal
  */
 async function skipGap(path, stats, end, signal) {
-  const hasGaps = stats.next_offset - stats.first_offset > stats.messages;
-  if (!hasGaps) return end;
+  if (!hasGaps(stats)) return end;
   let low = stats.first_offset;
   let high = end;
   // A binary search, whose first probe usually shows that there is no gap here.

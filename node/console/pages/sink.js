@@ -1,10 +1,9 @@
 import { backlogBrowser, reasonColumn } from '../lib/backlog.js';
-import { clientLink, linkButton } from '../lib/components.js';
+import { linkButton } from '../lib/components.js';
 import { connectorPage } from '../lib/connectors.js';
 import { count } from '../lib/format.js';
 import { keyFigures } from '../lib/objects.js';
 import { isAdmin } from '../lib/session.js';
-import { column } from '../lib/table.js';
 
 /** @import { View } from '../lib/backlog.js' */
 
@@ -12,7 +11,7 @@ import { column } from '../lib/table.js';
 const VIEWS = {
   waiting: {
     explanation: 'A message is listed here until the target accepts it.',
-    columns: [column('Publisher', (message) => clientLink(message.client))],
+    columns: [],
   },
   dead: {
     explanation: 'A message that the rule or the target rejects is kept here.',

@@ -66,7 +66,7 @@ function messageBrowser(signal, path) {
     empty: explainEmpty,
     extent: () => (param('start') ? 'oldest first' : 'newest first'),
     above: ({ skipped }) =>
-      skipped && notice('info', "The stream's limits have removed some of the requested messages"),
+      skipped && notice('info', 'A limit or a purge has removed some of the requested messages'),
     columns: [
       column('Offset', (message) => message.offset),
       column('Stored', (message) => absoluteTime(message.time)),

@@ -4,7 +4,7 @@ use clap::Args;
 use clap::builder::RangedI64ValueParser;
 use quorate_admin::PageRequest;
 
-use crate::terminal::Output;
+use crate::terminal::{Output, shell_quote};
 
 /// Options shared by the paginated list commands.
 #[derive(Debug, Args)]
@@ -31,8 +31,14 @@ impl PageArgs {
 
     /// Tells the user how to get the next page, if there is one.
     pub(super) fn hint_next(&self, total: u64, next: Option<&str>, output: &Output) {
+        let note = format!("more results available ({total} in total)");
+        self.hint_next_with(&note, next, output);
+    }
+
+    /// Like `hint_next`, for a list whose total is unknown.
+    pub(super) fn hint_next_with(&self, note: &str, next: Option<&str>, output: &Output) {
         if let Some(next) = next.filter(|_| !self.json) {
-            output.note(&format!("more results available ({total} in total)"));
+            output.note(note);
             let from = shell_quote(next);
             output.hint(&format!("repeat the command with --from {from}"));
         }
@@ -48,16 +54,4 @@ pub(super) fn warn_unreachable(nodes: &[String], output: &Output) {
         let nodes = nodes.join(", ");
         output.warning(&format!("results are missing from these nodes: {nodes}"));
     }
-}
-
-/// Quotes `text` for a shell, using `$'..'` escapes if it contains control characters.
-fn shell_quote(text: &str) -> String {
-    if !text.contains(char::is_control) {
-        return format!("'{}'", text.replace('\'', r"'\''"));
-    }
-    let bytes = text.bytes().map(|byte| match byte {
-        b'\'' | b'\\' | 0..=0x1f | 0x7f.. => format!("\\x{byte:02x}"),
-        _ => char::from(byte).to_string(),
-    });
-    format!("$'{}'", bytes.collect::<String>())
 }

@@ -10,4 +10,6 @@ pub(crate) use self::failure::Failure;
 pub(crate) use self::output::Output;
 pub(crate) use self::palette::{ColorChoice, Palette, Tone};
 pub(crate) use self::table::{Cell, Table};
-pub(crate) use self::text::{escape_controls, one_line, preview};
+pub(crate) use self::text::{
+    escape_controls, one_line, preview, rough_duration, shell_quote, shell_word,
+};

@@ -47,9 +47,57 @@ pub(crate) fn preview(payload: &Payload) -> String {
     format!("{}{}", one_line(&start), if is_cut { "…" } else { "" })
 }
 
+/// Formats a duration in its largest useful unit, such as `90s` or `3h`.
+pub(crate) fn rough_duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        7_200..172_800 => format!("{}h", seconds / 3_600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Quotes `text` for a shell. It uses `$'..'` escapes where needed, so that `one_line` does not
+/// change the result, and so that it can stand between backquotes.
+pub(crate) fn shell_quote(text: &str) -> String {
+    let is_special = |ch: char| matches!(ch, '`' | '\\');
+    let is_visible = |ch: char| ch == ' ' || ch.is_ascii_graphic() || ch.is_alphanumeric();
+    if text.chars().all(is_visible) && !text.contains(is_special) && !text.contains("  ") {
+        return format!("'{}'", text.replace('\'', r"'\''"));
+    }
+    let bytes = text.bytes().map(|byte| match byte {
+        b'\'' | b'\\' | b'`' | 0..=b' ' | 0x7f.. => format!("\\x{byte:02x}"),
+        _ => char::from(byte).to_string(),
+    });
+    format!("$'{}'", bytes.collect::<String>())
+}
+
+/// Like `shell_quote`, but leaves `text` as it is if a shell would.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.:/@".contains(&byte);
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        return text.to_owned();
+    }
+    shell_quote(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quoted_word_survives_the_shell_and_one_line() {
+        for (text, expected) in [
+            ("client:a-1", "client:a-1"),
+            ("", "''"),
+            ("$(a); b", "'$(a); b'"),
+            ("it's", r"'it'\''s'"),
+            ("a  b", r"$'a\x20\x20b'"),
+            ("`a'\n\u{202e}", r"$'\x60a\x27\x0a\xe2\x80\xae'"),
+        ] {
+            assert_eq!(one_line(&shell_word(text)), expected);
+        }
+    }
 
     #[test]
     fn removes_control_characters_and_newlines() {

@@ -81,6 +81,15 @@ fn objects_are_managed_audited_and_restored() {
 }
 
 #[test]
+fn publisher_at_fault_is_named_and_only_its_messages_are_resolved() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    purge_a_flood(&node);
+    resolve_dead_letters_by_publisher(&node);
+    assert_contains(&stdout(&node, "audit list"), "stream.purge");
+}
+
+#[test]
 fn full_delayed_quota_refuses_only_delayed_publishes() {
     let dir = tempfile::tempdir().unwrap();
     let settings = vec!["quotas.max_delayed_bytes=100000".to_owned()];
@@ -182,6 +191,69 @@ fn resolve_dead_letters(node: &Node) {
     let worker = mqtt(node, "sub -t $queue/jobs -C 1 -W 30");
     assert_eq!(worker.expect_success(), "b\n");
     wait_for_value("the lag", json!(0), || stats()["messages"].take());
+}
+
+fn purge_a_flood(node: &Node) {
+    stdout(node, "stream create plant -t plant --max-bytes 20KB");
+    let mut quiet = connect_v5(node.mqtt_address(), "quiet");
+    let mut noisy = connect_v5(node.mqtt_address(), "-noisy");
+    quiet.publish(&message("plant", QoS::AtLeastOnce, b"first"));
+    for _ in 0..30 {
+        noisy.publish(&message("plant", QoS::AtLeastOnce, &[b'x'; 1_000]));
+    }
+    quiet.publish(&message("plant", QoS::AtLeastOnce, b"last"));
+    let purge = "stream purge plant --client -noisy";
+    let expected = [
+        "from anonymous client \"-noisy\"",
+        "ban add client:-noisy",
+        purge,
+    ];
+    wait_for_text(&expected, || Ok(node.cli("cluster alarms").stdout));
+    assert_contains(&stdout(node, "stream show plant"), purge);
+    let shown = query(node, "stream show plant");
+    assert_eq!(shown["largest_publishers"][0]["client"], "-noisy");
+
+    assert_fails(node, purge, "messages of stream `plant`");
+    stdout(node, &format!("{purge} --yes"));
+    assert_eq!(offsets(node, "plant"), [0, 31]);
+    assert_eq!(stdout(node, purge), "purged 0 messages\n");
+}
+
+fn resolve_dead_letters_by_publisher(node: &Node) {
+    stdout(
+        node,
+        "queue create jobs -t jobs --ack-timeout 100ms --max-attempts 1",
+    );
+    // Each of these fills a page.
+    let mut large = connect_v5(node.mqtt_address(), "large");
+    for _ in 0..2 {
+        large.publish(&message("jobs", QoS::AtLeastOnce, &vec![b'x'; 300_000]));
+    }
+    let mut small = connect_v5(node.mqtt_address(), "small");
+    small.publish(&message("jobs", QoS::AtLeastOnce, b"job"));
+    let mut stuck = connect_v5(node.mqtt_address(), "stuck");
+    stuck.subscribe_to("$queue/jobs/#", QoS::AtLeastOnce);
+    wait_for_value("the dead letters", json!(3), || {
+        query(node, "queue show jobs")["stats"]["dead_letters"].take()
+    });
+    drop(stuck);
+
+    let command = |options: &str| format!("queue dead-letters jobs {options}");
+    assert_eq!(stdout(node, &command("--export")).lines().count(), 3);
+    let exported = query(node, &command("--export --client small"));
+    assert_eq!(exported["payload"]["data"], "job");
+    assert_eq!(stdout(node, &command("--user small")), "no dead letters\n");
+    assert_fails(
+        node,
+        &command("--purge --client large"),
+        "discards 2 messages",
+    );
+    stdout(node, &command("--purge --client large --yes"));
+    assert_eq!(query(node, &command("--retry --reason other"))["count"], 0);
+    stdout(node, &command("--retry --reason acknowledged"));
+    assert_eq!(query(node, "queue messages jobs")["total"], 1);
+    stdout(node, "queue purge jobs --client small --yes");
+    assert_eq!(query(node, "queue show jobs")["stats"]["bytes"], 0);
 }
 
 /// Leaves one delayed message.

@@ -20,7 +20,9 @@ pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> Com
             connectors.insert(object.id, state);
         }
         CatalogChange::ObjectRemoved(id) => _ = connectors.remove(id),
-        CatalogChange::ObjectSet(_) | CatalogChange::StatusSet(..) => {}
+        CatalogChange::ObjectSet(_)
+        | CatalogChange::StatusSet(..)
+        | CatalogChange::UsageSet(..) => {}
     }
     tx.emit(Change::Catalog(Box::new(change)));
     Ok(Reply::Done)

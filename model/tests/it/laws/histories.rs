@@ -23,7 +23,8 @@ use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp, TokenId,
 };
 use quorate_model::object::{
-    CatalogCommand, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
+    CatalogCommand, Holding, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, ObjectUsage,
+    Options, Publisher,
 };
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
@@ -506,9 +507,24 @@ fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
         };
         CatalogCommand::SetStatus { id, status }
     });
+    let set_usage = (id(), prop::option::of("[ab]")).prop_map(|(id, principal)| {
+        let holding = principal.map(|name| Holding {
+            publisher: Publisher {
+                principal: Some(name),
+                client_id: None,
+            },
+            percent: 60,
+        });
+        let usage = Box::new(ObjectUsage {
+            largest: Vec::from_iter(holding),
+            ..ObjectUsage::default()
+        });
+        CatalogCommand::SetUsage { id, usage }
+    });
     prop_oneof![
         create,
         set_status,
+        set_usage,
         id().prop_map(|id| CatalogCommand::Delete { id })
     ]
 }

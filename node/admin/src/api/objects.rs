@@ -122,11 +122,34 @@ pub struct ObjectInfo {
     pub delivery: Option<DeliverySettings>,
     /// Null unless it is a sink or source.
     pub connector: Option<ConnectorInfo>,
-    /// Any of `paused`, `failing`, `starting`, `full`, `dropping`, `lagging` and `dead_letters`; empty
-    /// if it needs no attention.
+    /// Any of `paused`, `failing`, `starting`, `filling`, `full`, `dropping`, `lagging` and
+    /// `dead_letters`; empty if it needs no attention.
     pub status: Vec<String>,
     /// What it holds; null for a source, or if the message log did not respond.
     pub stats: Option<ObjectStatistics>,
+    /// Estimated seconds until it reaches its size limit; null unless it is `filling`.
+    pub full_in_secs: Option<u64>,
+    /// Up to three publishers, the largest first; empty while it is less than half full.
+    #[serde(default)]
+    pub largest_publishers: Vec<PublisherShare>,
+    /// Up to three publishers of its dead letters, the largest first.
+    #[serde(default)]
+    pub dead_letter_publishers: Vec<PublisherShare>,
+}
+
+/// The part of an object that one publisher holds. Names are cut to 256 bytes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublisherShare {
+    /// Its user name; null for an anonymous client, the broker and the admin API.
+    pub user: Option<String>,
+    /// Its client ID; null unless one client has at least half of the user's part.
+    pub client: Option<String>,
+    /// Its part, from 0 to 100.
+    pub percent: u8,
+    /// The names as a phrase, with their special characters escaped.
+    pub description: String,
+    /// What to do if it misbehaves, with commands in backquotes; null if no command applies.
+    pub remedy: Option<String>,
 }
 
 /// How a queue delivers its messages. Durations are written like `30s`.
@@ -155,13 +178,13 @@ pub struct ObjectStatistics {
     pub messages: u64,
     /// Number of dead letters.
     pub dead_letters: u64,
-    /// Size of the messages and dead letters, in bytes.
+    /// Size of the messages and dead letters, in bytes. Each of the two may reach `max_bytes`.
     pub bytes: u64,
     /// Age of the oldest of `messages`, in milliseconds; null if there is none.
     pub oldest_age_ms: Option<u64>,
     /// Offset of a stream's oldest message; null for a queue.
     pub first_offset: Option<u64>,
-    /// Offset that a stream's next message will get; null for a queue.
+    /// Offset that a stream's next message will get; null for a queue. Offsets can have gaps.
     pub next_offset: Option<u64>,
     /// Total messages captured.
     pub appended: u64,
@@ -199,16 +222,54 @@ pub struct StreamPage {
     pub next: u64,
     /// Whether the stream had no later message.
     pub at_end: bool,
-    /// Whether the stream's limits removed messages before this read got to them.
+    /// Whether the stream's limits or a purge removed messages before this read got to them.
     pub skipped: bool,
 }
 
-/// One page of a queue's messages, of its dead letters, or of the delayed messages.
+/// Selects messages of a queue or sink. They must match each parameter that is given.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct MessageSelector {
+    /// Only the messages that this user has published
+    pub user: Option<String>,
+    /// Only the messages that this client ID has published
+    pub client: Option<String>,
+    /// Only the messages whose last failure contains this text
+    pub reason: Option<String>,
+}
+
+/// Selects the messages to retry or purge. They must match each of `user`, `client` and `reason`
+/// that is given, and one is required.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct BulkQuery {
+    /// The messages that this user has published
+    pub user: Option<String>,
+    /// The messages that this client ID has published
+    pub client: Option<String>,
+    /// The messages whose last failure contains this text
+    pub reason: Option<String>,
+    /// The previous response's `next`
+    pub from: Option<String>,
+}
+
+/// The result of retrying or purging selected messages. A request works for at most 20 seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BulkResult {
+    /// Number of messages affected. It can be too low if the cluster had to repeat a step.
+    pub count: u64,
+    /// Value of `from` for the request that continues the work; null once it is complete.
+    pub next: Option<String>,
+}
+
+/// One page of a queue's messages, of its dead letters, or of the delayed messages. A page of
+/// selected messages can be short, or even empty, before the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StoredMessagePage {
     /// The messages, in the order in which they were stored.
     pub messages: Vec<StoredMessageInfo>,
-    /// Total number of messages across all pages.
+    /// Total number of messages, including those that are not selected.
     pub total: u64,
     /// Size of the whole queue, or of all delayed messages, in bytes.
     pub bytes: u64,
@@ -314,6 +375,13 @@ pub enum ChangeAction {
 pub struct Declarations {
     /// A file for `quorate apply`, without the settings that have their defaults.
     pub toml: String,
+}
+
+impl MessageSelector {
+    /// Whether it selects all messages.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl fmt::Display for ObjectType {

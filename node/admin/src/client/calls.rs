@@ -39,6 +39,25 @@ fn dead_letters_path(kind: ObjectType, name: &str, id: Option<u64>) -> String {
     }
 }
 
+fn with_selector(path: String, selector: &MessageSelector) -> String {
+    let parameters = [
+        ("user", selector.user.as_deref()),
+        ("client", selector.client.as_deref()),
+        ("reason", selector.reason.as_deref()),
+    ];
+    with_parameters(path, &parameters)
+}
+
+fn with_bulk_query(path: String, query: &BulkQuery) -> String {
+    let parameters = [
+        ("user", query.user.as_deref()),
+        ("client", query.client.as_deref()),
+        ("reason", query.reason.as_deref()),
+        ("from", query.from.as_deref()),
+    ];
+    with_parameters(path, &parameters)
+}
+
 impl AdminClient {
     pub async fn find_rules(
         &self,
@@ -650,20 +669,54 @@ impl AdminClient {
         &self,
         kind: ObjectType,
         name: &str,
+        selector: &MessageSelector,
         page: &PageRequest,
     ) -> Result<StoredMessagePage, ClientError> {
         let path = format!("{}/messages", object_path(kind, name));
-        self.get(&paged(&path, page)).await
+        self.get(&with_selector(paged(&path, page), selector)).await
+    }
+
+    /// Deletes messages of a stream, or waiting messages of a queue or sink.
+    pub async fn purge_messages(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        query: &BulkQuery,
+    ) -> Result<BulkResult, ClientError> {
+        let path = format!("{}/messages", object_path(kind, name));
+        self.delete(&with_bulk_query(path, query)).await
     }
 
     pub async fn list_dead_letters(
         &self,
         kind: ObjectType,
         name: &str,
+        selector: &MessageSelector,
         page: &PageRequest,
     ) -> Result<StoredMessagePage, ClientError> {
-        self.get(&paged(&dead_letters_path(kind, name, None), page))
+        let path = paged(&dead_letters_path(kind, name, None), page);
+        self.get(&with_selector(path, selector)).await
+    }
+
+    pub async fn retry_matching_dead_letters(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        query: &BulkQuery,
+    ) -> Result<BulkResult, ClientError> {
+        let path = format!("{}/matching/retry", dead_letters_path(kind, name, None));
+        self.post(&with_bulk_query(path, query), &NoParameters {})
             .await
+    }
+
+    pub async fn purge_matching_dead_letters(
+        &self,
+        kind: ObjectType,
+        name: &str,
+        query: &BulkQuery,
+    ) -> Result<BulkResult, ClientError> {
+        let path = format!("{}/matching", dead_letters_path(kind, name, None));
+        self.delete(&with_bulk_query(path, query)).await
     }
 
     /// Retries the dead letter `id`, or else all.

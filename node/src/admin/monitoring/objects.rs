@@ -1,89 +1,156 @@
 //! The metrics and alarms of streams, queues, sinks and delayed messages.
 
+use std::collections::BTreeSet;
+
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::Severity::{Critical, Warning};
-use quorate_admin::api::{Alarm, Severity};
+use quorate_admin::api::{Alarm, PublisherShare, Severity};
 use quorate_broker::ReaderLag;
 use quorate_core::CoreNode;
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::message_log::objects::ObjectStats;
-use quorate_model::object::{Catalog, Fill, Object, ObjectKind, ObjectStatus};
+use quorate_model::object::{
+    Catalog, Fill, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow,
+};
 
 use super::alarm::alarm;
 use super::scrape::Scrape;
 use crate::admin::local_node::LocalNode;
+use crate::admin::objects::publishers::{dead_letter_share, full_in_secs, message_share};
+use crate::terminal::rough_duration;
 
 /// For each condition, one more alarm counts the objects beyond this number.
 const MAX_NAMED_OBJECTS: usize = 10;
 
-/// A part of an object's status that raises an alarm.
+/// Whether alarms name publishers. A caller whose key is unconfirmed must not learn of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Publishers {
+    Named,
+    Withheld,
+}
+
+/// What the catalog says about one object.
+#[derive(Clone, Copy)]
+struct State<'a> {
+    object: &'a Object,
+    status: &'a ObjectStatus,
+    usage: &'a ObjectUsage,
+}
+
+/// A part of an object's state that raises an alarm.
 struct Condition {
     alarm: &'static str,
     severity: Severity,
-    holds: fn(&ObjectStatus) -> bool,
+    holds: fn(State<'_>) -> bool,
     summary: &'static str,
+    /// Follows the summary, in the alarm of a single object.
+    detail: fn(State<'_>) -> Option<String>,
     action: fn(&Object) -> String,
+    /// The publisher at fault, and what it has a share of.
+    largest: fn(State<'_>) -> Option<(PublisherShare, &'static str)>,
 }
 
-const CONDITIONS: [Condition; 4] = [
+const CONDITIONS: [Condition; 6] = [
     Condition {
         alarm: "object_full",
         severity: Critical,
-        holds: |status| status.fill != Fill::HasRoom,
+        holds: |state| state.status.fill != Fill::HasRoom,
         summary: "is full, so the publishes that match it are refused",
+        detail: |_| None,
         action: make_room,
+        largest: largest_in_messages,
+    },
+    Condition {
+        alarm: "object_full",
+        severity: Critical,
+        holds: |state| state.status.fill == Fill::HasRoom && state.status.is_refusing(),
+        summary: "is full, so its largest publishers are refused",
+        detail: |_| None,
+        action: make_room,
+        largest: largest_in_messages,
+    },
+    Condition {
+        alarm: "object_filling",
+        severity: Warning,
+        holds: |state| full_in_secs(state.status, state.usage).is_some(),
+        summary: "is filling up",
+        detail: time_left,
+        action: make_room,
+        largest: largest_in_messages,
     },
     Condition {
         alarm: "object_dropping",
         severity: Warning,
-        holds: |status| status.is_dropping,
+        holds: |state| state.status.is_dropping,
         summary: "is losing messages to its limits",
+        detail: |_| None,
         action: make_room,
+        largest: |state| largest_in_messages(state).or_else(|| largest_in_dead_letters(state)),
     },
     Condition {
         alarm: "object_lagging",
         severity: Warning,
-        holds: |status| status.is_lagging,
+        holds: |state| state.status.is_lagging,
         summary: "has an unacknowledged message that has reached its alarm age",
+        detail: |_| None,
         action: |Object { name, spec, .. }| match spec.kind() {
             ObjectKind::Sink => {
                 format!("`quorate sink show {name}` shows its state and last error.")
             }
             _ => format!("Start or add consumers. `quorate queue show {name}` counts them."),
         },
+        largest: |_| None,
     },
     Condition {
         alarm: "object_dead_letters",
         severity: Warning,
-        holds: |status| status.has_dead_letters,
+        holds: |state| state.status.has_dead_letters,
         summary: "has dead letters",
+        detail: |_| None,
         action: |Object { name, spec, .. }| {
             let kind = spec.kind();
-            format!("Run `quorate {kind} dead-letters {name}`, then add `--retry` or `--purge`.")
+            format!(
+                "Run `quorate {kind} dead-letters {name}`, then add `--retry`, `--export` or \
+                 `--purge`."
+            )
         },
+        largest: largest_in_dead_letters,
     },
 ];
+
+fn time_left(state: State<'_>) -> Option<String> {
+    let time = rough_duration(state.usage.full_in_secs?);
+    let effect = match state.object.spec.overflow {
+        Overflow::DropOldest => "drop messages",
+        Overflow::Refuse => "refuse publishes",
+    };
+    Some(format!(", and will {effect} in about {time}"))
+}
+
+fn largest_in_messages(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
+    let holding = state.usage.largest.first()?;
+    Some((message_share(state.object, holding), "its messages"))
+}
+
+fn largest_in_dead_letters(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
+    let holding = state.usage.largest_in_dead_letters.first()?;
+    Some((dead_letter_share(state.object, holding), "its dead letters"))
+}
 
 fn make_room(object: &Object) -> String {
     let name = &object.name;
     if object.spec.policy().is_some() {
-        format!(
-            "Add consumers, purge its dead letters, or raise its limits with \
-             `quorate queue update {name}`."
-        )
+        format!("Add consumers, or raise its limits with `quorate queue update {name}`.")
     } else if object.spec.kind() == ObjectKind::Sink {
-        format!(
-            "Restore its target, purge its dead letters, or raise its limits with \
-             `quorate sink update {name}`."
-        )
+        format!("Restore its target, or raise its limits with `quorate sink update {name}`.")
     } else {
         format!("Raise `--max-bytes` or lower `--max-age` with `quorate stream update {name}`.")
     }
 }
 
-pub(super) fn alarms(node: &LocalNode) -> Vec<Alarm> {
+pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
     let mut catalog = Catalog::default();
     let mut lacks_disk = false;
     node.cluster.view(|view| {
@@ -101,27 +168,35 @@ pub(super) fn alarms(node: &LocalNode) -> Vec<Alarm> {
         ));
     }
     alarms.extend(delayed_alarm(catalog.status(ObjectId::DELAYED)));
+    let mut ids: BTreeSet<ObjectId> = catalog.statuses().map(|(id, _)| id).collect();
+    ids.extend(catalog.usages().map(|(id, _)| id));
+    let objects = ids.into_iter().filter_map(|id| catalog.get(id));
+    let states: Vec<State<'_>> = objects
+        .map(|object| State {
+            object,
+            status: catalog.status(object.id),
+            usage: catalog.usage(object.id),
+        })
+        .collect();
     for condition in &CONDITIONS {
-        let statuses = catalog
-            .statuses()
-            .filter(|(_, status)| (condition.holds)(status));
-        alarms.extend(condition.alarms(statuses.filter_map(|(id, _)| catalog.get(id))));
+        let states = states.iter().copied();
+        let affected = states.filter(|state| (condition.holds)(*state));
+        alarms.extend(condition.alarms(affected, publishers));
     }
     alarms
 }
 
 impl Condition {
-    fn alarms<'a>(&self, mut objects: impl Iterator<Item = &'a Object>) -> Vec<Alarm> {
+    fn alarms<'a>(
+        &self,
+        mut states: impl Iterator<Item = State<'a>>,
+        publishers: Publishers,
+    ) -> Vec<Alarm> {
         let mut alarms = Vec::new();
-        for object in objects.by_ref().take(MAX_NAMED_OBJECTS) {
-            let kind = object.spec.kind();
-            let summary = format!("The {kind} \"{}\" {}", object.name, self.summary);
-            alarms.push(
-                alarm(self.alarm, self.severity, summary, (self.action)(object))
-                    .about(format!("{kind} {}", object.name)),
-            );
+        for state in states.by_ref().take(MAX_NAMED_OBJECTS) {
+            alarms.push(self.alarm_for(state, publishers));
         }
-        let others = objects.count();
+        let others = states.count();
         if others > 0 {
             alarms.push(alarm(
                 self.alarm,
@@ -131,6 +206,27 @@ impl Condition {
             ));
         }
         alarms
+    }
+
+    fn alarm_for(&self, state: State<'_>, publishers: Publishers) -> Alarm {
+        let name = &state.object.name;
+        let kind = state.object.spec.kind();
+        let detail = (self.detail)(state).unwrap_or_default();
+        let mut summary = format!("The {kind} \"{name}\" {}{detail}", self.summary);
+        let mut action = (self.action)(state.object);
+        if publishers == Publishers::Named
+            && let Some((share, whole)) = (self.largest)(state)
+        {
+            let percent = share.percent;
+            summary = format!(
+                "{summary}; {percent}% of {whole} are from {}",
+                share.description
+            );
+            if let Some(remedy) = share.remedy {
+                action = format!("{action} {remedy}");
+            }
+        }
+        alarm(self.alarm, self.severity, summary, action).about(format!("{kind} {name}"))
     }
 }
 
@@ -164,6 +260,7 @@ struct Row<'a> {
     age_ms: u64,
     stats: ObjectStats,
     status: &'a ObjectStatus,
+    usage: &'a ObjectUsage,
 }
 
 /// A metric's name, help text and value.
@@ -187,7 +284,7 @@ const GAUGES: [Metric; 8] = [
     ),
     (
         "quorate_object_limit_bytes",
-        "Size limit of a stream, queue or sink, in bytes.",
+        "Size limit of a stream, queue or sink, in bytes. Dead letters may take as much again.",
         |row| row.max_bytes,
     ),
     (
@@ -197,8 +294,8 @@ const GAUGES: [Metric; 8] = [
     ),
     (
         "quorate_object_full",
-        "Whether a stream, queue or sink refuses publishes at its size limit (1) or not (0).",
-        |row| u64::from(row.status.fill != Fill::HasRoom),
+        "Whether a stream, queue or sink refuses any publisher at its size limit (1) or not (0).",
+        |row| u64::from(row.status.is_refusing()),
     ),
     (
         "quorate_object_dropping",
@@ -253,6 +350,7 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
             age_ms: stats.oldest.map_or(0, |oldest| now.millis_since(oldest)),
             stats,
             status: catalog.status(object.id),
+            usage: catalog.usage(object.id),
         });
     }
     for (name, help, value) in GAUGES {
@@ -266,10 +364,31 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         let series = rows.iter().map(|row| (row.labels.as_slice(), counter(row)));
         scrape.family(name, help, series);
     }
+    usage_metrics(scrape, &rows);
     scrape.gauge(
         "quorate_delayed_messages",
         "Number of delayed messages that have not been published yet.",
         tables.stats(ObjectId::DELAYED).held.messages,
+    );
+}
+
+/// The publishers' names are not labels, because a scrape needs no credentials.
+fn usage_metrics(scrape: &mut Scrape<'_>, rows: &[Row<'_>]) {
+    scrape.family(
+        "quorate_object_full_in_seconds",
+        "Estimated time until a stream, queue or sink reaches its size limit, while it is filling.",
+        rows.iter().filter_map(|row| {
+            let seconds = full_in_secs(row.status, row.usage)?;
+            Some((row.labels.as_slice(), ConstGauge::new(seconds as f64)))
+        }),
+    );
+    scrape.family(
+        "quorate_object_largest_publisher_ratio",
+        "Share of the largest publisher in a stream, queue or sink that is over half full.",
+        rows.iter().filter_map(|row| {
+            let ratio = f64::from(row.usage.largest.first()?.percent) / 100.0;
+            Some((row.labels.as_slice(), ConstGauge::new(ratio)))
+        }),
     );
 }
 
@@ -292,23 +411,94 @@ pub(super) fn reader_metrics(scrape: &mut Scrape<'_>, node: &LocalNode, lag: &Re
 #[cfg(test)]
 mod tests {
     use quorate_model::ids::Timestamp;
-    use quorate_model::object::{MAX_OBJECTS, ObjectKind, ObjectName, ObjectSpec};
+    use quorate_model::object::{Holding, MAX_OBJECTS, ObjectName, ObjectSpec, Publisher};
 
     use super::*;
 
-    #[test]
-    fn alarms_name_the_first_objects_and_count_the_rest() {
-        let queue = Object {
+    fn queue() -> Object {
+        Object {
             id: ObjectId::new(1),
             name: ObjectName::new("jobs").unwrap(),
             created: Timestamp::new(0),
             spec: ObjectSpec::new(ObjectKind::Queue, Vec::new()),
+        }
+    }
+
+    /// The alarms of a queue that the user `noisy` fills.
+    fn flood_alarms(status: &ObjectStatus, publishers: Publishers) -> Vec<Alarm> {
+        let holding = Holding {
+            publisher: Publisher {
+                principal: Some("noisy".to_owned()),
+                client_id: None,
+            },
+            percent: 93,
+        };
+        let usage = ObjectUsage {
+            full_in_secs: Some(600),
+            largest: vec![holding],
+            ..ObjectUsage::default()
+        };
+        let object = queue();
+        let state = State {
+            object: &object,
+            status,
+            usage: &usage,
+        };
+        let mut alarms = Vec::new();
+        for condition in &CONDITIONS {
+            if (condition.holds)(state) {
+                alarms.push(condition.alarm_for(state, publishers));
+            }
+        }
+        alarms
+    }
+
+    #[test]
+    fn alarms_name_the_first_objects_and_count_the_rest() {
+        let object = queue();
+        let catalog = Catalog::default();
+        let state = State {
+            object: &object,
+            status: catalog.status(object.id),
+            usage: catalog.usage(object.id),
         };
         for condition in &CONDITIONS {
-            let alarms = condition.alarms(std::iter::repeat_n(&queue, MAX_OBJECTS));
+            let states = std::iter::repeat_n(state, MAX_OBJECTS);
+            let alarms = condition.alarms(states, Publishers::Named);
             assert_eq!(alarms.len(), MAX_NAMED_OBJECTS + 1);
             assert!(alarms[0].summary.contains("jobs") && alarms[0].action.contains("jobs"));
             assert!(alarms[MAX_NAMED_OBJECTS].summary.contains("9990 more"));
         }
+    }
+
+    #[test]
+    fn alarms_give_the_time_left_the_largest_publisher_and_its_remedy() {
+        let filling = flood_alarms(&ObjectStatus::default(), Publishers::Named);
+        assert_eq!(
+            filling[0].summary,
+            "The queue \"jobs\" is filling up, and will refuse publishes in about 10m; 93% of its \
+             messages are from user \"noisy\""
+        );
+        let refusing = ObjectStatus {
+            refused_principals: vec![1],
+            ..ObjectStatus::default()
+        };
+        let full = flood_alarms(&refusing, Publishers::Named);
+        for (alarms, name) in [(filling, "object_filling"), (full, "object_full")] {
+            assert_eq!(alarms.len(), 1);
+            assert_eq!(alarms[0].name, name);
+            assert!(
+                alarms[0]
+                    .action
+                    .contains("`quorate user revoke noisy --purge`")
+            );
+        }
+    }
+
+    #[test]
+    fn alarms_for_an_unconfirmed_key_name_no_publisher() {
+        let alarms = flood_alarms(&ObjectStatus::default(), Publishers::Withheld);
+        assert_eq!(alarms.len(), 1);
+        assert!(!format!("{alarms:?}").contains("noisy"));
     }
 }

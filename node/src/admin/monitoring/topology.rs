@@ -17,8 +17,9 @@ use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::alarms;
+use super::objects::{self, Publishers};
 use super::report::Report;
-use super::{alarms, objects};
 use crate::admin::cluster::role_names;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::admin::members::Query;
@@ -35,6 +36,8 @@ pub(super) struct Survey {
     pub(super) topology: Topology,
     /// Most severe first.
     pub(super) alarms: Vec<Alarm>,
+    /// The same, for a caller whose key this node cannot confirm.
+    alarms_without_publishers: Vec<Alarm>,
     finished_at: Instant,
 }
 
@@ -63,7 +66,13 @@ async fn topology(State(surveys): State<Arc<Surveys>>) -> Result<Json<Topology>,
     responses((status = OK, body = Vec<Alarm>), Problem)
 )]
 async fn list_alarms(State(surveys): State<Arc<Surveys>>) -> Result<Json<Vec<Alarm>>, Problem> {
-    Ok(Json(surveys.get().await?.alarms.clone()))
+    // Read first: the contact may return after the caller's key was let through unconfirmed.
+    let is_unconfirmed = surveys.node.quorum.is_lost();
+    let survey = surveys.get().await?;
+    if is_unconfirmed {
+        return Ok(Json(survey.alarms_without_publishers.clone()));
+    }
+    Ok(Json(survey.alarms.clone()))
 }
 
 impl Surveys {
@@ -104,12 +113,17 @@ impl Survey {
         let by_name = reports
             .iter()
             .map(|(member, report)| (member.name.to_string(), report));
-        let mut alarms = alarms::evaluate(&topology, &by_name.collect());
-        alarms.extend(objects::alarms(node));
-        alarms.sort_by_key(|alarm| alarm.severity);
+        let node_alarms = alarms::evaluate(&topology, &by_name.collect());
+        let all_alarms = |publishers| {
+            let mut alarms = node_alarms.clone();
+            alarms.extend(objects::alarms(node, publishers));
+            alarms.sort_by_key(|alarm| alarm.severity);
+            alarms
+        };
         Ok(Self {
             topology,
-            alarms,
+            alarms: all_alarms(Publishers::Named),
+            alarms_without_publishers: all_alarms(Publishers::Withheld),
             finished_at: Instant::now(),
         })
     }

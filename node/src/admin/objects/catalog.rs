@@ -12,12 +12,14 @@ use quorate_admin::api::{
     Problem, TestOptions, WorkerInfo, WorkerState,
 };
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
-use quorate_model::object::{Catalog, CatalogCommand, Fill, Object, ObjectKind, ObjectStatus};
+use quorate_model::object::{
+    Catalog, CatalogCommand, Object, ObjectKind, ObjectStatus, ObjectUsage,
+};
 use quorate_model::state::command::Command;
 use tokio::time::timeout;
 
 use super::declarations::{Change, StoredSecrets};
-use super::{loss, messages, settings, workers};
+use super::{loss, messages, publishers, settings, workers};
 use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
 use crate::admin::discard;
@@ -260,6 +262,8 @@ fn object_info(
     let spec = &object.spec;
     let now = node.cluster.clock().now();
     let is_stream = spec.kind() == ObjectKind::Stream;
+    let status = catalog.status(object.id);
+    let usage = catalog.usage(object.id);
     ObjectInfo {
         id: object.id.get(),
         kind: settings::kind_info(spec.kind()),
@@ -271,7 +275,7 @@ fn object_info(
         overflow: settings::overflow_info(spec.overflow),
         original_topics: spec.original_topics(),
         delivery: settings::delivery_info(spec),
-        status: status_info(catalog.status(object.id), connector.as_ref()),
+        status: status_info(status, usage, connector.as_ref()),
         connector,
         stats: stats.map(|stats| ObjectStatistics {
             messages: stats.held.messages - stats.dead_letters,
@@ -284,6 +288,17 @@ fn object_info(
             dropped: stats.dropped,
             expired: stats.expired,
         }),
+        full_in_secs: publishers::full_in_secs(status, usage),
+        largest_publishers: usage
+            .largest
+            .iter()
+            .map(|holding| publishers::message_share(object, holding))
+            .collect(),
+        dead_letter_publishers: usage
+            .largest_in_dead_letters
+            .iter()
+            .map(|holding| publishers::dead_letter_share(object, holding))
+            .collect(),
     }
 }
 
@@ -307,7 +322,11 @@ fn connector_info(
     })
 }
 
-fn status_info(status: &ObjectStatus, connector: Option<&ConnectorInfo>) -> Vec<String> {
+fn status_info(
+    status: &ObjectStatus,
+    usage: &ObjectUsage,
+    connector: Option<&ConnectorInfo>,
+) -> Vec<String> {
     let state = connector.map(|connector| match &connector.worker {
         _ if connector.paused => WorkerState::Paused,
         Some(worker) => worker.state,
@@ -317,7 +336,8 @@ fn status_info(status: &ObjectStatus, connector: Option<&ConnectorInfo>) -> Vec<
         ("paused", state == Some(WorkerState::Paused)),
         ("failing", state == Some(WorkerState::Failing)),
         ("starting", state == Some(WorkerState::Starting)),
-        ("full", status.fill != Fill::HasRoom),
+        ("filling", publishers::full_in_secs(status, usage).is_some()),
+        ("full", status.is_refusing()),
         ("dropping", status.is_dropping),
         ("lagging", status.is_lagging),
         ("dead_letters", status.has_dead_letters),

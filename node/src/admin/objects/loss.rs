@@ -5,7 +5,7 @@ use quorate_admin::PageRequest;
 use quorate_admin::api::{Problem, SubscriberQuery};
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
-    ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
+    Amount, ListRequest, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
 };
 use quorate_model::object::{
     Catalog, CatalogCommand, DeliveryTopic, Object, ObjectFilter, ObjectKind, ObjectSpec, Overflow,
@@ -31,7 +31,9 @@ pub(super) async fn of_changes(
         let (id, new) = match &change.command {
             CatalogCommand::Update { id, spec, .. } => (*id, Some(spec)),
             CatalogCommand::Delete { id } => (*id, None),
-            CatalogCommand::Create { .. } | CatalogCommand::SetStatus { .. } => continue,
+            CatalogCommand::Create { .. }
+            | CatalogCommand::SetStatus { .. }
+            | CatalogCommand::SetUsage { .. } => continue,
         };
         // A source holds no messages.
         if let Some(object) = catalog.get(id)
@@ -66,20 +68,24 @@ async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem>
 async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
     let old = &object.spec;
     let lowers_size = kept_bytes(new) < kept_bytes(old);
+    // From version 4 on, `max_bytes` also limits the dead letters of an object that refuses.
+    let lowers_dead_letter_size =
+        new.max_bytes < old.max_bytes && node.view(|view| view.cluster_version() >= 4)?;
     let lower_age_ms = new
         .max_age_ms
         .filter(|age| *age < old.max_age_ms.unwrap_or(u64::MAX));
     let alters = transformation(new) != transformation(old);
-    if !lowers_size && lower_age_ms.is_none() && !alters {
+    if !lowers_size && !lowers_dead_letter_size && lower_age_ms.is_none() && !alters {
         return Ok(Loss::default());
     }
 
     let stats = stats(node, object.id).await?;
     let held = stats.held;
     let mut removed = 0;
-    if lowers_size && held.bytes > new.max_bytes {
-        let share = (held.bytes - new.max_bytes) as f64 / held.bytes as f64;
-        removed = (held.messages as f64 * share).ceil() as u64;
+    if lowers_size {
+        removed = beyond(held, new.max_bytes);
+    } else if lowers_dead_letter_size {
+        removed = beyond(held, new.max_bytes).min(stats.dead_letters);
     }
     if let Some(age_ms) = lower_age_ms {
         removed = older_than(node, object.id, &stats, age_ms)
@@ -97,6 +103,16 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
         }));
     }
     Ok(loss)
+}
+
+/// Estimates how many messages exceed `max_bytes`. The statistics do not tell the size of the dead
+/// letters, which have a budget of their own, so the estimate is too high if there are any.
+fn beyond(held: Amount, max_bytes: u64) -> u64 {
+    if held.bytes <= max_bytes {
+        return 0;
+    }
+    let share = (held.bytes - max_bytes) as f64 / held.bytes as f64;
+    (held.messages as f64 * share).ceil() as u64
 }
 
 /// Finds a consumer whose filter would no longer cover the queue's topics.
@@ -152,7 +168,8 @@ fn transformation(spec: &ObjectSpec) -> Option<(Option<&str>, Option<&str>)> {
     Some((connector.sql.as_deref(), connector.options.get("body")))
 }
 
-/// Counts all dead letters if the first of them is too old, and likewise the retries.
+/// Counts all dead letters if the first of them is too old, and likewise the retries. The
+/// estimate includes the gaps in the offsets, whose messages are gone already.
 async fn older_than(
     node: &LocalNode,
     id: ObjectId,
@@ -167,7 +184,9 @@ async fn older_than(
     let mut count = kept.offset.get().saturating_sub(cursor);
 
     let after_cursor = stats.next_offset.get() - cursor;
-    let retries = (stats.held.messages - stats.dead_letters).saturating_sub(after_cursor);
+    let waiting = stats.held.messages - stats.dead_letters;
+    // Gaps make `after_cursor` too large, and must not hide that there are retries.
+    let retries = waiting.saturating_sub(after_cursor).max(waiting.min(1));
     let cutoff = node.cluster.clock().now().minus_millis(age_ms);
     for (selection, pending) in [
         (Selection::DeadLetters, stats.dead_letters),

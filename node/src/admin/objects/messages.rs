@@ -1,19 +1,21 @@
 //! Reads the messages of the object shard, and retries, purges or cancels pending ones.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
-    Code, MessageCount, Payload, Problem, StoredMessageInfo, StoredMessagePage,
+    Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo, StoredMessagePage,
 };
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
-    ListRequest, ObjectRequest, ObjectResponse, ObjectStats, Pending, PendingAction, Selection,
+    BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse, ObjectStats,
+    ObjectTables, Pending, PendingAction, Search, Selection,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::ObjectKind;
-use tokio::time::{sleep, timeout};
+use quorate_model::object::{ObjectKind, StreamStart};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::access::try_again;
 use crate::admin::caller::Caller;
@@ -26,6 +28,10 @@ pub(super) const PAGE_BYTES: u32 = 256 * 1024;
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A listing starts no further search after this time.
+const SEARCH_TIME_LIMIT: Duration = Duration::from_secs(2);
+/// The cluster version from which the cores search by publisher and reason.
+const SEARCH_VERSION: u16 = 4;
 
 pub(super) async fn read(
     node: &LocalNode,
@@ -76,29 +82,49 @@ pub(super) async fn list(
     selection: Selection,
     page: &PageRequest,
 ) -> Result<StoredMessagePage, Problem> {
+    find(node, object, selection, MessageSelector::default(), page).await
+}
+
+/// Repeats the core's bounded searches, because `selector` may match few of the messages.
+pub(super) async fn find(
+    node: &LocalNode,
+    object: ObjectId,
+    selection: Selection,
+    selector: MessageSelector,
+    page: &PageRequest,
+) -> Result<StoredMessagePage, Problem> {
     let from = page.from.as_deref().map(parse_id).transpose()?;
-    let request = ListRequest {
-        object,
-        selection,
-        from: from.unwrap_or_default(),
-        limit: page.limit,
-    };
-    let ObjectResponse::List(listing) = read(node, ObjectRequest::List(request)).await? else {
-        return Err(malformed_response());
-    };
-    let stats = stats(node, vec![object]).await?.pop().unwrap_or_default();
+    let filter = filter_of(selector);
+    let deadline = Instant::now() + SEARCH_TIME_LIMIT;
     let clock = node.cluster.clock_offset();
     let mut messages = Vec::new();
-    let mut next = listing.next;
+    let mut next = Some(from.unwrap_or_default());
     let mut bytes = 0;
-    for (message, pending) in listing.batch.messages().zip(&listing.pending) {
-        if bytes >= PAGE_BYTES as usize {
-            next = Some(message.offset);
+    while let Some(from) = next {
+        let request = ListRequest {
+            object,
+            selection,
+            from,
+            limit: page.limit - messages.len() as u32,
+        };
+        let listing = read_listing(node, request, &filter).await?;
+        next = listing.next;
+        let is_full = |count: usize, bytes: usize| {
+            count >= page.limit as usize || bytes >= PAGE_BYTES as usize
+        };
+        for (message, pending) in listing.batch.messages().zip(&listing.pending) {
+            if is_full(messages.len(), bytes) {
+                next = Some(message.offset);
+                break;
+            }
+            bytes += message.topic.len() + message.body.len();
+            messages.push(pending_info(&message, pending.as_ref(), clock)?);
+        }
+        if is_full(messages.len(), bytes) || Instant::now() >= deadline {
             break;
         }
-        bytes += message.topic.len() + message.body.len();
-        messages.push(pending_info(&message, pending.as_ref(), clock)?);
     }
+    let stats = stats(node, vec![object]).await?.pop().unwrap_or_default();
     Ok(StoredMessagePage {
         messages,
         total: match selection {
@@ -108,6 +134,141 @@ pub(super) async fn list(
         bytes: stats.held.bytes,
         next: next.map(|offset| offset.get().to_string()),
     })
+}
+
+async fn read_listing(
+    node: &LocalNode,
+    page: ListRequest,
+    filter: &MessageFilter,
+) -> Result<Listing, Problem> {
+    let request = if *filter == MessageFilter::default() {
+        ObjectRequest::List(page)
+    } else {
+        check_can_search(node)?;
+        ObjectRequest::Find(Box::new(Search {
+            page,
+            end: Offset::MAX,
+            filter: filter.clone(),
+        }))
+    };
+    match read(node, request).await? {
+        ObjectResponse::List(listing) | ObjectResponse::Find(listing) => Ok(listing),
+        _ => Err(malformed_response()),
+    }
+}
+
+pub(super) fn filter_of(selector: MessageSelector) -> MessageFilter {
+    MessageFilter {
+        principal: selector.user,
+        client_id: selector.client,
+        reason: selector.reason,
+    }
+}
+
+fn check_can_search(node: &LocalNode) -> Result<(), Problem> {
+    if node.view(|view| view.cluster_version() >= SEARCH_VERSION)? {
+        return Ok(());
+    }
+    let error = "messages cannot be selected by publisher or reason until the upgrade is finalized";
+    let hint = "upgrade all nodes, and run `quorate cluster upgrade finalize`";
+    Err(Problem::new(Code::NotAllowed, error).with_hint(hint))
+}
+
+/// Counts, retries or purges the messages that match, however long that takes, and returns their
+/// number. That can be too low for a change, because a repeated request finds nothing left to do.
+pub(crate) async fn resolve_matching(
+    node: &LocalNode,
+    object: ObjectId,
+    selection: Selection,
+    action: BulkAction,
+    filter: &MessageFilter,
+) -> Result<u64, Problem> {
+    let mut scan = Scan::new(node, object, selection, filter.clone(), None).await?;
+    while !scan.remaining.is_empty() {
+        scan.step(node, action).await?;
+    }
+    Ok(scan.count)
+}
+
+/// One pass over the messages of an object. Its end is fixed, so a flood cannot prolong it.
+#[derive(Clone)]
+pub(super) struct Scan {
+    object: ObjectId,
+    selection: Selection,
+    filter: MessageFilter,
+    pub(super) remaining: Range<Offset>,
+    /// The messages that have matched so far.
+    pub(super) count: u64,
+}
+
+impl Scan {
+    /// Covers `range`, or else all messages that have been acknowledged.
+    pub(super) async fn new(
+        node: &LocalNode,
+        object: ObjectId,
+        selection: Selection,
+        filter: MessageFilter,
+        range: Option<Range<Offset>>,
+    ) -> Result<Self, Problem> {
+        check_can_search(node)?;
+        let remaining = match range {
+            Some(range) => range,
+            None => Offset::default()..end_offset(node, object).await?,
+        };
+        Ok(Self {
+            object,
+            selection,
+            filter,
+            remaining,
+            count: 0,
+        })
+    }
+
+    /// Starts no further step after `limit`.
+    pub(super) async fn run_for(
+        &mut self,
+        node: &LocalNode,
+        action: BulkAction,
+        limit: Duration,
+    ) -> Result<(), Problem> {
+        let deadline = Instant::now() + limit;
+        while !self.remaining.is_empty() && Instant::now() < deadline {
+            self.step(node, action).await?;
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self, node: &LocalNode, action: BulkAction) -> Result<(), Problem> {
+        let search = Search {
+            page: ListRequest {
+                object: self.object,
+                selection: self.selection,
+                from: self.remaining.start,
+                limit: ObjectTables::ROWS_PER_COMMAND as u32,
+            },
+            end: self.remaining.end,
+            filter: self.filter.clone(),
+        };
+        let request = ObjectRequest::Resolve(action, Box::new(search));
+        let ObjectResponse::Resolve(resolution) = read(node, request).await? else {
+            return Err(malformed_response());
+        };
+        let next = resolution.next.unwrap_or(self.remaining.end);
+        if next <= self.remaining.start {
+            return Err(malformed_response());
+        }
+        self.count += resolution.count;
+        self.remaining.start = next;
+        Ok(())
+    }
+}
+
+/// An offset after that of every message that `object` has.
+async fn end_offset(node: &LocalNode, object: ObjectId) -> Result<Offset, Problem> {
+    match read(node, ObjectRequest::Seek(object, StreamStart::Latest)).await? {
+        ObjectResponse::Seek(Ok(position)) => Ok(position.shard_offset),
+        _ => Err(malformed_response()),
+    }
 }
 
 /// Applies `action` to the message `id`, or else to all, and audits that under the object's `name`.

@@ -3,19 +3,23 @@
 //!
 //! - `streams`, `queues`, `sinks`, `sources`, `rules`, `delayed`, `apply`: the endpoints.
 //! - `catalog`: lists, creates, updates and deletes objects of any kind.
+//! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
 //! - `held_back`: counts the delayed messages that a change of rights holds back.
 //! - `loss`: counts the messages that a change would discard.
 //! - `messages`: reads and changes the object shard.
+//! - `publishers`: describes an object's largest publishers, and the commands that stop them.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
 
 pub(super) mod apply;
+mod bulk;
 mod catalog;
 pub(super) mod declarations;
 mod delayed;
 pub(super) mod held_back;
 mod loss;
 pub(super) mod messages;
+pub(super) mod publishers;
 mod queues;
 pub(super) mod rules;
 mod settings;

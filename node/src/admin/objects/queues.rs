@@ -4,15 +4,16 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    DiscardOptions, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem,
-    StoredMessagePage, TestOptions,
+    BulkQuery, BulkResult, DiscardOptions, MessageCount, MessageSelector, ObjectInfo, ObjectPage,
+    ObjectSettings, Problem, StoredMessagePage, TestOptions,
 };
-use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
 use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Queue;
 use utoipa_axum::routes;
 
+use super::bulk::{self, Operation};
 use super::catalog;
 use super::messages;
 use crate::admin::caller::Caller;
@@ -23,11 +24,13 @@ pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_queues, create_queue))
         .routes(routes!(show_queue, update_queue, delete_queue))
-        .routes(routes!(list_queue_messages))
+        .routes(routes!(list_queue_messages, purge_queue_messages))
         .routes(routes!(list_dead_letters, purge_dead_letters))
         .routes(routes!(purge_dead_letter))
         .routes(routes!(retry_dead_letters))
         .routes(routes!(retry_dead_letter))
+        .routes(routes!(purge_matching_dead_letters))
+        .routes(routes!(retry_matching_dead_letters))
 }
 
 /// List queues, sorted by name.
@@ -117,32 +120,34 @@ async fn delete_queue(
 /// List a queue's unacknowledged messages, without consuming them.
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}/messages", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), PageRequest),
+    params(("name" = String, Path, description = "Queue name"), MessageSelector, PageRequest),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_queue_messages(
     State(node): HandlerState,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
     let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
-    let page = messages::list(&node, queue.id, Selection::Waiting, &page).await?;
+    let page = messages::find(&node, queue.id, Selection::Waiting, selector, &page).await?;
     Ok(Json(page))
 }
 
 /// List the messages that have used up a queue's attempts.
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}/dead-letters", tag = "streams and queues",
-    params(("name" = String, Path, description = "Queue name"), PageRequest),
+    params(("name" = String, Path, description = "Queue name"), MessageSelector, PageRequest),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_dead_letters(
     State(node): HandlerState,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
     let queue = catalog::find(&catalog::local(&node)?, Queue, &name)?;
-    let page = messages::list(&node, queue.id, Selection::DeadLetters, &page).await?;
+    let page = messages::find(&node, queue.id, Selection::DeadLetters, selector, &page).await?;
     Ok(Json(page))
 }
 
@@ -211,4 +216,76 @@ async fn purge_dead_letter(
 ) -> Result<Json<MessageCount>, Problem> {
     let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, Some(&id)).await?;
     Ok(Json(count))
+}
+
+/// Deliver those of a queue's dead letters again that have a given publisher or reason.
+#[utoipa::path(
+    post, path = "/api/v1/queues/{name}/dead-letters/matching/retry", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), BulkQuery),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn retry_matching_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Queue,
+        &name,
+        Operation::RetryDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
+}
+
+/// Delete those of a queue's dead letters that have a given publisher or reason.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}/dead-letters/matching", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_matching_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Queue,
+        &name,
+        Operation::PurgeDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
+}
+
+/// Delete one publisher's unacknowledged messages from a queue, apart from dead letters.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}/messages", tag = "streams and queues",
+    params(("name" = String, Path, description = "Queue name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_queue_messages(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Queue,
+        &name,
+        Operation::PurgeMessages,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
 }

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    DiscardOptions, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, Problem,
-    StoredMessagePage, TestOptions,
+    BulkQuery, BulkResult, DiscardOptions, MessageCount, MessageSelector, ObjectInfo, ObjectPage,
+    ObjectSettings, Problem, StoredMessagePage, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
@@ -13,6 +13,7 @@ use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Sink;
 use utoipa_axum::routes;
 
+use super::bulk::{self, Operation};
 use super::catalog;
 use super::messages;
 use crate::admin::caller::Caller;
@@ -25,11 +26,13 @@ pub(super) fn router() -> Router {
         .routes(routes!(show_sink, update_sink, delete_sink))
         .routes(routes!(pause_sink))
         .routes(routes!(resume_sink))
-        .routes(routes!(list_sink_messages))
+        .routes(routes!(list_sink_messages, purge_sink_messages))
         .routes(routes!(list_sink_dead_letters, purge_sink_dead_letters))
         .routes(routes!(purge_sink_dead_letter))
         .routes(routes!(retry_sink_dead_letters))
         .routes(routes!(retry_sink_dead_letter))
+        .routes(routes!(purge_matching_sink_dead_letters))
+        .routes(routes!(retry_matching_sink_dead_letters))
 }
 
 /// List sinks, sorted by name.
@@ -142,32 +145,34 @@ async fn resume_sink(
 /// List a sink's undelivered messages.
 #[utoipa::path(
     get, path = "/api/v1/sinks/{name}/messages", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), PageRequest),
+    params(("name" = String, Path, description = "Sink name"), MessageSelector, PageRequest),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_sink_messages(
     State(node): HandlerState,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
     let sink = catalog::find(&catalog::local(&node)?, Sink, &name)?;
-    let page = messages::list(&node, sink.id, Selection::Waiting, &page).await?;
+    let page = messages::find(&node, sink.id, Selection::Waiting, selector, &page).await?;
     Ok(Json(page))
 }
 
 /// List the messages that a sink's rule or target has rejected.
 #[utoipa::path(
     get, path = "/api/v1/sinks/{name}/dead-letters", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), PageRequest),
+    params(("name" = String, Path, description = "Sink name"), MessageSelector, PageRequest),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_sink_dead_letters(
     State(node): HandlerState,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
     let sink = catalog::find(&catalog::local(&node)?, Sink, &name)?;
-    let page = messages::list(&node, sink.id, Selection::DeadLetters, &page).await?;
+    let page = messages::find(&node, sink.id, Selection::DeadLetters, selector, &page).await?;
     Ok(Json(page))
 }
 
@@ -236,4 +241,68 @@ async fn purge_sink_dead_letter(
 ) -> Result<Json<MessageCount>, Problem> {
     let count = catalog::resolve(&node, &caller, Sink, &name, PurgeDeadLetters, Some(&id)).await?;
     Ok(Json(count))
+}
+
+/// Deliver those of a sink's dead letters again that have a given publisher or reason.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/dead-letters/matching/retry", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), BulkQuery),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn retry_matching_sink_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Sink,
+        &name,
+        Operation::RetryDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
+}
+
+/// Delete those of a sink's dead letters that have a given publisher or reason.
+#[utoipa::path(
+    delete, path = "/api/v1/sinks/{name}/dead-letters/matching", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_matching_sink_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Sink,
+        &name,
+        Operation::PurgeDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
+}
+
+/// Delete one publisher's undelivered messages from a sink, apart from dead letters.
+#[utoipa::path(
+    delete, path = "/api/v1/sinks/{name}/messages", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_sink_messages(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(&node, &caller, Sink, &name, Operation::PurgeMessages, query).await?;
+    Ok(Json(result))
 }

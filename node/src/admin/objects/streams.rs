@@ -6,8 +6,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem, StreamPage, StreamQuery,
-    TestOptions,
+    BulkQuery, BulkResult, DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem,
+    StreamPage, StreamQuery, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_conf::HumanDuration;
@@ -21,6 +21,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
+use super::bulk::{self, Operation};
 use super::catalog;
 use super::messages::{self, PAGE_BYTES, malformed_response, message_info};
 use super::settings::parse_filter;
@@ -35,7 +36,7 @@ pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_streams, create_stream))
         .routes(routes!(show_stream, update_stream, delete_stream))
-        .routes(routes!(read_stream))
+        .routes(routes!(read_stream, purge_stream_messages))
 }
 
 /// List streams, sorted by name.
@@ -147,6 +148,30 @@ async fn read_stream(
     let mut page = read_page(&node, stream, position, topics, limit, query.wait).await?;
     page.skipped |= skips;
     Ok(Json(page))
+}
+
+/// Delete one publisher's messages from a stream. The others keep their offsets.
+#[utoipa::path(
+    delete, path = "/api/v1/streams/{name}/messages", tag = "streams and queues",
+    params(("name" = String, Path, description = "Stream name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_stream_messages(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Stream,
+        &name,
+        Operation::PurgeMessages,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
 }
 
 fn parse_plain_filter(text: &str) -> Result<TopicFilter, Problem> {

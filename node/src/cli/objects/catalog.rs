@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use quorate_admin::api::{
     ConnectorInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy,
-    SizeSetting, SubscriberQuery, TestOptions, WorkerState,
+    PublisherShare, SizeSetting, SubscriberQuery, TestOptions, WorkerState,
 };
 use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::cli::page::{PageArgs, warn_unreachable};
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, Tone};
+use crate::terminal::{Cell, Failure, Output, Table, Tone, rough_duration};
 
 const NO_STATISTICS: &str = "statistics are missing, because the message log did not respond";
 const ORIGINAL_TOPICS: &str = "messages arrive on their original topics, so a library that routes \
@@ -227,6 +227,7 @@ impl Catalog<'_> {
             None if self.kind == ObjectType::Source => {}
             None => self.output.warning(NO_STATISTICS),
         }
+        lines.extend(usage_lines(&info));
         lines.extend(info.connector.iter().flat_map(worker_lines));
         if self.kind == ObjectType::Queue && !args.json {
             lines.push(("consumers", self.consumers(&args.name).await));
@@ -311,13 +312,7 @@ fn oldest_age(stats: &ObjectStatistics) -> String {
     let Some(age_ms) = stats.oldest_age_ms else {
         return String::from("-");
     };
-    let seconds = age_ms / 1_000;
-    match seconds {
-        0..120 => format!("{seconds}s"),
-        120..7_200 => format!("{}m", seconds / 60),
-        7_200..172_800 => format!("{}h", seconds / 3_600),
-        _ => format!("{}d", seconds / 86_400),
-    }
+    rough_duration(age_ms / 1_000)
 }
 
 fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
@@ -384,6 +379,31 @@ fn statistics_lines(stats: &ObjectStatistics) -> Vec<(&'static str, String)> {
         ("expired", stats.expired.to_string()),
     ]);
     lines
+}
+
+fn usage_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if let Some(seconds) = info.full_in_secs {
+        lines.push(("full in", format!("about {}", rough_duration(seconds))));
+    }
+    // The largest publisher of a healthy object is not at fault.
+    let needs_attention = !info.status.is_empty();
+    for (label, shares) in [
+        ("messages from", &info.largest_publishers),
+        ("dead from", &info.dead_letter_publishers),
+    ] {
+        lines.extend(shares.iter().map(|share| (label, describe_share(share))));
+        if needs_attention
+            && let Some(remedy) = shares.first().and_then(|share| share.remedy.clone())
+        {
+            lines.push(("remedy", remedy));
+        }
+    }
+    lines
+}
+
+fn describe_share(share: &PublisherShare) -> String {
+    format!("{} ({}%)", share.description, share.percent)
 }
 
 fn connector_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {

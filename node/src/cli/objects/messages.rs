@@ -1,19 +1,36 @@
-//! Lists the waiting messages of a queue or sink, and resolves its dead letters.
+//! Lists and purges the messages of an object, and resolves the dead letters of a queue or sink.
 
 use clap::{ArgGroup, Args};
-use quorate_admin::AdminClient;
-use quorate_admin::api::StoredMessagePage;
+use quorate_admin::api::{
+    BulkQuery, BulkResult, MessageCount, MessageSelector, StoredMessageInfo, StoredMessagePage,
+};
+use quorate_admin::{AdminClient, ClientError, PageRequest};
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, NameArgs};
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Output, Table, preview};
+use crate::terminal::{Cell, Failure, Table, preview};
+
+#[derive(Debug, Args)]
+struct SelectorArgs {
+    /// Only those that this user has published
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    user: Option<String>,
+    /// Only those that this client ID has published
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    client: Option<String>,
+    /// Only those whose last failure contains this text
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    reason: Option<String>,
+}
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct MessageArgs {
     /// Name of the queue or sink
     name: String,
+    #[command(flatten)]
+    selector: SelectorArgs,
     #[command(flatten)]
     page: PageArgs,
 }
@@ -29,22 +46,93 @@ pub(in crate::cli) struct DeadLetterArgs {
     /// Delete them
     #[arg(long, group = "action")]
     purge: bool,
+    /// Print all of them with their payloads, as one JSON object per line
+    #[arg(long, group = "action")]
+    export: bool,
     /// Retry or purge only this one
     #[arg(long, requires = "action")]
+    #[arg(conflicts_with_all = ["export", "user", "client", "reason"])]
     id: Option<u64>,
+    #[command(flatten)]
+    selector: SelectorArgs,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
     page: PageArgs,
 }
 
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("publisher").required(true).multiple(true)))]
+pub(in crate::cli) struct PurgeArgs {
+    #[command(flatten)]
+    target: NameArgs,
+    /// The messages that this user has published
+    #[arg(
+        long,
+        value_name = "NAME",
+        group = "publisher",
+        allow_hyphen_values = true
+    )]
+    user: Option<String>,
+    /// The messages that this client ID has published; with --user, only as that user
+    #[arg(
+        long,
+        value_name = "ID",
+        group = "publisher",
+        allow_hyphen_values = true
+    )]
+    client: Option<String>,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum List {
+    Waiting,
+    DeadLetters,
+}
+
+#[derive(Clone, Copy)]
+enum Operation {
+    RetryDeadLetters,
+    PurgeDeadLetters,
+    PurgeMessages,
+}
+
+impl SelectorArgs {
+    fn to_selector(&self) -> MessageSelector {
+        MessageSelector {
+            user: self.user.clone(),
+            client: self.client.clone(),
+            reason: self.reason.clone(),
+        }
+    }
+}
+
 pub(super) async fn list(catalog: &Catalog<'_>, args: &MessageArgs) -> Result<(), Failure> {
-    let request = args.page.request();
-    let page = catalog
-        .client
-        .list_waiting_messages(catalog.kind, &args.name, &request)
+    let messages = Messages {
+        catalog,
+        name: &args.name,
+        selector: args.selector.to_selector(),
+    };
+    messages.print_page(List::Waiting, &args.page).await
+}
+
+pub(super) async fn purge(catalog: &Catalog<'_>, args: &PurgeArgs) -> Result<(), Failure> {
+    let messages = Messages {
+        catalog,
+        name: &args.target.name,
+        selector: MessageSelector {
+            user: args.user.clone(),
+            client: args.client.clone(),
+            reason: None,
+        },
+    };
+    let purged = messages
+        .resolve(Operation::PurgeMessages, args.consent)
         .await?;
-    print(&page, &args.page, "no messages", catalog.output)
+    let text = format!("purged {}", count(purged.count, "message"));
+    catalog.output.outcome(args.target.json, &purged, &text)
 }
 
 pub(super) async fn dead_letters(
@@ -57,39 +145,161 @@ pub(super) async fn dead_letters(
         output,
     } = *catalog;
     let name = &args.name;
-    let (verb, resolved) = if args.retry {
-        (
-            "retried",
-            client.retry_dead_letters(kind, name, args.id).await?,
-        )
+    let messages = Messages {
+        catalog,
+        name,
+        selector: args.selector.to_selector(),
+    };
+    if args.export {
+        return messages.export().await;
+    }
+    let (verb, operation) = if args.retry {
+        ("retried", Operation::RetryDeadLetters)
     } else if args.purge {
+        ("purged", Operation::PurgeDeadLetters)
+    } else {
+        return messages.print_page(List::DeadLetters, &args.page).await;
+    };
+    let resolved = if !messages.selector.is_empty() {
+        messages.resolve(operation, args.consent).await?
+    } else if args.retry {
+        client.retry_dead_letters(kind, name, args.id).await?
+    } else {
         let send =
             async |client: &AdminClient| client.purge_dead_letters(kind, name, args.id).await;
-        ("purged", args.consent.request(client, output, send).await?)
-    } else {
-        let page = client
-            .list_dead_letters(kind, name, &args.page.request())
-            .await?;
-        return print(&page, &args.page, "no dead letters", output);
+        args.consent.request(client, output, send).await?
     };
     let text = format!("{verb} {}", count(resolved.count, "dead letter"));
     output.outcome(args.page.json, &resolved, &text)
 }
 
-fn print(
-    page: &StoredMessagePage,
-    args: &PageArgs,
-    if_empty: &str,
-    output: &Output,
-) -> Result<(), Failure> {
-    let table = Table::new(&page.messages)
+/// The selected messages of one object.
+struct Messages<'a> {
+    catalog: &'a Catalog<'a>,
+    name: &'a str,
+    selector: MessageSelector,
+}
+
+impl Messages<'_> {
+    /// Skips the pages in which the node has found no match.
+    async fn fetch(
+        &self,
+        list: List,
+        mut request: PageRequest,
+    ) -> Result<StoredMessagePage, ClientError> {
+        let Catalog { client, kind, .. } = *self.catalog;
+        loop {
+            let page = match list {
+                List::Waiting => {
+                    client
+                        .list_waiting_messages(kind, self.name, &self.selector, &request)
+                        .await?
+                }
+                List::DeadLetters => {
+                    client
+                        .list_dead_letters(kind, self.name, &self.selector, &request)
+                        .await?
+                }
+            };
+            if !page.messages.is_empty() || page.next.is_none() {
+                return Ok(page);
+            }
+            request.from = page.next;
+        }
+    }
+
+    async fn print_page(&self, list: List, args: &PageArgs) -> Result<(), Failure> {
+        let output = self.catalog.output;
+        let page = self.fetch(list, args.request()).await?;
+        let if_empty = match list {
+            List::Waiting => "no messages",
+            List::DeadLetters => "no dead letters",
+        };
+        output.list(args.json, &page, &table(list, &page.messages), if_empty)?;
+        if self.selector.is_empty() {
+            args.hint_next(page.total, page.next.as_deref(), output);
+        } else {
+            args.hint_next_with("later messages may match too", page.next.as_deref(), output);
+        }
+        Ok(())
+    }
+
+    async fn export(&self) -> Result<(), Failure> {
+        let mut from = None;
+        loop {
+            let request = PageRequest {
+                from,
+                limit: PageRequest::MAX_LIMIT,
+            };
+            let page = self.fetch(List::DeadLetters, request).await?;
+            for message in &page.messages {
+                self.catalog.output.json_line(message)?;
+            }
+            if page.next.is_none() {
+                return Ok(());
+            }
+            from = page.next;
+        }
+    }
+
+    /// Repeats the request until the node has been through all messages.
+    async fn resolve(
+        &self,
+        operation: Operation,
+        consent: Consent,
+    ) -> Result<MessageCount, Failure> {
+        let Catalog { client, output, .. } = *self.catalog;
+        let send = async |client: &AdminClient| self.send(client, operation, None).await;
+        let mut result = consent.request(client, output, send).await?;
+        let mut total = result.count;
+        // The first request has either been confirmed, or found that nothing would be discarded.
+        let forced = client.forced();
+        while result.next.is_some() {
+            output.note(&format!("{} so far", count(total, "message")));
+            result = self.send(&forced, operation, result.next).await?;
+            total += result.count;
+        }
+        Ok(MessageCount { count: total })
+    }
+
+    async fn send(
+        &self,
+        client: &AdminClient,
+        operation: Operation,
+        from: Option<String>,
+    ) -> Result<BulkResult, ClientError> {
+        let kind = self.catalog.kind;
+        let name = self.name;
+        let query = BulkQuery {
+            user: self.selector.user.clone(),
+            client: self.selector.client.clone(),
+            reason: self.selector.reason.clone(),
+            from,
+        };
+        match operation {
+            Operation::RetryDeadLetters => {
+                client.retry_matching_dead_letters(kind, name, &query).await
+            }
+            Operation::PurgeDeadLetters => {
+                client.purge_matching_dead_letters(kind, name, &query).await
+            }
+            Operation::PurgeMessages => client.purge_messages(kind, name, &query).await,
+        }
+    }
+}
+
+fn table(list: List, messages: &[StoredMessageInfo]) -> Table<'_, StoredMessageInfo> {
+    let mut table = Table::new(messages)
         .right("ID", |message| Cell::optional(message.id.as_ref()))
         .left("TIME", |message| &message.time)
-        .left("TOPIC", |message| &message.topic)
+        .left("TOPIC", |message| &message.topic);
+    if list == List::DeadLetters {
+        table = table
+            .left("USER", |message| Cell::optional(message.user.as_ref()))
+            .left("CLIENT", |message| Cell::optional(message.client.as_ref()));
+    }
+    table
         .right("ATTEMPTS", |message| Cell::optional(message.attempts))
         .left("REASON", |message| Cell::optional(message.reason.as_ref()))
-        .left("PAYLOAD", |message| preview(&message.payload));
-    output.list(args.json, page, &table, if_empty)?;
-    args.hint_next(page.total, page.next.as_deref(), output);
-    Ok(())
+        .left("PAYLOAD", |message| preview(&message.payload))
 }

@@ -1,5 +1,5 @@
 //! The commands for streams, queues, sinks, sources and delayed messages. The first four share
-//! `catalog`, queues and sinks share `messages`, and sinks and sources share `connector_flags`.
+//! `catalog`, the first three `messages`, and sinks and sources share `connector_flags`.
 
 pub(super) mod apply;
 mod catalog;

@@ -5,7 +5,7 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::{ObjectSettings, ObjectType, TestOptions};
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SubscribableArgs};
-use super::messages::{self, DeadLetterArgs, MessageArgs};
+use super::messages::{self, DeadLetterArgs, MessageArgs, PurgeArgs};
 use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output};
 
@@ -39,7 +39,9 @@ pub(in crate::cli) enum QueueCommand {
     Delete(DeleteArgs),
     /// List a queue's unacknowledged messages, without consuming them
     Messages(MessageArgs),
-    /// List, retry or purge the messages that have used up their attempts
+    /// Delete one publisher's unacknowledged messages
+    Purge(PurgeArgs),
+    /// List, retry, export or purge the messages that have used up their attempts
     DeadLetters(DeadLetterArgs),
 }
 
@@ -121,6 +123,7 @@ pub(in crate::cli) async fn run(
         }
         QueueCommand::Delete(args) => queues.delete(args).await,
         QueueCommand::Messages(args) => messages::list(&queues, &args).await,
+        QueueCommand::Purge(args) => messages::purge(&queues, &args).await,
         QueueCommand::DeadLetters(args) => messages::dead_letters(&queues, &args).await,
     }
 }

@@ -7,7 +7,7 @@ use quorate_admin::api::{
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
 use super::connector_flags::SinkFlags;
-use super::messages::{self, DeadLetterArgs, MessageArgs};
+use super::messages::{self, DeadLetterArgs, MessageArgs, PurgeArgs};
 use crate::admin::evaluate_rule;
 use crate::cli::global::GlobalArgs;
 use crate::cli::prompt::Consent;
@@ -40,7 +40,9 @@ pub(in crate::cli) enum SinkCommand {
     Resume(NameArgs),
     /// List a sink's undelivered messages
     Messages(MessageArgs),
-    /// List, retry or purge the messages that the rule or the target has rejected
+    /// Delete one publisher's undelivered messages
+    Purge(PurgeArgs),
+    /// List, retry, export or purge the messages that the rule or the target has rejected
     DeadLetters(DeadLetterArgs),
     /// Evaluate a rule on a sample message, without a node
     Test(TestArgs),
@@ -141,6 +143,7 @@ pub(in crate::cli) async fn run(
         SinkCommand::Pause(args) => sinks.set_paused(args, true).await,
         SinkCommand::Resume(args) => sinks.set_paused(args, false).await,
         SinkCommand::Messages(args) => messages::list(&sinks, &args).await,
+        SinkCommand::Purge(args) => messages::purge(&sinks, &args).await,
         SinkCommand::DeadLetters(args) => messages::dead_letters(&sinks, &args).await,
         SinkCommand::Test(_) => unreachable!("a test needs no client, and has run above"),
     }

@@ -10,6 +10,7 @@ use quorate_admin::{AdminClient, PageRequest};
 use tokio::time::sleep;
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SubscribableArgs};
+use super::messages::{self, PurgeArgs};
 use crate::cli::prompt::Consent;
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output};
@@ -41,6 +42,8 @@ pub(in crate::cli) enum StreamCommand {
         #[command(flatten)]
         consent: Consent,
     },
+    /// Delete one publisher's messages; the others keep their offsets
+    Purge(PurgeArgs),
     /// Delete a stream and its messages
     Delete(DeleteArgs),
 }
@@ -102,6 +105,7 @@ pub(in crate::cli) async fn run(
                 )
                 .await
         }
+        StreamCommand::Purge(args) => messages::purge(&streams, &args).await,
         StreamCommand::Delete(args) => streams.delete(args).await,
     }
 }
@@ -113,12 +117,17 @@ async fn read(client: &AdminClient, args: &ReadArgs, output: &Output) -> Result<
         ..StreamQuery::default()
     };
     let mut remaining = args.limit.unwrap_or(u64::MAX);
+    let mut was_skipping = false;
     while remaining > 0 {
         query.limit = Some(remaining.min(PageRequest::MAX_LIMIT.into()) as u32);
         let page = fetch(client, &args.name, &query, output).await?;
-        if page.skipped {
-            output.warning("the stream's limits removed some messages before they were read");
+        // A flood can leave gaps in many pages in a row.
+        if page.skipped && !was_skipping {
+            output.warning(
+                "the stream's limits or a purge removed some messages before they were read",
+            );
         }
+        was_skipping = page.skipped;
         for message in &page.messages {
             print(message, args.json, output)?;
         }

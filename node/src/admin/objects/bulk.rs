@@ -1,0 +1,157 @@
+//! Retries or purges the messages of one publisher, or those with one reason.
+//!
+//! A large object takes longer than a caller waits, so a response can say where to continue. The
+//! dead letters have the path `matching` for this, because a node of 0.3 would ignore the query of
+//! the path for all of them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_admin::api::{BulkQuery, BulkResult, Problem};
+use quorate_model::ids::Offset;
+use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
+use quorate_model::object::{Object, ObjectKind};
+
+use super::catalog;
+use super::messages::Scan;
+use crate::admin::caller::Caller;
+use crate::admin::discard::{self, Loss, uncounted};
+use crate::admin::local_node::LocalNode;
+
+/// Leaves a margin before the timeout of `discard::check`.
+const COUNT_TIME_LIMIT: Duration = Duration::from_secs(7);
+/// Leaves a margin before the console's timeout.
+const CHANGE_TIME_LIMIT: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    RetryDeadLetters,
+    PurgeDeadLetters,
+    PurgeMessages,
+}
+
+pub(super) async fn run(
+    node: &LocalNode,
+    caller: &Caller,
+    kind: ObjectKind,
+    name: &str,
+    operation: Operation,
+    query: BulkQuery,
+) -> Result<BulkResult, Problem> {
+    let filter = MessageFilter {
+        principal: query.user,
+        client_id: query.client,
+        reason: query.reason,
+    };
+    if filter == MessageFilter::default() {
+        return Err(Problem::usage("no messages are selected")
+            .with_hint("give a `user`, a `client` or a `reason`"));
+    }
+    let range = query.from.as_deref().map(parse_range).transpose()?;
+    let object = catalog::find(&catalog::current(node).await?, kind, name)?;
+    let target = format!("{name}: {}", operation.describe(&filter));
+    let mut scan = Scan::new(node, object.id, operation.selection(), filter, range).await?;
+    if operation.action() == BulkAction::Purge {
+        discard::check(caller, count(node, &object, operation, scan.clone())).await?;
+    }
+
+    let result = scan
+        .run_for(node, operation.action(), CHANGE_TIME_LIMIT)
+        .await;
+    let audit_action = operation.audit_action(kind);
+    if let Err(problem) = result {
+        node.audit(caller, audit_action, format!("{target}, unconfirmed"))
+            .await;
+        return Err(problem.with_hint("a part may have taken effect; repeat the command"));
+    }
+    let Scan {
+        remaining, count, ..
+    } = scan;
+    if count > 0 {
+        node.audit(caller, audit_action, format!("{target}, count: {count}"))
+            .await;
+    }
+    let next = format!("{}-{}", remaining.start.get(), remaining.end.get());
+    Ok(BulkResult {
+        count,
+        next: (!remaining.is_empty()).then_some(next),
+    })
+}
+
+/// What a purge would discard.
+async fn count(
+    node: &LocalNode,
+    object: &Object,
+    operation: Operation,
+    mut scan: Scan,
+) -> Result<Loss, Problem> {
+    let result = scan
+        .run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
+        .await;
+    let is_complete = result.is_ok() && scan.remaining.is_empty();
+    if !is_complete && scan.count == 0 {
+        return Err(uncounted());
+    }
+    let bound = if is_complete { "" } else { "at least " };
+    let place = if operation == Operation::PurgeMessages {
+        format!("of {} `{}`", object.spec.kind(), object.name)
+    } else {
+        String::from("from the dead letters")
+    };
+    Ok(Loss::new(scan.count, |messages| {
+        format!("this discards {bound}{messages} {place}")
+    }))
+}
+
+fn parse_range(text: &str) -> Result<Range<Offset>, Problem> {
+    let parse = |number: &str| number.parse().ok().map(Offset::new);
+    let bounds = text.split_once('-');
+    let range = bounds.and_then(|(start, end)| Some(parse(start)?..parse(end)?));
+    range.ok_or_else(|| Problem::usage(format!("{text:?} is not the `next` of a response")))
+}
+
+impl Operation {
+    const fn selection(self) -> Selection {
+        match self {
+            Self::RetryDeadLetters | Self::PurgeDeadLetters => Selection::DeadLetters,
+            Self::PurgeMessages => Selection::Waiting,
+        }
+    }
+
+    const fn action(self) -> BulkAction {
+        match self {
+            Self::RetryDeadLetters => BulkAction::Retry,
+            Self::PurgeDeadLetters | Self::PurgeMessages => BulkAction::Purge,
+        }
+    }
+
+    const fn audit_action(self, kind: ObjectKind) -> &'static str {
+        match (self, kind) {
+            (Self::RetryDeadLetters, ObjectKind::Sink) => "sink.retry",
+            (Self::RetryDeadLetters, _) => "queue.retry",
+            (_, ObjectKind::Sink) => "sink.purge",
+            (_, ObjectKind::Stream) => "stream.purge",
+            _ => "queue.purge",
+        }
+    }
+
+    /// For the audit log.
+    fn describe(self, filter: &MessageFilter) -> String {
+        let mut text = String::from(match self {
+            Self::RetryDeadLetters | Self::PurgeDeadLetters => "dead letters",
+            Self::PurgeMessages => "messages",
+        });
+        for (label, value) in [
+            ("user", &filter.principal),
+            ("client", &filter.client_id),
+            ("reason", &filter.reason),
+        ] {
+            if let Some(value) = value {
+                // The count, which follows, must not be cut off.
+                let beginning: String = value.chars().take(64).collect();
+                text.push_str(&format!(", {label}: {beginning:?}"));
+            }
+        }
+        text
+    }
+}
