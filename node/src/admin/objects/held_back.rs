@@ -1,16 +1,16 @@
-//! Finds the delayed messages that are held back. The stored messages do not say so: like the
+//! Counts the delayed messages that are held back. The stored messages do not say so: like the
 //! broker, this module checks each against the policy.
 
 use std::time::Duration;
 
 use quorate_admin::PageRequest;
-use quorate_admin::api::{DelayedCount, Problem, StoredMessageInfo};
+use quorate_admin::api::{DelayedCount, Problem};
 use quorate_model::access::{Policy, UserName};
 use quorate_model::ids::{ObjectId, Offset};
+use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{
     ListRequest, MessageFilter, ObjectRequest, ObjectResponse, Search, Selection,
 };
-use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::state::view::ClusterView;
 use tokio::time::timeout;
 
@@ -80,23 +80,4 @@ fn page_request(
             ..MessageFilter::default()
         },
     })))
-}
-
-/// Says in `info` why `message` is held back, if it is a delayed one.
-pub(super) fn annotate(
-    node: &LocalNode,
-    message: &FetchedMessage<'_>,
-    info: &mut StoredMessageInfo,
-) -> Result<(), Problem> {
-    let record = Record::decode(message.body).ok_or_else(malformed_response)?;
-    let Some(delay) = record.delay else {
-        return Ok(());
-    };
-    let now = node.cluster.clock().now();
-    if let Some(reason) = node.view(|view| record.hold_reason_in(message.topic, view, now))? {
-        info.held_back = Some(reason.to_string());
-        // The time of the next check would suggest that it is published then.
-        info.due = Some(node.cluster.clock_offset().format(delay.due));
-    }
-    Ok(())
 }

@@ -118,7 +118,9 @@ pub(super) async fn find(
                 break;
             }
             bytes += message.topic.len() + message.body.len();
-            messages.push(pending_info(&message, pending.as_ref(), clock)?);
+            let mut info = pending_info(&message, pending.as_ref(), clock)?;
+            add_hold_reason(node, &message, &mut info)?;
+            messages.push(info);
         }
         if is_full(messages.len(), bytes) || Instant::now() >= deadline {
             break;
@@ -319,6 +321,25 @@ pub(super) fn parse_id(text: &str) -> Result<Offset, Problem> {
     }
 }
 
+/// Says in `info` why `message` is held back, if it is a delayed one.
+fn add_hold_reason(
+    node: &LocalNode,
+    message: &FetchedMessage<'_>,
+    info: &mut StoredMessageInfo,
+) -> Result<(), Problem> {
+    let record = Record::decode(message.body).ok_or_else(malformed_response)?;
+    let Some(delay) = record.delay else {
+        return Ok(());
+    };
+    let now = node.cluster.clock().now();
+    if let Some(reason) = node.view(|view| record.hold_reason_in(message.topic, view, now))? {
+        info.held_back = Some(reason.to_string());
+        // The time of the next check would suggest that it is published then.
+        info.due = Some(node.cluster.clock_offset().format(delay.due));
+    }
+    Ok(())
+}
+
 fn pending_info(
     message: &FetchedMessage<'_>,
     pending: Option<&Pending>,
@@ -356,5 +377,6 @@ pub(super) fn message_info(
         attempts: None,
         reason: None,
         due: record.delay.map(|delay| clock.format(delay.due)),
+        held_back: None,
     })
 }
