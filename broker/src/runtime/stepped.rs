@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Token};
-use quorate_listener::{Listener, MemoryStream, Socket};
+use quorate_listener::{ClientNames, Listener, MemoryStream, Socket};
 use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 
@@ -64,15 +64,21 @@ impl SteppedBroker {
     }
 
     /// Serves `stream` as a client connection of the first listener. The client holds the other
-    /// end.
-    pub fn accept(&self, stream: UnixStream) -> io::Result<()> {
+    /// end. With `common_name`, it has a verified certificate, which is the one kind of login that
+    /// needs no other thread.
+    pub fn accept(&self, stream: UnixStream, common_name: Option<String>) -> io::Result<()> {
         stream.set_nonblocking(true)?;
+        let client_names = common_name.map(|common_name| {
+            let mut names = Box::<ClientNames>::default();
+            names.common_name = Some(common_name);
+            names
+        });
         // `Socket::Bridge` normally connects a reactor to a task that relays a QUIC connection.
         // There is no such task here, so nothing waits for the guard to be dropped.
         let (drop_guard, _) = oneshot::channel();
         let socket = Socket::Bridge {
             stream: mio::net::UnixStream::from_std(stream),
-            client_names: None,
+            client_names,
             _drop_guard: drop_guard,
         };
         post_socket(&self.shared, socket);

@@ -83,7 +83,11 @@ impl Fixture {
     fn connect(&self, id: &str) -> Client {
         let (socket, broker_end) = UnixStream::pair().unwrap();
         socket.set_nonblocking(true).unwrap();
-        self.broker.lock().unwrap().accept(broker_end).unwrap();
+        self.broker
+            .lock()
+            .unwrap()
+            .accept(broker_end, None)
+            .unwrap();
         let broker = Arc::clone(&self.broker);
         let stream = Box::new(SteppingStream { socket, broker });
         let mut client = Client::from_stream(stream, Version::V5);

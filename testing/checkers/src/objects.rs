@@ -17,6 +17,9 @@ pub const PREFETCH: u16 = 32;
 pub const ACK_TIMEOUT_MS: u64 = 1_000;
 pub const BACKOFF_MS: u64 = 50;
 
+/// The size limit of a flooded object. All but its flood must stay below a quarter of this.
+pub const FLOODED_MAX_BYTES: u64 = 128_000;
+
 /// Workers reject a *poison* message at every attempt.
 const POISON_PERCENT: u64 = 2;
 
@@ -25,6 +28,17 @@ pub struct Object {
     pub name: String,
     pub filter: String,
     pub kind: Kind,
+    /// Set if one publisher is meant to overfill it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flood: Option<Overflow>,
+}
+
+/// What a flooded object does at [`FLOODED_MAX_BYTES`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Overflow {
+    DropOldest,
+    Refuse,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -129,12 +143,40 @@ impl Object {
         [sink("hooks", 1), sink("batches", 16)]
     }
 
+    pub fn flooded() -> [Self; 3] {
+        let flooded = |name, kind, overflow| Self {
+            flood: Some(overflow),
+            ..Self::new(name, kind)
+        };
+        let stream = Kind::Stream { max_bytes: None };
+        let queue = Kind::Queue { is_ordered: false };
+        [
+            flooded("history", stream, Overflow::DropOldest),
+            flooded("alerts", queue, Overflow::DropOldest),
+            flooded("orders", queue, Overflow::Refuse),
+        ]
+    }
+
     fn new(name: &str, kind: Kind) -> Self {
         Self {
             name: name.to_owned(),
             filter: format!("{name}/#"),
             kind,
+            flood: None,
         }
+    }
+
+    /// Whether `topic` carries this object's flood, which is `NAME/flood`.
+    pub(crate) fn is_flooded_on(&self, topic: &str) -> bool {
+        self.flood.is_some() && topic.strip_prefix(self.name.as_str()) == Some("/flood")
+    }
+
+    pub(crate) fn may_drop(&self, topic: &str) -> bool {
+        self.flood == Some(Overflow::DropOldest) && self.is_flooded_on(topic)
+    }
+
+    pub(crate) fn may_refuse(&self, topic: &str) -> bool {
+        self.flood == Some(Overflow::Refuse) && self.is_flooded_on(topic)
     }
 
     pub const fn is_sink(&self) -> bool {

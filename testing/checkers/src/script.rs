@@ -280,7 +280,7 @@ impl Script {
         self.record_received(connection, id, false, Some(source))
     }
 
-    pub(crate) fn create(self, objects: [Object; 2]) -> Self {
+    pub(crate) fn create(self, objects: impl IntoIterator<Item = Object>) -> Self {
         let events = objects.into_iter().map(Event::ObjectCreated);
         events.fold(self, Self::record)
     }

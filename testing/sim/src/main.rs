@@ -51,6 +51,10 @@ struct Arguments {
     /// With --full-cluster: the same for sinks and a source.
     #[arg(long, requires = "full_cluster", conflicts_with_all = ["backlog", "stream", "queue"])]
     connectors: bool,
+    /// With --full-cluster: one publisher overfills a stream and two queues, next to small ones.
+    #[arg(long, requires = "full_cluster")]
+    #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors"])]
+    flood: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -129,6 +133,8 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, FullClusterPlan::queue)
     } else if arguments.connectors {
         report::run_seeds(&options, FullClusterPlan::connectors)
+    } else if arguments.flood {
+        report::run_seeds(&options, FullClusterPlan::flood)
     } else if arguments.full_cluster {
         report::run_seeds(&options, FullClusterPlan::new)
     } else {

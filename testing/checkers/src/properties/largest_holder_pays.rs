@@ -3,11 +3,14 @@
 //! Each case is an acknowledged message that a persistent session or a group missed, so a run in
 //! which nothing was dropped leaves the property untested. `backlogs` decides whether the consumer
 //! can have been large enough. A publish that is refused instead violates `availability`.
+//!
+//! `objects::floods` adds the cases of streams and queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::backlogs::{Backlogs, Consumer, Exposure, RunningTotal};
 use super::missing_deliveries::{self, Missing};
+use super::objects::floods;
 use super::{
     CheckResult, SECOND, Tolerance, acknowledged_delivery, format_seconds, shared_delivery,
 };
@@ -18,7 +21,7 @@ use crate::indexed::{IndexedHistory, SentMessage, Session};
 const DROP_DELAY: Micros = 3 * SECOND;
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
-    let mut result = CheckResult::default();
+    let mut result = floods::check(history, tolerance);
     let Some(limit) = history.log_limit else {
         return result;
     };

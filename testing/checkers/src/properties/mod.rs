@@ -219,7 +219,7 @@ pub const ALL: &[Property] = &[
     Property {
         name: "largest holder pays",
         description: "A full message log drops only the oldest messages of the consumers that hold \
-                      the most.",
+                      the most. A flooded stream or queue drops or refuses only the flood.",
         checker: largest_holder_pays::check,
     },
     Property {

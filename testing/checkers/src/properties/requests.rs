@@ -158,6 +158,8 @@ fn publishes(history: &IndexedHistory) -> Vec<(u32, Request<'_>)> {
     let messages = history.messages.values();
     for sent in messages.filter(|sent| sent.message.qos > 0 && !sent.is_will) {
         let topic = sent.message.topic.as_str();
+        let may_be_refused = history.objects.iter().any(|each| each.may_refuse(topic));
+        let refused_at = sent.rejected_at.filter(|_| may_be_refused);
         let retransmission = sent.retransmitted_at.map(|at| (sent.connection, at));
         let transmissions = [(sent.first_connection, sent.sent_at)].into_iter();
         for (id, since) in transmissions.chain(retransmission) {
@@ -170,7 +172,7 @@ fn publishes(history: &IndexedHistory) -> Vec<(u32, Request<'_>)> {
                 Operation::Publish
             };
             let subject = &sent.message.id;
-            let answered_at = sent.acknowledged_at;
+            let answered_at = sent.acknowledged_at.into_iter().chain(refused_at).min();
             let request = Request::new(history, connection, operation, subject, since, answered_at);
             if !request.may_be_denied(history, Access::Publish, topic) {
                 requests.push((id, request));

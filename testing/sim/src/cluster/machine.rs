@@ -48,7 +48,14 @@ pub struct Machine {
     /// Whether the running process has been asked to stop.
     is_stopping: AtomicBool,
     /// Client connections waiting to be accepted; `None` while no broker is listening.
-    accept_queue: Mutex<Option<VecDeque<UnixStream>>>,
+    accept_queue: Mutex<Option<VecDeque<Incoming>>>,
+}
+
+/// The broker's end of a new connection.
+pub struct Incoming {
+    pub stream: UnixStream,
+    /// The name in the client's certificate.
+    pub user: Option<String>,
 }
 
 impl Machine {
@@ -160,16 +167,19 @@ impl Machine {
     }
 
     /// Opens a connection and returns the client's end, or `None` if no broker is listening.
-    pub fn connect(&self) -> Option<UnixStream> {
+    pub fn connect(&self, user: Option<&str>) -> Option<UnixStream> {
         let mut accept_queue = lock(&self.accept_queue);
         let accept_queue = accept_queue.as_mut()?;
         let (client_end, broker_end) = UnixStream::pair()
             .unwrap_or_else(|error| panic!("failed to create a socket pair: {error}"));
-        accept_queue.push_back(broker_end);
+        accept_queue.push_back(Incoming {
+            stream: broker_end,
+            user: user.map(str::to_owned),
+        });
         Some(client_end)
     }
 
-    pub fn accept(&self) -> Option<UnixStream> {
+    pub fn accept(&self) -> Option<Incoming> {
         lock(&self.accept_queue).as_mut()?.pop_front()
     }
 }

@@ -97,6 +97,15 @@ fn only_hogs_lose_messages_when_the_log_is_full() {
 
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
+fn only_the_flood_pays_for_a_full_stream_or_queue() {
+    for outcome in assert_seeds_pass(1..=3, FullClusterPlan::flood) {
+        assert!(outcome.checks.get("largest holder pays") > 0);
+        assert!(outcome.coverage.get("refused") > 0);
+    }
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn more_cores_each_store_fewer_messages() {
     let sizes = [3, 5, 7].into_iter().take(scale::rounds(2, 3) as usize);
     let mean_messages = sizes.map(|cores| {

@@ -245,7 +245,12 @@ impl Script {
     /// Opens a connection without sending CONNECT.
     #[track_caller]
     pub(crate) fn open(&self, machine: u64, version: Version) -> Client {
-        let socket = self.machine(machine).connect();
+        self.open_as(machine, version, None)
+    }
+
+    #[track_caller]
+    fn open_as(&self, machine: u64, version: Version, user: Option<&str>) -> Client {
+        let socket = self.machine(machine).connect(user);
         let socket = socket.expect("the node accepts no connections");
         socket.set_nonblocking(true).unwrap();
         Client::from_stream(Box::new(SteppingStream(socket)), version)
@@ -264,6 +269,14 @@ impl Script {
     #[track_caller]
     pub(crate) fn connect(&self, machine: u64, id: &str) -> Client {
         self.connect_with(machine, &Connect::new(Version::V5, id))
+    }
+
+    /// The same, with a certificate for `user`.
+    #[track_caller]
+    pub(crate) fn connect_as(&self, machine: u64, user: &str, id: &str) -> Client {
+        let mut client = self.open_as(machine, Version::V5, Some(user));
+        client.connect(&Connect::new(Version::V5, id));
+        client
     }
 
     #[track_caller]

@@ -1,6 +1,7 @@
 //! The properties of streams, queues, sinks and delayed messages, and the rules that they share.
 
 pub(super) mod delayed;
+pub(super) mod floods;
 pub(super) mod queues;
 pub(super) mod sinks;
 pub(super) mod streams;

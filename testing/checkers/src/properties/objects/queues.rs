@@ -216,7 +216,8 @@ impl<'a> Queue<'a> {
             // The disconnects of a whole run would excuse any dead letter that no worker saw.
             let has_failed = job.is_dead_letter && !job.deliveries.is_empty();
             let is_done = has_failed || job.acknowledged_at().is_some();
-            if must_be_stored(job.sent, self.tolerance) && !is_done {
+            let may_be_dropped = self.object.may_drop(&job.sent.message.topic);
+            if must_be_stored(job.sent, self.tolerance) && !is_done && !may_be_dropped {
                 let problem = "was accepted, but workers neither acknowledged nor exhausted it";
                 self.report(result, job, end, problem);
             }

@@ -151,7 +151,7 @@ impl Stream<'_> {
             let reads_all = filter.start == Some(0) && filter.topics == "#";
             reads_all && is_subscribed_at_end(self.history, session)
         });
-        has_full_reader && self.max_bytes.is_none()
+        has_full_reader && self.max_bytes.is_none() && self.object.flood.is_none()
     }
 
     /// Whether the message was read only between a backup and its restore, which preceded `at`.
@@ -303,7 +303,9 @@ impl Reader<'_> {
         }
         // A stream removes its oldest messages, so the newest skipped one decides.
         let newest = self.stream.contents.range(offsets).rfind(|(_, stored)| {
-            topics::matches(self.filter.topics, &stored.sent.message.topic)
+            let topic = &stored.sent.message.topic;
+            topics::matches(self.filter.topics, topic)
+                && !self.stream.object.may_drop(topic)
                 && !self.stream.is_rolled_back(stored, at)
         });
         if let Some((offset, stored)) = newest

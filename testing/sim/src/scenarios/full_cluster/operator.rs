@@ -14,7 +14,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_checkers::history::{Event, FaultEffect, FaultStage};
 use quorate_checkers::objects::{
-    ACK_TIMEOUT_MS, BACKOFF_MS, Kind, MAX_ATTEMPTS, Object, PREFETCH, QueueDump,
+    self, ACK_TIMEOUT_MS, BACKOFF_MS, FLOODED_MAX_BYTES, Kind, MAX_ATTEMPTS, Object, PREFETCH,
+    QueueDump,
 };
 use quorate_core::CoreNode;
 use quorate_model::ids::{ObjectId, Offset};
@@ -22,6 +23,7 @@ use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
 use quorate_model::object::{
     CatalogCommand, ConsumerSettings, DeliveryPolicy, ObjectKind, ObjectName, ObjectSpec, Options,
+    Overflow,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -130,7 +132,7 @@ pub(super) fn create_objects(cluster: &mut Cluster) -> Option<()> {
 
 async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
     let topics = vec![TopicFilter::new(object.filter).ok()?];
-    let spec = match object.kind {
+    let mut spec = match object.kind {
         Kind::Stream { max_bytes } => {
             let mut spec = ObjectSpec::new(ObjectKind::Stream, topics);
             spec.max_bytes = max_bytes.unwrap_or(spec.max_bytes);
@@ -152,6 +154,13 @@ async fn create_planned(node: CoreNode, object: Object) -> Option<()> {
         }
         Kind::Sink { .. } => connectors::spec(ObjectKind::Sink, topics)?,
     };
+    if let Some(overflow) = object.flood {
+        spec.max_bytes = FLOODED_MAX_BYTES;
+        spec.overflow = match overflow {
+            objects::Overflow::DropOldest => Overflow::DropOldest,
+            objects::Overflow::Refuse => Overflow::Refuse,
+        };
+    }
     create(&node, &object.name, spec).await
 }
 

@@ -44,6 +44,12 @@ const FLOOD_PADDING: u32 = 40_000;
 /// The messages that objects drop or consume outweigh those that they keep, so that the object
 /// shard is compacted.
 const OBJECT_PADDING: u32 = 1_000;
+/// One publisher fills each flooded object in under 3 s, and several times in a run.
+const OBJECT_FLOOD_INTERVAL_MS: u64 = 25;
+const OBJECT_FLOOD_PADDING: u32 = 4_000;
+const OBJECT_FLOOD_LOAD_MS: u64 = 10_000;
+/// Each object gets four small messages a second, which in 30 s stay below a quarter of its limit.
+const BYSTANDER_INTERVAL_MS: u64 = 250;
 /// Planned faults keep this distance from the start of a backup.
 const BACKUP_MARGIN_MS: u64 = 3_000;
 
@@ -94,6 +100,8 @@ pub struct ClientPlan {
     pub id: u32,
     /// The machine that the client connects to next. The client updates this when it moves.
     pub machine: u64,
+    /// The name in its certificate. `None` for an anonymous client.
+    pub user: Option<&'static str>,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
     /// The QoS of all its messages. By default, it is drawn for each.
@@ -141,6 +149,7 @@ impl ClientPlan {
         Self {
             id,
             machine,
+            user: None,
             subscriptions: Vec::new(),
             publishing: None,
             publish_qos: None,
@@ -202,6 +211,25 @@ impl FullClusterPlan {
     pub fn connectors(seed: u64) -> Self {
         let mut plan = Self::for_objects(seed);
         plan.plan_connectors();
+        plan
+    }
+
+    /// One publisher overfills a stream and two queues. The plans with neither a restore nor a moving
+    /// shard restart all cores at the end, so that a new leader finds the objects full.
+    pub fn flood(seed: u64) -> Self {
+        let mut plan = Self::for_objects(seed);
+        plan.plan_flood();
+        if plan.backup_ms.is_none() && plan.late_cores == 0 {
+            let from_ms = plan.load_ms + RESUME_MS;
+            let to_ms = from_ms + 500;
+            plan.faults.push(Fault {
+                from_ms,
+                to_ms,
+                kind: FaultKind::Kill((1..=plan.cores).collect()),
+            });
+            plan.load_ms = to_ms + 2 * RESUME_MS;
+        }
+        plan.load_ms = plan.load_ms.max(OBJECT_FLOOD_LOAD_MS);
         plan
     }
 
@@ -389,6 +417,11 @@ impl FullClusterPlan {
         self.objects.iter().any(Object::is_sink)
     }
 
+    /// Whether clients overfill the message log or an object.
+    pub fn has_flood(&self) -> bool {
+        self.max_log_bytes.is_some() || self.objects.iter().any(|object| object.flood.is_some())
+    }
+
     pub fn machines(&self) -> Vec<u64> {
         (1..=self.cores + self.replicants).collect()
     }
@@ -561,6 +594,50 @@ impl FullClusterPlan {
         let rng = &mut Rng::derive(self.seed, &[212]);
         self.objects.extend(Object::sinks());
         self.add_publishers(rng, &["hooks/0", "batches/0"], 120, 0);
+    }
+
+    /// The bystanders have the flood's login, one of their own, and none.
+    fn plan_flood(&mut self) {
+        let rng = &mut Rng::derive(self.seed, &[213]);
+        self.objects.extend(Object::flooded());
+        let reconnect = Some(Behaviour::Reconnect { interval_ms: 1_500 });
+        let flood = PublishPlan {
+            topics: topics(&["history/flood", "alerts/flood", "orders/flood"]),
+            interval_ms: OBJECT_FLOOD_INTERVAL_MS,
+            is_retained: false,
+        };
+        let trickle = PublishPlan {
+            topics: topics(&["history/0", "alerts/0", "orders/0"]),
+            interval_ms: BYSTANDER_INTERVAL_MS,
+            is_retained: false,
+        };
+        // Any padding keeps a client from QoS 0, whose loss would prove nothing.
+        for (user, publishing, padding) in [
+            (Some("fleet"), &flood, OBJECT_FLOOD_PADDING),
+            (Some("fleet"), &trickle, 1),
+            (Some("meter"), &trickle, 1),
+            (None, &trickle, 1),
+        ] {
+            let client = self.add_client(*rng.pick(&self.serving_machines()));
+            client.user = user;
+            client.publishing = Some(publishing.clone());
+            client.padding = padding;
+            if rng.percent(30) {
+                client.is_persistent = true;
+                client.behaviour = reconnect;
+            }
+        }
+        let absent = Some(Behaviour::StayOffline { interval_ms: 100 });
+        let rarely_online = Some(Behaviour::GoOffline { interval_ms: 300 });
+        for (is_persistent, behaviour) in [(false, absent), (false, reconnect), (true, reconnect)] {
+            let reader = self.add_subscriber(rng, "$stream/history@earliest", is_persistent);
+            reader.behaviour = behaviour;
+        }
+        for filter in ["$queue/alerts", "$queue/orders"] {
+            let behaviour = *rng.pick(&[absent, rarely_online]);
+            let worker = self.add_subscriber(rng, filter, behaviour == rarely_online);
+            worker.behaviour = behaviour;
+        }
     }
 
     /// Adds one with a clean session, and one that reconnects and retransmits.

@@ -83,7 +83,7 @@ impl Cluster {
         let plan = &world.plan;
         let rng = Rng::derive(plan.seed, &[204]);
         let mut driver = Driver::new(Arc::clone(&world), rng, plan.max_sync_ms);
-        if plan.max_log_bytes.is_some() {
+        if plan.has_flood() {
             // QUIC takes reordering for loss, and would be too slow for the flood.
             driver.set_max_latency(TICK);
         }

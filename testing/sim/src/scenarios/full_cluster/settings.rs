@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use quorate_broker::{BrokerConfig, Peers};
 use quorate_checkers::rng::Rng;
-use quorate_conf::{ByteSize, Listener};
+use quorate_conf::{AuthMethod, ByteSize, Listener};
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
 use quorate_replicant::ReplicantSettings;
@@ -82,9 +82,12 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
 }
 
 pub fn broker(process: &Process) -> BrokerConfig {
+    // A stepped broker binds no socket, so the address is unused.
+    let mut listener = Listener::default();
+    listener.common.authenticators = vec![AuthMethod::Certificate, AuthMethod::Password];
+    listener.common.allow_anonymous = Some(true);
     let mut config = BrokerConfig {
-        // A stepped broker binds no socket, so the address is unused.
-        listeners: vec![Listener::default()],
+        listeners: vec![listener],
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         timing: process.world.plan.timing,
         ..BrokerConfig::default()

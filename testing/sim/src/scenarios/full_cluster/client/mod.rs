@@ -235,7 +235,7 @@ impl Client {
         let Some(machine) = machines.find(|machine| machine.id == preferred).cloned() else {
             return;
         };
-        let Some(stream) = machine.connect() else {
+        let Some(stream) = machine.connect(self.plan.user) else {
             return self.pick_random_machine();
         };
         let connection_id = self.next_id();
@@ -273,7 +273,7 @@ impl Client {
         let action = Action::Connect {
             connection: connection_id,
             client: mqtt_client_id,
-            user: None,
+            user: self.plan.user.map(str::to_owned),
             node: node_name(machine.id),
             is_persistent: self.plan.is_persistent,
             will,

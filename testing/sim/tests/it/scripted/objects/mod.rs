@@ -2,6 +2,7 @@
 
 mod consumers;
 mod delayed;
+mod floods;
 mod queues;
 mod retransmissions;
 mod sinks;
@@ -13,6 +14,7 @@ use quorate_model::access::{Action, Permission, Rule, RuleTopic};
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
     ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
+    SinkBatch,
 };
 use quorate_model::object::{
     CatalogCommand, ConsumerSettings, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
@@ -105,6 +107,23 @@ fn list(sim: &Script, object: ObjectId, selection: Selection) -> Listing {
     let node = sim.node(1);
     match sim.block_on(1, node.message_log().request_objects(request)) {
         Ok(ObjectResponse::List(listing)) => listing,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn request(sim: &Script, request: ObjectRequest) -> Option<ObjectResponse> {
+    request_from(sim, 1, request)
+}
+
+fn request_from(sim: &Script, machine: u64, request: ObjectRequest) -> Option<ObjectResponse> {
+    let node = sim.node(machine);
+    let call = async move { node.message_log().request_objects(request).await };
+    sim.block_on(machine, call).ok()
+}
+
+fn read_sink(sim: &Script, sink: ObjectId) -> SinkBatch {
+    match request(sim, ObjectRequest::ReadSink(sink, None)) {
+        Some(ObjectResponse::ReadSink(batch)) => batch,
         other => panic!("{other:?}"),
     }
 }

@@ -4,31 +4,13 @@ use std::collections::BTreeSet;
 
 use quorate_model::ids::{StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
-    BulkAction, Failure, MessageFilter, ObjectOutcomes, Pending, Search, SinkBatch, StreamPosition,
-    StreamRead,
+    BulkAction, Failure, MessageFilter, ObjectOutcomes, Pending, Search, StreamPosition, StreamRead,
 };
 use quorate_model::object::StreamStart;
 
 use super::*;
 use crate::script::{cluster, run};
 use crate::scripted::qos1;
-
-fn request(sim: &Script, request: ObjectRequest) -> Option<ObjectResponse> {
-    request_from(sim, 1, request)
-}
-
-fn request_from(sim: &Script, machine: u64, request: ObjectRequest) -> Option<ObjectResponse> {
-    let node = sim.node(machine);
-    sim.block_on(machine, node.message_log().request_objects(request))
-        .ok()
-}
-
-fn read(sim: &Script, sink: ObjectId) -> SinkBatch {
-    match request(sim, ObjectRequest::ReadSink(sink, None)) {
-        Some(ObjectResponse::ReadSink(batch)) => batch,
-        other => panic!("{other:?}"),
-    }
-}
 
 #[test]
 fn late_checkpoint_of_a_former_worker_changes_nothing() {
@@ -39,7 +21,7 @@ fn late_checkpoint_of_a_former_worker_changes_nothing() {
         for _ in 0..3 {
             publisher.publish(&qos1("s/t", b""));
         }
-        let first = read(sim, id);
+        let first = read_sink(sim, id);
         let offsets: Vec<Offset> = first
             .batch
             .messages()
@@ -60,7 +42,7 @@ fn late_checkpoint_of_a_former_worker_changes_nothing() {
         reject(id, offsets[0]).unwrap();
         assert_eq!(reject(queue, offsets[1]), None);
         assert_eq!(stats(sim, id).dead_letters, 1);
-        assert_eq!(read(sim, id).batch.count(), 1);
+        assert_eq!(read_sink(sim, id).batch.count(), 1);
 
         let wait = ObjectRequest::AwaitSinks(vec![(id, first.end)]);
         assert_eq!(
@@ -93,6 +75,12 @@ fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
     run(cluster(1, 2), |sim| {
         let id = create(sim, "s", spec(ObjectKind::Sink, "s"));
         create(sim, "q", spec(ObjectKind::Queue, "q"));
+        let mut publisher = sim.connect(2, "publisher");
+        for topic in ["s/t", "q/t", "s/t"] {
+            publisher.publish(&qos1(topic, b""));
+        }
+        let held = stats(sim, id).held;
+        let first = read_sink(sim, id).batch.messages().next().unwrap().offset;
         // While the nodes are new, either may have had the sink before the other.
         sim.sleep(30_000);
         // This also opens each node's connection to the log, which a script's request cannot do.
@@ -200,7 +188,7 @@ fn extreme_values_in_a_replicants_requests_change_nothing() {
             }
         }
         assert_eq!([stats(sim, sink), stats(sim, stream)], before);
-        assert_eq!(read(sim, sink).batch.count(), 3);
+        assert_eq!(read_sink(sim, sink).batch.count(), 3);
     });
 }
 
@@ -219,7 +207,7 @@ fn every_client_of_a_killed_node_gets_a_disconnected_event() {
         let _killed = sim.kill(&[3]);
         sim.wait_until("every client has both events", || {
             sim.sleep(500);
-            let batch = read(sim, id).batch;
+            let batch = read_sink(sim, id).batch;
             let topics: BTreeSet<&str> = batch.messages().map(|message| message.topic).collect();
             topics.len() == 60
         });
