@@ -73,15 +73,24 @@ class Client:
 
     The constructor only sends CONNECT, so that many clients can connect at once. `connect` also
     waits for the CONNACK. `will` is a topic and a payload. If `deferred`, the CONNECT is left to
-    `send_connect`.
+    `send_connect`. A connected `stream` takes the place of `node`.
     """
 
     def __init__(
-        self, node, client_id, user=None, persistent=False, version=5, will=None, deferred=False
+        self,
+        node,
+        client_id,
+        user=None,
+        persistent=False,
+        version=5,
+        will=None,
+        deferred=False,
+        password=PASSWORD,
+        stream=None,
     ):
         self.client_id = client_id
         self.version = version
-        self.socket = socket.create_connection((HOST, node.mqtt_port), timeout=TIMEOUT)
+        self.socket = stream or socket.create_connection((HOST, node.mqtt_port), timeout=TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = bytearray()
         # Received packets: the payloads of messages, and the type and body of all others.
@@ -89,7 +98,7 @@ class Client:
         self.responses = deque()
         self.packet_id = 0
         self.connect_packet = encode_connect(
-            client_id, user, persistent=persistent, version=version, will=will
+            client_id, user, password, persistent=persistent, version=version, will=will
         )
         if not deferred:
             self.send_connect()
@@ -196,9 +205,12 @@ class Client:
         self.send_subscribe(topic_filter)
         self.suback()
 
+    def encode_publish(self, topic, payload, properties=b""):
+        header = prefixed(topic) + self.next_packet_id() + self.properties(properties)
+        return encode_packet(PUBLISH << 4 | 2, header + payload)
+
     def send_publish(self, topic, payload):
-        header = prefixed(topic) + self.next_packet_id() + self.properties()
-        self.send(PUBLISH << 4 | 2, header + payload)
+        self.socket.sendall(self.encode_publish(topic, payload))
 
     def puback(self):
         """Waits for the next PUBACK, and returns its reason code."""

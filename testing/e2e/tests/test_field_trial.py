@@ -4,8 +4,10 @@ import os
 import re
 import subprocess
 import sys
+from random import Random
 
 from quorate_e2e import ROOT
+from quorate_e2e.field_trial.incidents import ABUSES, INCIDENTS
 from quorate_e2e.field_trial.judge import Verdict
 
 
@@ -17,8 +19,19 @@ def run_trial(*arguments, **options):
     return subprocess.run([*command, *arguments], cwd=ROOT / "testing/e2e", text=True, **options)
 
 
-def test_incidents_hurt_no_bystander(binary):
-    assert Verdict(run_trial(binary).returncode) == Verdict.PASSED
+def play_in_random_order(binary, names):
+    Random(os.environ.get("CI_SEED")).shuffle(names)
+    return Verdict(run_trial(binary, *names).returncode)
+
+
+def test_operations_hurt_no_bystander(binary):
+    names = [name for name, incident in INCIDENTS.items() if incident not in ABUSES]
+    assert play_in_random_order(binary, names) == Verdict.PASSED
+
+
+def test_abuses_hurt_no_bystander(binary):
+    names = [name for name, incident in INCIDENTS.items() if incident in ABUSES]
+    assert play_in_random_order(binary, names) == Verdict.PASSED
 
 
 def test_mutant_that_drops_one_reading_is_caught(binary):

@@ -19,6 +19,8 @@ from quorate_e2e.field_trial.ledger import (
     Ledger,
     Message,
     Operation,
+    Phase,
+    Replay,
     Request,
     Stall,
 )
@@ -275,6 +277,27 @@ def test_alarm_names_the_cause_and_clears(script, seen, remaining, failures):
     script.alarms = seen
     script.remaining_alarms = remaining
     assert script.checks() == ["alarm"] * failures
+
+
+@pytest.mark.parametrize(("user", "checks"), [("rogue", []), ("device", ["alarm"])])
+def test_alarm_names_the_culprit(script, user, checks):
+    alarm = Alarm("object_dropping", "stream recent")
+    script.harm(alarm=alarm, culprit="rogue")
+    script.alarms = [(15, alarm)]
+    script.summaries = {(alarm, f'90% of its messages are from user "{user}"')}
+    assert script.checks() == checks
+
+
+@pytest.mark.parametrize(("seconds", "checks"), [(1.5, []), (2, ["late replay"])])
+def test_abuse_is_compared_with_the_quiet_phase(script, seconds, checks):
+    script.quiet = Phase(0, 10, [Replay(1, 1.5)])
+    script.abuse = Phase(10, 20, [Replay(11, 11 + seconds)])
+    script.request(5, 5.0625)
+    script.request(15, 15.125)
+    assert script.checks() == checks
+    replay, publish, _ = Judge(script).comparisons()
+    assert replay == ("replay", 0.5, seconds)
+    assert publish == ("PUBLISH p99", 0.0625, 0.125)
 
 
 @pytest.mark.parametrize(

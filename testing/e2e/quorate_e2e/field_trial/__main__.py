@@ -68,6 +68,9 @@ def report(judge, findings):
         timed = [wait.seconds for wait in own if not wait.is_excused]
         counts = f"{len(timed):6} timed, {len(own) - len(timed):5} excused"
         log(f"  {operation.name:10}{counts}, longest {max(timed, default=0):.2f} s")
+    for name, quiet, abused in judge.comparisons():
+        ratio = f"{abused / quiet:.1f}" if quiet else "unknown"
+        log(f"  {name}: {quiet * 1000:.1f} ms quiet, {abused * 1000:.1f} ms abused, ratio {ratio}")
     alarms = sorted({str(alarm) for _, alarm in judge.ledger.alarms})
     log(f"  alarms: {', '.join(alarms) or 'none'}")
     longest, share = judge.noise()

@@ -24,6 +24,9 @@ GUIDE = ROOT / "docs/guides/load-balancer.md"
 FIRST_JWT_SECRET = "the secret with which the first tokens are signed"
 BAD_CREDENTIALS = 0x86
 BILLING_RULE = "--user=billing --action=subscribe --topic=services/billing"
+# The device that misbehaves, and the users whose credentials are stolen.
+ROGUE = "rogue"
+TECHNICIANS = ("technician-0", "technician-1", "technician-2")
 RULES = [
     "--action=publish --topic=devices/${username}/+",
     "--action=subscribe --topic=devices/${username}/command",
@@ -35,6 +38,13 @@ RULES = [
     "--user=backend --action=publish --topic=services/+",
     "--user=portal --action=subscribe --topic=services/portal",
     BILLING_RULE,
+    # Only for the abuses.
+    "--user=backend --action=subscribe --topic=$stream/archive",
+    "--user=backend --action=subscribe --topic=services/archive",
+    "--user=backend --action=subscribe --topic=$stream/recent",
+    f"--user={ROGUE} --action=subscribe --topic=$stream/archive",
+    f"--user={ROGUE} --action=subscribe --topic=devices/{ROGUE}/archive/+",
+    *(f"--user={user} --action=publish --topic=devices/+/command" for user in TECHNICIANS),
 ]
 TABLE = """CREATE TABLE readings (
     id text PRIMARY KEY, number bigint NOT NULL,
@@ -45,14 +55,14 @@ def password(user):
     return f"password of {user}"
 
 
-def token(user, secret):
-    """Returns a JSON Web Token that outlasts any trial."""
+def token(user, secret, seconds=365 * 24 * 3600, **more_claims):
+    """Returns a JSON Web Token, which by default outlasts any trial."""
 
     def encode(data):
         return base64.urlsafe_b64encode(data).rstrip(b"=")
 
     header = {"alg": "HS256", "typ": "JWT"}
-    claims = {"sub": user, "exp": int(time.time()) + 365 * 24 * 3600}
+    claims = {"sub": user, "exp": int(time.time()) + seconds, **more_claims}
     signed = b".".join(encode(json.dumps(part).encode()) for part in (header, claims))
     signature = encode(hmac.digest(secret.encode(), signed, "sha256"))
     return (signed + b"." + signature).decode()
@@ -110,7 +120,7 @@ class Deployment:
         users = self.cluster.directory / "users.toml"
         users.touch(mode=0o600)
         with users.open("w") as file:
-            for user in ["backend", "app", *device_names]:
+            for user in ["backend", "app", ROGUE, *device_names]:
                 file.write(f'[[user]]\nname = "{user}"\npassword = "{password(user)}"\n')
         for node in self.cluster.nodes:
             node.config_file = self.cluster.directory / f"{node.name}.toml"
@@ -161,6 +171,14 @@ class Deployment:
                 connack = stream.recv(1024)
         _, flags_offset = mqtt.decode_length(connack, 1)
         return connack[flags_offset + 1] == BAD_CREDENTIALS
+
+    def connect(self, client_id, user, secret=None):
+        """Returns a blocking client, which is much faster than paho and is not judged."""
+        tls = ssl.create_default_context(cafile=self.pki.ca)
+        plain = socket.create_connection((HOST, MQTT_PORT), mqtt.TIMEOUT)
+        stream = tls.wrap_socket(plain, server_hostname=HOST)
+        secret = secret or password(user)
+        return mqtt.connect(None, client_id, user=user, password=secret, stream=stream)
 
     def take_deliveries(self):
         """Yields what the sinks have delivered since the previous call."""

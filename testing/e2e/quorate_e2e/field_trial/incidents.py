@@ -4,19 +4,40 @@ import secrets
 import signal
 import time
 
+from quorate_e2e import mqtt
 from quorate_e2e.cluster import HOST, free_port
-from quorate_e2e.field_trial.deployment import BILLING_RULE, MQTT_PORT, token
+from quorate_e2e.field_trial.abuse import (
+    EXPORT,
+    Archive,
+    Capture,
+    Export,
+    burst,
+    fleet_stream,
+    flood,
+    schedule_command,
+)
+from quorate_e2e.field_trial.deployment import BILLING_RULE, MQTT_PORT, ROGUE, TECHNICIANS, token
 from quorate_e2e.field_trial.ledger import DATABASE, QUEUE, QUEUE_WORKERS, REGISTRY, Alarm, Fault
 from quorate_e2e.field_trial.workload import HISTORIAN
 
 INCIDENTS = {}
+# The functions of those in which a client or a sink abuses what it shares with the fleet.
+ABUSES = []
 # How long traffic flows between two steps of a change.
 STEP_SECONDS = 3
+ABUSE_SECONDS = 12
+# The MQTT 5 property Topic Alias, with the value 1.
+FIRST_ALIAS = b"\x23\x00\x01"
 
 
 def incident(function):
     INCIDENTS[function.__name__.replace("_", "-")] = function
     return function
+
+
+def abuse(function):
+    ABUSES.append(function)
+    return incident(function)
 
 
 @incident
@@ -163,3 +184,148 @@ def new_listener(trial):
     for node in trial.nodes:
         node.config_file.write_text("")
         node.cli("config", "reload", "--yes")
+
+
+@abuse
+def alias_flood(trial):
+    """A device repeats a 60 kB topic by its alias, and overfills a stream and a paused sink."""
+    limit = "--max-bytes=16MB"
+    stream_alarm = Alarm("object_dropping", "stream recent")
+    sink_alarm = Alarm("object_dropping", f"sink {EXPORT}")
+    filling = [Alarm("object_filling", f"sink {EXPORT}")]
+    payload = b'{"number": 0}'
+
+    def repeat_alias():
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            burst(rogue, 1, f"devices/{ROGUE}/{'x' * 60_000}", payload, FIRST_ALIAS)
+            flood(rogue, 800, ABUSE_SECONDS, "", payload, FIRST_ALIAS)
+
+    with (
+        Archive(trial) as archive,
+        trial.harm(delays={"recent"}, alarm=stream_alarm, culprit=ROGUE),
+        trial.harm(delays={EXPORT}, alarm=sink_alarm, culprit=ROGUE, side_alarms=filling),
+        fleet_stream(trial, "recent", limit),
+        Export(trial, "payload.number >= 0", limit) as export,
+    ):
+        trial.administer("sink", "pause", EXPORT)
+        capture = Capture(trial, EXPORT)
+        time.sleep(STEP_SECONDS)
+        archive.withstand(repeat_alias)
+        owed = capture.end()
+        trial.administer("sink", "resume", EXPORT)
+        export.collect(capture, owed)
+
+
+@abuse
+def poison_flood(trial):
+    """A device sends more messages that a sink's rule cannot parse than it keeps dead letters."""
+    alarm = Alarm("object_dead_letters", f"sink {EXPORT}")
+    dropping = [Alarm("object_dropping", f"sink {EXPORT}")]
+
+    def send_garbage():
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            flood(rogue, 105_000, 2 * ABUSE_SECONDS, f"devices/{ROGUE}/dump", b"not JSON")
+
+    with (
+        Archive(trial) as archive,
+        trial.harm(alarm=alarm, culprit=ROGUE, side_alarms=dropping),
+        Export(trial, "payload.number >= 0") as export,
+    ):
+        capture = Capture(trial, EXPORT)
+        archive.withstand(send_garbage)
+        time.sleep(STEP_SECONDS)
+        export.collect(capture, capture.end())
+
+
+@abuse
+def forgotten_sink(trial):
+    """A small sink loses its target. It wants one message, and its topics bring twice its limit."""
+    workload = trial.workload
+    alarm = Alarm("connector_failing", f"sink {EXPORT}")
+    filling = [Alarm("object_filling", f"sink {EXPORT}")]
+    with (
+        Archive(trial) as archive,
+        trial.harm(delays={EXPORT}, alarm=alarm, side_alarms=filling),
+        Export(trial, "payload.urgent = true", "--max-bytes=750kB") as export,
+    ):
+        export.webhook.stop()
+        device = trial.random.choice(workload.devices)
+        arguments = (device.topic_filter, [device.name, EXPORT], {"urgent": True})
+        urgent = workload.call(workload.commander.publish, *arguments)
+        archive.withstand(lambda: trial.wait_for_alarm(alarm))
+        export.webhook.start()
+        export.collect(Capture(trial, EXPORT), {urgent.number})
+
+
+@abuse
+def stream_scan(trial):
+    """A device reads a stream with thousands of filters that match nothing."""
+    prefix = f"$stream/archive@earliest/devices/{ROGUE}/archive"
+
+    def scan():
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            # A limit may refuse the others, but without this one there would be no abuse.
+            rogue.subscribe(f"{prefix}/first")
+            for first in range(0, 3000, 100):
+                rogue.send_subscribe(*(f"{prefix}/{first + index}" for index in range(100)))
+            time.sleep(ABUSE_SECONDS)
+
+    with Archive(trial) as archive:
+        archive.withstand(scan)
+
+
+@abuse
+def stolen_login(trial):
+    """Four stolen logins schedule commands, one overfills the delayed quota, and all are ended."""
+    deployment = trial.deployment
+    changed, recreated, revoked = TECHNICIANS
+    device = trial.random.choice(trial.workload.devices)
+    alarm = Alarm("delayed_quota_full")
+    nearly_full = [Alarm("quota_nearly_full", "delayed_bytes")]
+    quota = 4_000_000
+    junk = trial.random.randbytes(50_000)
+    stolen = secrets.token_hex(16)
+
+    def add_user(user, secret):
+        trial.administer("user", "add", user, "--password-stdin", stdin=secret)
+
+    def steal_and_revoke():
+        grant = {"pub": ["devices/+/command"]}
+        brief_token = token("contractor", deployment.jwt_secret, STEP_SECONDS, acl=grant)
+        for user, secret in [
+            ("contractor", brief_token),
+            *((each, stolen) for each in TECHNICIANS),
+        ]:
+            with deployment.connect(f"thief-of-{user}", user, secret) as thief:
+                schedule_command(trial, thief, device, ABUSE_SECONDS, is_wanted=False)
+        with deployment.connect("hoarder", revoked, stolen) as thief:
+            topic = f"$delayed/3600/{device.topic_filter}"
+            accepted = burst(thief, 4 * quota // len(junk), topic, junk) * len(junk)
+        trial.expect(f"a burst stays within the quota, not {accepted} bytes", accepted <= quota)
+        time.sleep(STEP_SECONDS)
+        with deployment.connect("scheduler", "backend") as backend:
+            try:
+                schedule_command(trial, backend, device, STEP_SECONDS, is_wanted=True)
+            except mqtt.Refused:
+                trial.expect("a backend can schedule a command after the burst", False)
+
+        trial.administer("user", "passwd", changed, "--password-stdin", stdin="a new password")
+        trial.administer("user", "remove", recreated, "--yes")
+        add_user(recreated, "a new password")
+        denial = ["--user=contractor", "--action=publish", "--topic=devices/+/#", "--first"]
+        trial.administer("acl", "add", "deny", *denial)
+        trial.remedy("user", "revoke", revoked, "--purge", "--yes")
+        time.sleep(ABUSE_SECONDS - STEP_SECONDS)
+
+    for user in TECHNICIANS:
+        add_user(user, stolen)
+    trial.administer("config", "set", "quotas.max_delayed_bytes", str(quota))
+    with Archive(trial) as archive, trial.harm(alarm=alarm, side_alarms=nearly_full):
+        archive.withstand(steal_and_revoke)
+        trial.expect("the purge clears the alarm", alarm not in trial.alarms())
+        trial.administer("delayed", "cancel", "--all", "--yes")
+    trial.administer("config", "unset", "quotas.max_delayed_bytes")
+    trial.administer("acl", "remove", deployment.rule_id("devices/+/#"), "--yes")
+    trial.remedy("user", "reinstate", revoked, "--undo")
+    for user in TECHNICIANS:
+        trial.administer("user", "remove", user, "--yes")

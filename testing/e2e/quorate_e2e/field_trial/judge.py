@@ -3,6 +3,7 @@
 from collections import defaultdict
 from dataclasses import dataclass
 from enum import Enum
+from statistics import median
 from typing import NamedTuple
 
 from quorate_e2e.field_trial.ledger import (
@@ -41,6 +42,10 @@ LIMITS[Fault.OVERLOAD] = LIMITS[Fault.NODE_FAILURE]
 DISCONNECT_SECONDS = 2
 # Alarms are derived from samples, and can outlast their cause by a few of them.
 ALARM_LAG_SECONDS = 6
+# During an abuse, a replay may take this many times the quiet median. If most do, one may also
+# take the outlier's time, because the trial shares the CPUs.
+REPLAY_RATIO = 3
+REPLAY_OUTLIER_SECONDS = 1
 # A machine that stalls for this long can cost a healthy node its lease.
 STARVED_SECONDS = 1
 STARVED_SHARE = 0.2
@@ -87,6 +92,10 @@ def covered(periods, start, end):
     return total
 
 
+def replay_seconds(phase):
+    return median(replay.end - replay.start for replay in phase.replays)
+
+
 class Judge:
     def __init__(self, ledger):
         self.ledger = ledger
@@ -121,6 +130,7 @@ class Judge:
             *self.refusals(),
             *self.disconnects(),
             *self.delays(),
+            *self.slow_replays(),
             *self.unhealthy_nodes(),
             *self.wrong_alarms(),
         ]
@@ -327,6 +337,44 @@ class Judge:
                 Verdict.FAILED if wait.seconds - noise > limit else Verdict.INCONCLUSIVE,
             )
 
+    def p99(self, operation, phase):
+        """That of the bystanders' waits that began in the phase."""
+        seconds = sorted(
+            wait.seconds
+            for wait in self.waits()
+            if wait.operation == operation
+            and not wait.is_excused
+            and phase.start <= wait.start < phase.end
+        )
+        return seconds[len(seconds) * 99 // 100] if seconds else 0
+
+    def comparisons(self):
+        """Yields the name of each measure, its quiet value and its value during the abuse."""
+        quiet = self.ledger.quiet
+        abuse = self.ledger.abuse
+        if abuse is None:
+            return
+        yield "replay", replay_seconds(quiet), replay_seconds(abuse)
+        for operation in (Operation.PUBLISH, Operation.DELIVERY):
+            yield f"{operation.name} p99", self.p99(operation, quiet), self.p99(operation, abuse)
+
+    def slow_replays(self):
+        if self.ledger.abuse is None:
+            return
+        limit = REPLAY_RATIO * replay_seconds(self.ledger.quiet)
+        if replay_seconds(self.ledger.abuse) <= limit:
+            limit = max(limit, REPLAY_OUTLIER_SECONDS)
+        for start, end in self.ledger.abuse.replays:
+            if end - start <= limit:
+                continue
+            noise = covered(self.ledger.stalls, start, end)
+            yield Finding(
+                "late replay",
+                f"took {end - start:.2f} s or more {self.at(start)} "
+                f"(limit {limit:.2f} s, noise {noise:.2f} s)",
+                Verdict.FAILED if end - start - noise > limit else Verdict.INCONCLUSIVE,
+            )
+
     def unhealthy_nodes(self):
         for time, node, error in self.ledger.failed_probes:
             if not self.is_hit(node, time, time):
@@ -334,12 +382,18 @@ class Judge:
         if self.ledger.elections and not any(harm.node for harm in self.ledger.harms):
             yield Finding("election", "the Raft term rose, although no node was hit")
 
+    def names(self, alarm, user):
+        summaries = self.ledger.summaries
+        return any(seen == alarm and f'user "{user}"' in text for seen, text in summaries)
+
     def wrong_alarms(self):
         seen = self.ledger.alarms
         for harm in self.ledger.harms:
             fired = {alarm for time, alarm in seen if harm.start <= time <= harm.end}
             if harm.alarm and harm.alarm not in fired:
                 yield Finding("alarm", f"{harm.alarm} did not fire")
+            elif harm.culprit and not self.names(harm.alarm, harm.culprit):
+                yield Finding("alarm", f"{harm.alarm} did not name {harm.culprit}")
         unexpected = {}
         for time, alarm in seen:
             harms = self.harms(time - ALARM_LAG_SECONDS, time)

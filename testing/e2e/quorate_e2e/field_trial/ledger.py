@@ -67,6 +67,8 @@ class Harm:
 
     # The alarm that must name the cause, or None if an operator has nothing to do.
     alarm: Alarm | None
+    # The user that the alarm's summary must name.
+    culprit: str | None = None
     # Other alarms that may fire. One without `about` may be about anything.
     side_alarms: Collection[Alarm] = ()
     fault: Fault = Fault.NONE
@@ -139,6 +141,22 @@ class Stall(NamedTuple):
     end: float
 
 
+class Replay(NamedTuple):
+    """A backend's reading of a whole stream. One that was given up counts until then."""
+
+    start: float
+    end: float
+
+
+@dataclass
+class Phase:
+    """A period in which a backend replayed the same stream again and again."""
+
+    start: float
+    end: float = NEVER
+    replays: list[Replay] = field(default_factory=list)
+
+
 @dataclass
 class Ledger:
     start: float
@@ -158,6 +176,10 @@ class Ledger:
     # Each time at which an alarm was seen, and the alarms that were active at the end.
     alarms: list[tuple[float, Alarm]] = field(default_factory=list)
     remaining_alarms: Collection[Alarm] = ()
+    summaries: set[tuple[Alarm, str]] = field(default_factory=set)
+    # Only an incident with an abuse has these.
+    quiet: Phase | None = None
+    abuse: Phase | None = None
     elections: int = 0
     stalls: list[Stall] = field(default_factory=list)
     # The conditions for which the trial waited in vain.

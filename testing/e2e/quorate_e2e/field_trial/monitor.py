@@ -37,10 +37,11 @@ def get(node, path):
 
 
 def active_alarms(node):
-    alarms = set()
+    """Returns the summary of each."""
+    alarms = {}
     for alarm in json.loads(get(node, "/api/v1/cluster/alarms")):
         node_name = alarm["node"] and alarm["node"].split("@")[0]
-        alarms.add(Alarm(alarm["name"], alarm["subject"] or node_name))
+        alarms[Alarm(alarm["name"], alarm["subject"] or node_name)] = alarm["summary"]
     return alarms
 
 
@@ -94,6 +95,8 @@ class Monitor:
         if any(harm.node == node.name and monotonic() < harm.end for harm in ledger.harms):
             return
         try:
-            ledger.alarms += [(monotonic(), alarm) for alarm in active_alarms(node)]
+            alarms = active_alarms(node)
+            ledger.summaries.update(alarms.items())
+            ledger.alarms += [(monotonic(), alarm) for alarm in alarms]
         except OSError as error:
             ledger.failed_probes.append((monotonic(), node.name, f"no list of alarms: {error}"))

@@ -146,6 +146,13 @@ class Trial:
         """Runs a command on any node. Without a terminal, it fails if it needs confirmation."""
         run(self.random.choice(self.nodes).command(*command), input=stdin)
 
+    def remedy(self, *command):
+        """Like `administer`, but after a failure the incident goes on to show what it costs."""
+        try:
+            self.administer(*command)
+        except RuntimeError as error:
+            self.expect(f"`{' '.join(command)}` succeeds: {str(error).splitlines()[0]}", False)
+
     @contextmanager
     def absence(self, backend):
         """Keeps a backend offline during the block, with a backlog in its session."""

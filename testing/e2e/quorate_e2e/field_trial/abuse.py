@@ -1,0 +1,180 @@
+"""The parts of incidents in which one client abuses a stream, a sink or the delayed messages."""
+
+import json
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
+from time import monotonic
+
+from quorate_e2e import mqtt
+from quorate_e2e.field_trial.ledger import Delivery, Message, Phase, Replay
+from quorate_e2e.field_trial.workload import LOST_SECONDS
+from quorate_e2e.servers import Webhook
+
+# All that the devices send and are sent. No consumer of the workload has the rogue's topics.
+FLEET_FILTER = "devices/+/+"
+FLEET_TOPIC = re.compile(r"devices/[^/]+/[^/]+")
+# The name of the sink that an incident adds, and so of its consumer in the ledger.
+EXPORT = "export"
+
+ARCHIVE_MESSAGES = 2000
+ARCHIVE_MESSAGE_BYTES = 5000
+QUIET_SECONDS = 5
+REPLAY_PAUSE_SECONDS = 1
+REPLAY_TIMEOUT_SECONDS = 10
+BATCH_SECONDS = 0.02
+# Below the broker's Receive Maximum.
+MAX_BATCH = 1000
+
+
+def flood(client, count, seconds, topic, payload, properties=b""):
+    """Publishes at an even rate, and catches up after slow responses. Refusals do not stop it."""
+    start = monotonic()
+    sent = 0
+    while sent < count:
+        time.sleep(BATCH_SECONDS)
+        due = min(count, int(count * (monotonic() - start) / seconds))
+        size = min(due - sent, MAX_BATCH)
+        burst(client, size, topic, payload, properties)
+        sent += size
+
+
+def burst(client, count, topic, payload, properties=b""):
+    """Sends all messages before it reads a PUBACK. Returns how many were accepted."""
+    packets = (client.encode_publish(topic, payload, properties) for _ in range(count))
+    client.socket.sendall(b"".join(packets))
+    return sum(client.puback() < mqtt.FIRST_ERROR_CODE for _ in range(count))
+
+
+class Archive:
+    """A stream of a fixed size, whose replays are timed before and during an abuse."""
+
+    def __init__(self, trial):
+        self.trial = trial
+
+    def __enter__(self):
+        trial = self.trial
+        # No message has the second filter's topics, but only a scan can tell.
+        topics = ["--topic=services/archive", "--topic=devices/+/archive/+"]
+        trial.administer("stream", "create", "archive", *topics)
+        with trial.deployment.connect("archiver", "backend") as archiver:
+            payload = trial.random.randbytes(ARCHIVE_MESSAGE_BYTES)
+            flood(archiver, ARCHIVE_MESSAGES, 2, "services/archive", payload)
+        trial.ledger.quiet = self.replay_during(lambda: time.sleep(QUIET_SECONDS))
+        return self
+
+    def __exit__(self, *_):
+        self.trial.administer("stream", "delete", "archive", "--yes")
+
+    def withstand(self, abuse):
+        """Calls `abuse` on another thread."""
+        self.trial.ledger.abuse = self.replay_during(abuse)
+
+    def replay_during(self, action):
+        phase = Phase(monotonic())
+        with ThreadPoolExecutor(1) as thread:
+            future = thread.submit(action)
+            while not wait([future], REPLAY_PAUSE_SECONDS).done or not phase.replays:
+                phase.replays.append(self.replay())
+            future.result()
+        phase.end = monotonic()
+        return phase
+
+    def replay(self):
+        with self.trial.deployment.connect("replayer", "backend") as client:
+            start = monotonic()
+            client.subscribe("$stream/archive@earliest")
+            for _ in range(ARCHIVE_MESSAGES):
+                seconds_left = start + REPLAY_TIMEOUT_SECONDS - monotonic()
+                if seconds_left <= 0 or client.receive(seconds_left) is None:
+                    self.trial.ledger.timeouts.append("a backend has replayed the archive")
+                    break
+            return Replay(start, monotonic())
+
+
+class Capture:
+    """Makes an object that exists only during an incident a consumer of the fleet's messages."""
+
+    def __init__(self, trial, consumer):
+        self.trial = trial
+        self.consumer = consumer
+        self.start = monotonic()
+
+    def end(self):
+        """Returns the numbers of the messages so far that the object has had to store."""
+        owed = set()
+        for message in list(self.trial.ledger.messages):
+            is_captured = message.sent > self.start and FLEET_TOPIC.fullmatch(message.topic)
+            if is_captured and message.acknowledged < monotonic():
+                message.consumers = (*message.consumers, self.consumer)
+                owed.add(message.number)
+        return owed
+
+    def record(self, owed, arrivals):
+        """Takes the number and time of each message that the object has delivered."""
+        deliveries = [Delivery(self.consumer, *arrival) for arrival in arrivals]
+        self.trial.ledger.deliveries += [each for each in deliveries if each.number in owed]
+
+
+@contextmanager
+def fleet_stream(trial, name, *options):
+    """A stream of the fleet's messages. After the block, a backend must find all of them in it."""
+    trial.administer("stream", "create", name, f"--topic={FLEET_FILTER}", *options)
+    capture = Capture(trial, name)
+    yield
+    owed = capture.end()
+    arrivals = []
+    with trial.deployment.connect("auditor", "backend") as client:
+        client.subscribe(f"$stream/{name}@earliest")
+        # Later messages keep coming, so a later one shows that all of these have been read.
+        end = next(trial.workload.numbers)
+        while (payload := client.receive(LOST_SECONDS)) is not None:
+            number = json.loads(payload)["number"]
+            if number > end:
+                break
+            arrivals.append((number, monotonic()))
+    capture.record(owed, arrivals)
+    trial.administer("stream", "delete", name, "--yes")
+
+
+class Export:
+    """A sink that selects from the fleet's messages, and its own webhook."""
+
+    def __init__(self, trial, condition, *options):
+        self.trial = trial
+        self.rule = f'SELECT payload.number AS number FROM "{FLEET_FILTER}" WHERE {condition}'
+        self.options = ["--batch-size=100", "--max-backoff=1s", *options]
+        self.webhook = Webhook()
+
+    def __enter__(self):
+        self.webhook.start()
+        target = f"--to={self.webhook.url}"
+        self.trial.administer("sink", "create", EXPORT, target, "--sql", self.rule, *self.options)
+        return self
+
+    def __exit__(self, *_):
+        self.trial.administer("sink", "delete", EXPORT, "--yes")
+        self.webhook.stop()
+
+    def arrivals(self):
+        requests = list(self.webhook.requests)
+        return [(row["number"], each.time) for each in requests for row in json.loads(each.body)]
+
+    def collect(self, capture, owed):
+        """Waits for the messages with the numbers `owed`, and records those that have arrived."""
+        self.trial.poll(lambda: owed <= {number for number, _ in self.arrivals()}, LOST_SECONDS)
+        capture.record(owed, self.arrivals())
+
+
+def schedule_command(trial, client, device, seconds, is_wanted):
+    """Publishes a delayed command. The device is owed a wanted one, and must not get another."""
+    consumers = [device.name] if is_wanted else []
+    number = next(trial.workload.numbers)
+    message = Message(number, client.client_id, device.topic_filter, consumers, monotonic())
+    message.transmissions = 1
+    trial.ledger.messages.append(message)
+    payload = json.dumps({"number": number}).encode()
+    client.publish(f"$delayed/{seconds}/{device.topic_filter}", payload)
+    # Its delivery is timed from when it is due.
+    message.acknowledged = monotonic() + seconds
