@@ -127,6 +127,16 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("ShardByTopic", FullCluster, &[ACKED]),
     ("NoRedispatch", FullCluster, &["shared delivery"]),
     ("EvictWrongConsumer", FullCluster, &["largest holder pays"]),
+    (
+        "EvictOldestPublisher",
+        FullCluster,
+        &["largest holder pays"],
+    ),
+    (
+        "RefuseEveryPublisher",
+        FullCluster,
+        &["largest holder pays"],
+    ),
     ("AckBeforeCaptured", FullCluster, &["stream capture"]),
     ("JoinTailWithGap", FullCluster, &["stream continuity"]),
     (
@@ -225,6 +235,7 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
         "SinkAckBeforeDelivery" | "SinkCursorBeforeDelivery" | "SourceAckBeforePublish" => {
             FullClusterPlan::connectors(seed)
         }
+        "EvictOldestPublisher" | "RefuseEveryPublisher" => FullClusterPlan::flood(seed),
         _ => FullClusterPlan::new(seed),
     };
     // Node IDs start at 1, cores first.
