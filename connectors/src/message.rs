@@ -6,6 +6,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{Author, FetchedMessage, Record};
 use quorate_model::retained::QoS;
+use quorate_model::session::event::event_publisher;
 use quorate_model::session::event::{
     CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
 };
@@ -136,9 +137,12 @@ impl<'a> Message<'a> {
         Value::Object(fields)
     }
 
-    /// Only the broker publishes under `$SYS/` without a client ID.
+    /// Only the broker publishes under `$SYS/` without a client ID, or with an event's hash.
     fn is_client_event(&self) -> bool {
-        self.record.author.client_id.is_none() && self.topic.starts_with("$SYS/brokers/")
+        let record = &self.record;
+        let has_event_hash = |client_id| record.publisher == Some(event_publisher(client_id));
+        self.topic.starts_with("$SYS/brokers/")
+            && record.author.client_id.is_none_or(has_event_hash)
     }
 
     /// `None` if the rule's condition does not hold. `now` is the time of day.

@@ -71,8 +71,7 @@ impl Quotas {
         }
     }
 
-    /// Checks `usage` against one of the limits on `resource`.
-    pub fn check(&self, resource: Resource, scope: Scope, usage: u64) -> Result<(), Exceeded> {
+    fn limit(&self, resource: Resource, scope: Scope) -> u64 {
         let percent = match scope {
             Scope::Ceiling => 100,
             Scope::Reserve => 100_u64.saturating_sub(self.reserve_percent),
@@ -80,7 +79,25 @@ impl Quotas {
             Scope::Client => self.client_percent,
         };
         let limit = u128::from(self.ceiling(resource)) * u128::from(percent) / 100;
-        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        u64::try_from(limit).unwrap_or(u64::MAX)
+    }
+
+    /// The most that one principal's delayed messages may take.
+    pub fn delayed_share(&self) -> u64 {
+        let limit = |scope| self.limit(Resource::DelayedBytes, scope);
+        let share = limit(Scope::Principal).min(limit(Scope::Reserve));
+        share.max(SMALL_USAGE_BYTES)
+    }
+
+    /// Beyond this, a principal's largest clients are refused, and the rest of its share is left to
+    /// its others. No delayed message is refused below it.
+    pub fn delayed_client_limit(&self) -> u64 {
+        self.delayed_share() / 5 * 4
+    }
+
+    /// Checks `usage` against one of the limits on `resource`.
+    pub fn check(&self, resource: Resource, scope: Scope, usage: u64) -> Result<(), Exceeded> {
+        let limit = self.limit(resource, scope);
         let kind = CommandLimit::Quota(resource, scope);
         if usage <= limit {
             Ok(())

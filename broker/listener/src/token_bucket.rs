@@ -14,6 +14,8 @@ pub struct TokenBucket {
     /// Tokens per second, which is also the capacity.
     rate: NonZeroU64,
     millitokens: u64,
+    /// In millitokens. It is repaid before the bucket refills, so one of the two is always zero.
+    debt: u64,
     refilled_at: MonotonicTime,
 }
 
@@ -23,6 +25,7 @@ impl TokenBucket {
         Self {
             rate,
             millitokens: rate.get().saturating_mul(MILLITOKENS_PER_TOKEN),
+            debt: 0,
             refilled_at: now,
         }
     }
@@ -42,7 +45,12 @@ impl TokenBucket {
             .millis_until(now)
             .saturating_mul(self.rate.get());
         let capacity = self.rate.get().saturating_mul(MILLITOKENS_PER_TOKEN);
-        self.millitokens = self.millitokens.saturating_add(added).min(capacity);
+        let repaid = added.min(self.debt);
+        self.debt -= repaid;
+        self.millitokens = self
+            .millitokens
+            .saturating_add(added - repaid)
+            .min(capacity);
         self.refilled_at = self.refilled_at.max(now);
         self.millitokens / MILLITOKENS_PER_TOKEN
     }
@@ -61,12 +69,26 @@ impl TokenBucket {
         self.millitokens -= millitokens;
     }
 
+    /// Like `take`, but the tokens that are missing become a debt.
+    pub fn overdraw(&mut self, tokens: u64) {
+        let millitokens = tokens.saturating_mul(MILLITOKENS_PER_TOKEN);
+        let taken = millitokens.min(self.millitokens);
+        self.millitokens -= taken;
+        self.debt = self.debt.saturating_add(millitokens - taken);
+    }
+
+    /// As of the latest refill.
+    pub const fn is_overdrawn(&self) -> bool {
+        self.debt > 0
+    }
+
     /// Returns when `tokens` (capped at the capacity) will be available, if none are taken until
     /// then.
     pub fn ready_at(&self, tokens: u64) -> MonotonicTime {
         let tokens = tokens.min(self.rate.get());
         let missing = tokens
             .saturating_mul(MILLITOKENS_PER_TOKEN)
+            .saturating_add(self.debt)
             .saturating_sub(self.millitokens);
         self.refilled_at
             .plus_millis(missing.div_ceil(self.rate.get()))

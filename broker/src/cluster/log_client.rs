@@ -20,7 +20,7 @@ use quorate_transport::LogError;
 use crate::internode::control_plane::ControlPlane;
 use crate::internode::log_driver::{LogCall, LogDriver};
 use crate::internode::message_log::{
-    FetchOutcome, LogWaiter, LogWaiters, LogWriter, Tail, record_id_outcomes,
+    FetchOutcome, LogWaiter, LogWaiters, LogWriter, ObjectWindows, Tail, record_id_outcomes,
 };
 use crate::state::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::util::Clock;
@@ -29,6 +29,7 @@ use crate::util::ids::ReactorNumber;
 pub(crate) struct LogClient {
     /// The session shards, and then the object shard, whose tail is never started.
     shards: OnceLock<Box<[LogShard]>>,
+    pub(crate) windows: ObjectWindows,
     /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
     /// then, publishing skips the check for them.
     is_used: AtomicBool,
@@ -71,6 +72,7 @@ impl LogClient {
     ) -> Self {
         Self {
             shards: OnceLock::new(),
+            windows: ObjectWindows::default(),
             is_used: AtomicBool::new(false),
             has_early_clients: AtomicBool::new(false),
             local_node: RwLock::default(),
@@ -191,7 +193,11 @@ impl LogClient {
                 let bytes = batch.bytes;
                 let waiters = std::mem::take(&mut batch.waiters);
                 let client = Arc::clone(self);
-                let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
+                let charges = std::mem::take(&mut batch.charges);
+                let done = move |outcome| {
+                    drop(charges);
+                    client.on_written(shard_index, bytes, waiters, outcome);
+                };
                 let urgency = batch.urgency();
                 let received_at = batch.ids_received_at;
                 let mut commands = batch.into_commands();
@@ -204,7 +210,34 @@ impl LogClient {
                 });
             }
         }
+        self.review_windows(now);
         retry_at
+    }
+
+    /// A reactor with a waiting publisher polls, so no timer is needed for this.
+    fn review_windows(self: &Arc<Self>, now: MonotonicTime) {
+        let review = self.windows.review(now);
+        if review.has_opened {
+            self.mailboxes
+                .broadcast(|| ReactorEvent::BackpressureChanged);
+        }
+        let ids = review.to_read;
+        if ids.is_empty() {
+            return;
+        }
+        let request = ObjectRequest::Stats(ids.clone());
+        let client = Arc::clone(self);
+        let done = move |response: Result<ObjectResponse, LogError>| {
+            let now = client.clock.now();
+            if let Ok(ObjectResponse::Stats(stats)) = response {
+                client.windows.on_stats(&ids, &stats, now);
+                client.review_windows(now);
+            } else {
+                client.windows.on_stats(&ids, &[], now);
+            }
+        };
+        self.driver
+            .submit(LogCall::Objects(request, Box::new(done)));
     }
 
     fn received_at_command(&self, received_at: MonotonicTime) -> ShardCommand {

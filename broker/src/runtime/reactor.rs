@@ -573,6 +573,10 @@ impl Reactor {
                 self.turn
                     .add_work(inbound.topic().len() / TOPIC_BYTES_PER_WORK);
                 self.publish_handler().on_publish(session, &inbound);
+                if let Some(topic) = &inbound.aliased_topic {
+                    self.connections
+                        .charge_aliased_topic(key, topic.len(), &self.turn);
+                }
             }
             Output::Subscribe(request) => self
                 .subscribe_handler()
@@ -733,6 +737,7 @@ impl Reactor {
         self.connections.get(key).is_some_and(|connection| {
             connection.session().is_some()
                 && !connection.is_paused()
+                && !connection.is_overdrawn()
                 && !connection.sequencer.has_queued_packets()
         })
     }
@@ -964,6 +969,7 @@ impl Reactor {
             Timer::Connect(key) => self.handshake_handler().on_timer(key),
             Timer::RateLimit(key) => {
                 self.connections.end_throttle(key);
+                self.connections.wake(key);
                 self.resume_reads(key);
             }
             Timer::DeferredClose(key) => self.on_close_timeout(key),

@@ -72,7 +72,7 @@ section! {
         pub first_packet_timeout: HumanDuration,
 
         /// Maximum number of bytes read per second from one connection, such as "1MB", or "off" for
-        /// no limit. Above the limit, reads pause.
+        /// no limit. A topic alias counts as its topic. Above the limit, reads pause.
         #[key(size(1..=1 << 40).or_off(), default = "off")]
         pub max_bytes_rate: Option<ByteSize>,
 

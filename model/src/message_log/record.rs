@@ -53,8 +53,8 @@ pub struct Record<'a> {
     pub payload: &'a [u8],
 }
 
-/// The client that published a message or registered a will. Empty for the broker's own messages
-/// and those of the admin API.
+/// The client that published a message or registered a will, or that an event in the object shard
+/// is about. Empty for the broker's other messages and those of the admin API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Author<'a> {
     pub client_id: Option<&'a str>,

@@ -143,6 +143,12 @@ impl ObjectStatus {
     pub fn is_refusing(&self) -> bool {
         self.fill != Fill::HasRoom || !self.refused_principals.is_empty()
     }
+
+    /// Whether the principal or the client with one of these keys is refused by name.
+    pub fn refuses_any(&self, keys: [u64; 2]) -> bool {
+        keys.iter()
+            .any(|key| self.refused_principals.binary_search(key).is_ok())
+    }
 }
 
 impl Catalog {

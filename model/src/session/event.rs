@@ -6,10 +6,11 @@
 
 use std::net::IpAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::retained::{Message, QoS};
 use crate::session::will::{Will, WillKind};
+use crate::stable_hash::{ClientHash, stable_hash};
 use crate::text::is_discouraged;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -117,6 +118,28 @@ pub enum Transition {
         disconnected_at: u64,
         reason: &'static str,
     },
+}
+
+/// The client that an event is about, which pays for it in a stream, queue or sink.
+#[derive(Debug, Deserialize)]
+pub struct EventSubject {
+    pub clientid: String,
+    pub username: Option<String>,
+}
+
+impl EventSubject {
+    /// Until this cluster version, a sink recognises an event by its lack of an author.
+    pub const SINCE_VERSION: u16 = 4;
+
+    pub fn of(payload: &[u8]) -> Option<Self> {
+        serde_json::from_slice(payload).ok()
+    }
+}
+
+/// Keeps a client's events together. It differs from the hash of the client's own messages, which
+/// would hide the events from its No Local subscriptions, and let it forge them.
+pub fn event_publisher(client_id: &str) -> ClientHash {
+    ClientHash(stable_hash(1, client_id.as_bytes()))
 }
 
 impl ClientEvent<'_> {

@@ -265,7 +265,21 @@ impl Layers {
         }
     }
 
-    /// Length of the prefix of `bytes` that the message rate limit allows to be processed now.
+    /// Counts a topic of `length` bytes against the byte rate limit, as if it had been read.
+    pub fn charge_aliased_topic(&mut self, length: usize) {
+        if let Some(rate_limiter) = &mut self.rate_limiter {
+            rate_limiter.charge_aliased_topic(length);
+        }
+    }
+
+    /// Whether aliased topics have exceeded the byte rate limit, so that no packet may be handled.
+    pub fn is_overdrawn(&self) -> bool {
+        self.rate_limiter
+            .as_ref()
+            .is_some_and(RateLimiter::is_overdrawn)
+    }
+
+    /// Length of the prefix of `bytes` that the rate limits allow to be processed now.
     #[inline]
     pub fn allowed_prefix_len(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
         let rate_limiter = self.rate_limiter.as_mut();
@@ -302,7 +316,7 @@ impl Layers {
         }
     }
 
-    /// Whether packets that were already read are delayed by the message rate limit.
+    /// Whether packets that were already read are delayed by a rate limit.
     #[inline]
     pub fn has_delayed_packets(&self) -> bool {
         self.rate_limiter

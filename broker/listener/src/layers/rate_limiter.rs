@@ -4,6 +4,9 @@
 //! Each limit is a token bucket that holds one second's allowance. The byte limit applies before a
 //! read (`read_budget`, then `charge_bytes`). The message limit applies to the bytes that were read
 //! (`allowed_prefix_len`, then `charge_messages`), and the caller buffers any delayed packets.
+//!
+//! The topic behind an alias is known only once its packet is handled (`charge_aliased_topic`). It
+//! can overdraw the byte limit, which then delays the packets that were already read.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -24,7 +27,7 @@ pub(crate) struct RateLimiter {
     message_bucket: Option<TokenBucket>,
     /// Bytes that must become available before throttled reads resume.
     refill_bytes: u64,
-    /// Packets that were already read are waiting for the message rate limit.
+    /// Packets that were already read must wait for the message limit, or an overdrawn byte limit.
     has_delayed_packets: bool,
     /// Reads are paused, and the caller has set a timer that will call `end_throttle`.
     is_throttled: bool,
@@ -76,10 +79,30 @@ impl RateLimiter {
         }
     }
 
-    /// Returns how many leading bytes of `bytes` may be processed now: everything before the first
-    /// PUBLISH that would exceed the message rate limit. Also updates `has_delayed_packets`.
+    /// Counts a topic of `length` bytes against the byte rate limit, as if it had been read.
+    pub(super) fn charge_aliased_topic(&mut self, length: usize) {
+        if let Some(byte_bucket) = &mut self.byte_bucket {
+            byte_bucket.overdraw(length as u64);
+        }
+    }
+
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.byte_bucket
+            .as_ref()
+            .is_some_and(TokenBucket::is_overdrawn)
+    }
+
+    /// Returns how many leading bytes of `bytes` may be processed now: none while the byte limit is
+    /// overdrawn, and otherwise everything before the first PUBLISH that would exceed the message
+    /// rate limit. Also updates `has_delayed_packets`.
     pub(super) fn allowed_prefix_len(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
-        self.has_delayed_packets = false;
+        if let Some(byte_bucket) = &mut self.byte_bucket {
+            byte_bucket.available(now);
+        }
+        self.has_delayed_packets = self.is_overdrawn();
+        if self.has_delayed_packets {
+            return 0;
+        }
         let Some(message_bucket) = &mut self.message_bucket else {
             return bytes.len();
         };
@@ -133,7 +156,7 @@ impl RateLimiter {
         Some(resume_at)
     }
 
-    /// Whether packets that were already read are waiting for the message rate limit.
+    /// Whether packets that were already read must wait for a limit.
     pub(super) fn has_delayed_packets(&self) -> bool {
         self.has_delayed_packets
     }
@@ -210,6 +233,20 @@ mod tests {
         assert_eq!(limiter.read_budget(at_ms(63)), 0);
         limiter.end_throttle();
         assert_eq!(limiter.read_budget(at_ms(63)), 100);
+    }
+
+    #[test]
+    fn aliased_topic_delays_all_input_until_it_is_paid_for() {
+        let mut limiter = RateLimiter::new(NonZeroU64::new(1600), None, at_ms(0)).unwrap();
+        limiter.charge_aliased_topic(1600);
+        assert!(!limiter.is_overdrawn());
+        limiter.charge_aliased_topic(3200);
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(0)), 0);
+        assert_eq!(limiter.begin_throttle(at_ms(0)), Some(at_ms(2063)));
+        limiter.end_throttle();
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(1999)), 0);
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(2063)), 5);
+        assert_eq!(limiter.read_budget(at_ms(2063)), 100);
     }
 
     #[test]

@@ -6,7 +6,9 @@
 //! fenced: another node may then own the session, and this one may lack routes. Once there are
 //! users or rules, every PUBLISH waits, because the node may have missed a revocation.
 
+use quorate_model::ids::ObjectId;
 use quorate_model::retained::QoS;
+use quorate_model::topic::reserved::DELAYED_PREFIX;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
 use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes, SubAck};
@@ -58,6 +60,7 @@ pub(crate) fn is_congested(shared: &Shared, resource: Resource, reactor: Reactor
     match resource {
         Resource::Proposals => shared.proposals.is_congested(reactor),
         Resource::Log(shard) => shared.log.shard(shard).writer.is_congested(reactor),
+        Resource::Object(id) => shared.log.windows.is_closed(id),
     }
 }
 
@@ -156,8 +159,16 @@ impl PacketHandler<'_> {
                 && is_congested(self.shared, resource, self.turn.reactor());
             must_wait.then_some(Hold::Congested(resource, cost))
         };
+        // Without a quorum, no window opens, and QoS 0 messages must flow.
+        if frame.is_publish()
+            && self.shared.log.windows.is_any_closed()
+            && !self.turn.is_fenced()
+            && let Some(hold) = self.hold_for_objects(connection, frame)
+        {
+            return Some(hold);
+        }
         if (frame.is_subscription_change() || frame.is_retained_publish())
-            && let Some(hold) = check(Resource::Proposals, frame.body.len())
+            && let Some(hold) = check(Resource::Proposals, self.resolved_len(connection, frame))
         {
             return Some(hold);
         }
@@ -173,12 +184,61 @@ impl PacketHandler<'_> {
         check(Resource::Log(shard), 0)
     }
 
+    /// Holds a heavy publisher's message if an object that it matches has a closed window.
+    #[cold]
+    fn hold_for_objects(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
+        let cost = self.resolved_len(connection, frame);
+        let now = self.turn.now();
+        // All objects share one debt.
+        let any_object = Resource::Object(ObjectId::DELAYED);
+        if connection.usage.due_at(any_object, cost, now) <= now {
+            return None;
+        }
+        let topic = self.resolved_topic(connection, frame)?;
+        let mut matching = Vec::new();
+        if topic.starts_with(DELAYED_PREFIX) {
+            matching.push(ObjectId::DELAYED);
+        } else {
+            self.shared
+                .control
+                .view(&mut |view| view.catalog().find_matching(topic, &mut matching));
+        }
+        let windows = &self.shared.log.windows;
+        let closed = matching.into_iter().find(|id| windows.is_closed(*id))?;
+        Some(Hold::Congested(Resource::Object(closed), cost))
+    }
+
+    /// The length that the packet's body would have with its topic in place of an alias.
+    fn resolved_len(&self, connection: &Connection, frame: Frame<'_>) -> usize {
+        // A PUBLISH starts with the length of its topic.
+        if !frame.is_publish() || !frame.body.starts_with(&[0, 0]) {
+            return frame.body.len();
+        }
+        frame.body.len() + self.resolved_topic(connection, frame).map_or(0, str::len)
+    }
+
+    /// `None` unless the frame is a valid PUBLISH.
+    fn resolved_topic<'t>(&'t self, connection: &Connection, frame: Frame<'t>) -> Option<&'t str> {
+        let session = &self.sessions[connection.session()?].session;
+        let Ok(Packet::Publish(publish)) = decode(session.negotiated().version, frame) else {
+            return None;
+        };
+        if publish.topic.is_empty() {
+            session.aliased_topic(publish.topic_alias?)
+        } else {
+            Some(publish.topic)
+        }
+    }
+
     /// Pauses the connection and returns true, unless it has just waited for its turn.
     fn hold(&mut self, key: ConnectionKey, hold: Hold) -> bool {
         match hold {
             Hold::MemoryLow => self.connections.pause(key, PauseReason::MemoryLow),
             Hold::Congested(resource, cost) => {
-                if self.connections.replace_has_turn(key, false) {
+                let connection = self.connections.get(key);
+                let turn_applies = !matches!(resource, Resource::Object(_))
+                    || connection.is_some_and(|connection| connection.usage.has_awaited_object);
+                if self.connections.replace_has_turn(key, false) && turn_applies {
                     return false;
                 }
                 self.connections.await_turn(key, resource, cost, self.turn);
@@ -360,7 +420,8 @@ impl PacketHandler<'_> {
     pub(crate) fn next_queued(&mut self, key: ConnectionKey) -> Option<QueuedPacket> {
         loop {
             let connection = self.connections.get(key)?;
-            let session = connection.session().filter(|_| !connection.is_paused())?;
+            let may_proceed = !connection.is_paused() && !connection.is_overdrawn();
+            let session = connection.session().filter(|_| may_proceed)?;
             // A flushed PUBLISH would overtake the unanswered SUBSCRIBE, whose session outlives the
             // connection. The client retransmits a QoS 1 or 2 message when it resumes the session.
             let state = &self.sessions[session].session;

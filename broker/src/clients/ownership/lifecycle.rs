@@ -142,7 +142,9 @@ impl LifecycleHandler<'_> {
         }
         if let Some(key) = self.sessions[session].connection
             && let Some(connection) = self.connections.get(key)
-            && (connection.is_paused() || connection.sequencer.is_closed())
+            && (connection.is_paused()
+                || connection.is_overdrawn()
+                || connection.sequencer.is_closed())
         {
             // The connection is paused by backpressure, or its client has gone and only queued
             // packets remain. It is not being read, so PINGREQs go unseen: extend the keep-alive.

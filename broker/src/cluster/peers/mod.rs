@@ -51,8 +51,8 @@ pub(super) struct PeersInner {
     cores: Mutex<Vec<NodeId>>,
     /// The sending end of the link to each peer.
     senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
-    /// Whether `senders` is non-empty, readable without its lock.
-    has_peers: AtomicBool,
+    /// The length of `senders`, readable without its lock.
+    peer_count: AtomicU32,
     /// Whether any member is suspended.
     has_suspended: AtomicBool,
     lease: Mutex<ServingLease>,
@@ -166,6 +166,7 @@ impl Peers {
             if view.is_log_used() {
                 broker.log.mark_used();
             }
+            broker.log.windows.retain(|id| view.catalog().contains(id));
             broker.mailboxes.broadcast(|| ReactorEvent::CatalogChanged);
         }
     }
@@ -245,7 +246,13 @@ impl Peers {
     /// Returns whether any other node serves clients.
     #[inline]
     pub(crate) fn has_peers(&self) -> bool {
-        self.inner.has_peers.load(Ordering::Relaxed)
+        self.count() > 0
+    }
+
+    /// The number of other nodes that serve clients.
+    #[inline]
+    pub(crate) fn count(&self) -> u32 {
+        self.inner.peer_count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_suspended(&self) -> bool {
@@ -336,8 +343,8 @@ impl Peers {
                 }
             }
             inner
-                .has_peers
-                .store(!senders.is_empty(), Ordering::Relaxed);
+                .peer_count
+                .store(senders.len() as u32, Ordering::Relaxed);
         }
         // Closing a link returns its unacknowledged batches to the reactors that sent them.
         for sender in closed {

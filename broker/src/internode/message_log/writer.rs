@@ -23,6 +23,7 @@ use quorate_mqtt::session::AckToken;
 
 use quorate_mqtt::time::MonotonicTime;
 
+use super::object_windows::WindowCharge;
 use crate::internode::queue_load::QueueLoad;
 use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
@@ -154,6 +155,8 @@ pub(crate) struct LogBatch {
     /// When the oldest packet behind its QoS 2 IDs was received. `None` if it has had no ID.
     pub(crate) ids_received_at: Option<MonotonicTime>,
     pub(crate) waiters: LogWaiters,
+    /// To be kept until the write has ended.
+    pub(crate) charges: Vec<WindowCharge>,
     /// What the batch adds to `LogWriter::load`.
     shares: Vec<(ReactorNumber, usize)>,
 }
@@ -169,6 +172,7 @@ impl LogWriter {
         received_at: MonotonicTime,
         waiter: Option<(ReactorNumber, LogWaiter)>,
         urgency: Urgency,
+        charges: Vec<WindowCharge>,
     ) -> bool {
         let mut queue = self.queue.lock();
         if let Some((reactor, waiter)) = waiter
@@ -195,6 +199,7 @@ impl LogWriter {
             batch.shares.push((*reactor, bytes));
         }
         batch.waiters.extend(waiter);
+        batch.charges.extend(charges);
         batch.is_urgent |= !self.may_linger(batch, urgency);
         queue.bytes += bytes;
         queue.is_full()
@@ -468,7 +473,14 @@ mod tests {
             body: b"",
             addressees: Addressees::default(),
         };
-        writer.append(&message, Revision::default(), RECEIVED_AT, None, Immediate);
+        writer.append(
+            &message,
+            Revision::default(),
+            RECEIVED_AT,
+            None,
+            Immediate,
+            Vec::new(),
+        );
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
@@ -507,7 +519,14 @@ mod tests {
         };
         // Appends a message, and returns how many are written.
         let write = |(now_ms, urgency)| {
-            writer.append(&message, Revision::default(), RECEIVED_AT, None, urgency);
+            writer.append(
+                &message,
+                Revision::default(),
+                RECEIVED_AT,
+                None,
+                urgency,
+                Vec::new(),
+            );
             let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
             writer.finish_write(bytes);
             bytes / message.encoded_len()
@@ -549,6 +568,7 @@ mod tests {
                 RECEIVED_AT,
                 None,
                 Immediate,
+                Vec::new(),
             );
         }
         let commands = start_write(&writer, 0).unwrap().into_commands();
@@ -588,6 +608,7 @@ mod tests {
             RECEIVED_AT,
             waiter(),
             Immediate,
+            Vec::new(),
         );
         let mut failed = start_write(&writer, 0).unwrap();
         let bytes = writer.discard_messages(&mut failed.waiters);
@@ -598,6 +619,7 @@ mod tests {
             RECEIVED_AT,
             waiter(),
             Immediate,
+            Vec::new(),
         );
         assert!(writer.is_empty());
         assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
@@ -607,6 +629,7 @@ mod tests {
             RECEIVED_AT,
             waiter(),
             Immediate,
+            Vec::new(),
         );
         assert_eq!(count_batches(&writer), 1);
     }
@@ -630,6 +653,7 @@ mod tests {
                 RECEIVED_AT,
                 waiter(),
                 Immediate,
+                Vec::new(),
             );
         }
         writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::event_publisher;
 use quorate_model::session::will::{Will as StoredWill, WillId, WillKind};
-use quorate_model::stable_hash::{ClientHash, stable_hash};
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -112,12 +113,11 @@ pub(crate) struct DueWill {
 
 impl DueWill {
     pub(crate) fn from_stored(id: WillId, will: &StoredWill, now: MonotonicTime) -> Self {
-        // The hash keeps a will with its client's other messages, and a client's events together.
-        // Events do not have the client's own, which would hide them from its No Local subscriptions.
+        // The hash keeps a will with its client's other messages.
         let publisher = if id.kind == WillKind::Client {
             ClientHash::from_client(&id.client)
         } else {
-            ClientHash(stable_hash(1, id.client.as_str().as_bytes()))
+            event_publisher(id.client.as_str())
         };
         Self {
             epoch: id.epoch,

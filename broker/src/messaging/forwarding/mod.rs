@@ -36,7 +36,7 @@ use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
 use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::session::{DeliverySource, GroupNumber};
 use routes::Routes;
-pub(crate) use routes::{Destinations, object_fill};
+pub(crate) use routes::{Destinations, MatchedObject};
 
 use crate::internode::peers::{
     BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage, TailMarker,

@@ -11,7 +11,7 @@ use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, ObjectId, Revision};
 use quorate_model::message_log::{AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf};
-use quorate_model::object::Fill;
+use quorate_model::object::{Fill, Overflow};
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -46,7 +46,7 @@ pub(crate) struct Routes {
     logged_for: LoggedForBuf,
     /// The matching streams and queues.
     object_ids: Vec<ObjectId>,
-    objects: Vec<(ObjectId, Fill)>,
+    objects: Vec<MatchedObject>,
     /// The groups that read the message from the log. `None` if the lookup had no view.
     logged_groups: Option<Vec<TopicFilter>>,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
@@ -99,6 +99,41 @@ impl Destinations {
     fn require_log(&mut self, view: &ClusterView) {
         self.log_revision.get_or_insert(view.revision());
         self.is_log_full = view.is_log_full();
+    }
+}
+
+/// What a publisher needs to know about an object that captures its message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MatchedObject {
+    pub(crate) id: ObjectId,
+    /// Which messages the object accepts, given its limit and the cores' disks.
+    pub(crate) fill: Fill,
+    /// The object's status names publishers that it refuses.
+    pub(crate) refuses_by_name: bool,
+    /// The size from which the object may refuse a publisher. `None` if it drops messages instead.
+    pub(crate) refusal_limit: Option<u64>,
+}
+
+impl MatchedObject {
+    pub(crate) fn new(view: &ClusterView, id: ObjectId) -> Self {
+        let status = view.catalog().status(id);
+        let mut fill = status.fill;
+        if view.is_log_full() || view.has_alarm(&LogAlarm::NoDiskForObjects) {
+            fill = fill.max(Fill::Full);
+        }
+        let refusal_limit = if id == ObjectId::DELAYED {
+            Some(view.quotas().delayed_client_limit())
+        } else {
+            let spec = view.catalog().get(id).map(|object| &object.spec);
+            let refusing = spec.filter(|spec| spec.overflow == Overflow::Refuse);
+            refusing.map(|spec| spec.max_bytes)
+        };
+        Self {
+            id,
+            fill,
+            refuses_by_name: !status.refused_principals.is_empty(),
+            refusal_limit,
+        }
     }
 }
 
@@ -160,7 +195,7 @@ impl Routes {
         self.logged_groups.take()
     }
 
-    pub(crate) fn objects(&self) -> &[(ObjectId, Fill)] {
+    pub(crate) fn objects(&self) -> &[MatchedObject] {
         &self.objects
     }
 
@@ -250,7 +285,7 @@ impl Routes {
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
             view.catalog().find_matching(topic, object_ids);
-            objects.extend(object_ids.iter().map(|id| (*id, object_fill(view, *id))));
+            objects.extend(object_ids.iter().map(|id| MatchedObject::new(view, *id)));
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
                 let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {
@@ -415,16 +450,6 @@ impl Routes {
             }
         });
         destinations
-    }
-}
-
-/// Which messages the object accepts, given its limit and the cores' disks.
-pub(crate) fn object_fill(view: &ClusterView, id: ObjectId) -> Fill {
-    let fill = view.catalog().status(id).fill;
-    if view.is_log_full() || view.has_alarm(&LogAlarm::NoDiskForObjects) {
-        fill.max(Fill::Full)
-    } else {
-        fill
     }
 }
 

@@ -14,6 +14,7 @@
 //! entry asks whether an ID is unreleased.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Revision};
@@ -30,7 +31,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter};
+use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter, WindowCharge};
 use crate::internode::proposals::AppendSlot;
 use crate::messaging::forwarding::Forwarder;
 use crate::shared::Shared;
@@ -83,6 +84,7 @@ pub(crate) struct Append {
     /// For a will, the nodes whose persistent sessions get it.
     pub(crate) will_readers: Box<[NodeId]>,
     pub(crate) ack_id: Option<PendingAckId>,
+    pub(crate) charges: Vec<WindowCharge>,
 }
 
 impl Append {
@@ -378,7 +380,7 @@ impl AppendHandler<'_> {
         let may_pause = !is_capture || !self.turn.is_fenced();
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
-            self.write_message(topic, filters, &append)
+            self.write_message(topic, filters, append)
         } else {
             queue.push(LogEntry::message(topic, filters, append), true);
             queue.is_full()
@@ -412,7 +414,8 @@ impl AppendHandler<'_> {
     }
 
     /// Passes the message to the shard's writer. Returns whether the publisher should be paused.
-    fn write_message(&mut self, topic: &str, filters: LoggedFor<'_>, append: &Append) -> bool {
+    fn write_message(&mut self, topic: &str, filters: LoggedFor<'_>, mut append: Append) -> bool {
+        let charges = mem::take(&mut append.charges);
         let accepted = append
             .is_will_or_event
             .then(|| self.without_overfull_backlogs(filters))
@@ -467,6 +470,7 @@ impl AppendHandler<'_> {
             source.received_at,
             waiter,
             self.urgency(source.session),
+            charges,
         )
     }
 
@@ -537,7 +541,7 @@ impl AppendHandler<'_> {
                     filters,
                     append,
                 } if self.shared.log.object_shard() == Some(slot.shard) => {
-                    self.write_message(&topic, filters.get(), &append);
+                    self.write_message(&topic, filters.get(), append);
                 }
                 LogEntry::Message {
                     topic,
@@ -552,10 +556,10 @@ impl AppendHandler<'_> {
                         &mut append.addressees,
                     );
                     if current.is_unknown || current.filter_bytes > MAX_FILTER_BYTES {
-                        self.write_message(&topic, filters.get(), &append);
+                        self.write_message(&topic, filters.get(), append);
                     } else {
                         append.view_revision = current.log_revision;
-                        self.write_message(&topic, routes.logged_for(), &append);
+                        self.write_message(&topic, routes.logged_for(), append);
                     }
                 }
                 LogEntry::Id { id, waiter } => {
@@ -739,6 +743,7 @@ mod tests {
             is_will_or_event: false,
             will_readers: Box::default(),
             ack_id,
+            charges: Vec::new(),
         };
         appender.queue_retained("t", LoggedFor::default(), append)
     }

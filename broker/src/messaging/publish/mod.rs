@@ -29,7 +29,7 @@ use pending_acks::PendingAcks;
 use plan::{LiveDelivery, Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
-use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{Author, Record};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -144,6 +144,11 @@ struct PublishOrigin {
 impl PublishOrigin {
     const fn can_be_refused(&self) -> bool {
         self.publisher.is_some() || self.is_request
+    }
+
+    fn is_event(&self, will: Option<&ClientWill>) -> bool {
+        let is_will = will.and_then(ClientWill::publisher).is_some();
+        self.session.is_none() && !is_will && !self.is_request
     }
 }
 
@@ -317,7 +322,7 @@ impl PublishHandler<'_> {
         let shared = self.shared;
         let now = self.turn.now();
         let will_publisher = will.and_then(ClientWill::publisher);
-        let is_event = origin.session.is_none() && will_publisher.is_none() && !origin.is_request;
+        let is_event = origin.is_event(will);
         let is_delayed = origin.due.is_some();
         if !origin.is_delivered && !is_event && !is_delayed {
             self.turn.counters().published += 1;
@@ -350,7 +355,7 @@ impl PublishHandler<'_> {
             Some(_) => RetainAction::Propose,
         };
         let router = shared.router.read();
-        let plan = self.plan(message, origin, retain_action, &router);
+        let plan = self.plan(message, origin, will, retain_action, &router);
         if shared.tracer.is_active() {
             self.trace(message, origin, will, &plan, &router);
         }
@@ -408,11 +413,12 @@ impl PublishHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
+        will: Option<&ClientWill>,
         retain_action: RetainAction,
         router: &Router,
     ) -> Result<Plan, Refusal> {
         if origin.due.is_some() {
-            return self.plan_delayed(message, origin);
+            return self.plan_delayed(message, origin, will);
         }
         let shared = self.shared;
         let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
@@ -457,7 +463,7 @@ impl PublishHandler<'_> {
         let objects = self.forwarder.routes().objects();
         if !objects.is_empty() {
             let objects = objects.to_vec();
-            plan.objects = self.plan_objects(message, origin, &objects)?;
+            plan.objects = self.plan_objects(message, origin, will, objects)?;
         }
         Ok(plan)
     }
@@ -488,7 +494,7 @@ impl PublishHandler<'_> {
             self.expect_detached_confirmations(detached_ack, plan, is_matched);
         }
         let for_sessions = plan.append.map(|source| Append {
-            record: self.encode_record(message, origin, will),
+            record: self.encode_record(message, origin, self.author(origin, will)),
             source,
             addressees: plan.addressees().cloned(),
             logged_groups: self.forwarder.routes().take_logged_groups(),
@@ -496,18 +502,12 @@ impl PublishHandler<'_> {
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
             will_readers: self.will_readers(origin, will, &router),
             ack_id,
+            charges: Vec::new(),
         });
-        let for_objects = plan.objects.as_ref().map(|objects| Append {
-            record: self.encode_record(message, origin, will),
-            source: objects.source,
-            addressees: None,
-            logged_groups: None,
-            // The keys alone say which objects have the message.
-            view_revision: Some(Revision::default()),
-            is_will_or_event: false,
-            will_readers: Box::default(),
-            ack_id,
-        });
+        let for_objects = plan
+            .objects
+            .as_ref()
+            .map(|objects| self.object_append(message, origin, will, objects, ack_id));
         let mut appends = Appends {
             for_sessions,
             for_objects,
@@ -609,7 +609,7 @@ impl PublishHandler<'_> {
         &self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
-        will: Option<&ClientWill>,
+        author: Author<'_>,
     ) -> Vec<u8> {
         let expires = self
             .shared
@@ -621,7 +621,7 @@ impl PublishHandler<'_> {
             publisher: message.meta.publisher,
             // A delayed message's expiry interval starts when it is due.
             expires: expires.map(|expires| expires.plus_millis(delay_ms)),
-            author: self.author(origin, will),
+            author,
             delay: self.stored_delay(message, origin),
             properties: message.properties,
             payload: message.payload,

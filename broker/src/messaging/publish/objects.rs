@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::access::HoldReason;
-use quorate_model::ids::{ObjectId, Timestamp};
-use quorate_model::message_log::{Delay, LoggedForBuf, Record};
+use quorate_model::ids::{ObjectId, Revision, Timestamp};
+use quorate_model::message_log::objects::message_size;
+use quorate_model::message_log::{Author, Delay, LoggedForBuf, Record};
 use quorate_model::object::{DelayedTopic, Fill};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::EventSubject;
 use quorate_model::session::will::WillKind;
 use quorate_model::topic::reserved::DELAYED_PREFIX;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef};
@@ -21,9 +23,10 @@ use quorate_mqtt::reason::ReasonCode;
 use super::plan::{ObjectAppend, Plan, Refusal, RetainAction};
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::proposals::ClientWill;
-use crate::messaging::forwarding::object_fill;
-use crate::messaging::persistent::fits_into_log;
+use crate::messaging::forwarding::MatchedObject;
+use crate::messaging::persistent::{Append, fits_into_log};
 use crate::state::turn::DueMessage;
+use crate::util::ids::PendingAckId;
 
 impl PublishHandler<'_> {
     /// Returns the topic that subscribers will see, and a delayed message's due time.
@@ -96,25 +99,47 @@ impl PublishHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
+        will: Option<&ClientWill>,
     ) -> Result<Plan, Refusal> {
-        let principal = self.author(origin, None).principal_key();
-        let mut fill = None;
-        self.shared.control.view(&mut |view| {
-            let status = view.catalog().status(ObjectId::DELAYED);
-            let is_refused = status.refused_principals.binary_search(&principal).is_ok();
-            fill = Some(if is_refused {
-                Fill::Full
-            } else {
-                object_fill(view, ObjectId::DELAYED)
-            });
-        });
-        if fill.is_none() && origin.can_be_refused() {
+        let mut delayed = None;
+        self.shared
+            .control
+            .view(&mut |view| delayed = Some(MatchedObject::new(view, ObjectId::DELAYED)));
+        if delayed.is_none() && origin.can_be_refused() {
             return Err(Refusal::Temporary);
         }
-        let objects = [(ObjectId::DELAYED, fill.unwrap_or_default())];
+        let delayed = delayed.unwrap_or(MatchedObject {
+            id: ObjectId::DELAYED,
+            fill: Fill::HasRoom,
+            refuses_by_name: false,
+            refusal_limit: None,
+        });
         let mut plan = Plan::without_delivery(RetainAction::NotRequested);
-        plan.objects = self.plan_objects(message, origin, &objects)?;
+        plan.objects = self.plan_objects(message, origin, will, vec![delayed])?;
         Ok(plan)
+    }
+
+    /// Makes the objects that refuse `author` by name count as full.
+    #[cold]
+    fn apply_refusals_by_name(&self, author: Author<'_>, matching: &mut [MatchedObject]) {
+        let client = author.client_key();
+        self.shared.control.view(&mut |view| {
+            for object in &mut *matching {
+                // The two differ for an anonymous client.
+                let holder = if object.id == ObjectId::DELAYED {
+                    author.principal_key()
+                } else {
+                    author.holder_key()
+                };
+                if view
+                    .catalog()
+                    .status(object.id)
+                    .refuses_any([holder, client])
+                {
+                    object.fill = object.fill.max(Fill::Full);
+                }
+            }
+        });
     }
 
     /// Chooses those of the `matching` objects that store the message. One that can be refused goes
@@ -123,8 +148,12 @@ impl PublishHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
-        matching: &[(ObjectId, Fill)],
+        will: Option<&ClientWill>,
+        mut matching: Vec<MatchedObject>,
     ) -> Result<Option<ObjectAppend>, Refusal> {
+        if matching.iter().any(|object| object.refuses_by_name) {
+            self.apply_refusals_by_name(self.author(origin, will), &mut matching);
+        }
         let is_reliable = message.meta.qos != QoS::AtMostOnce;
         let may_use_reserve = is_reliable && !origin.can_be_refused();
         let max_fill = if may_use_reserve {
@@ -134,13 +163,15 @@ impl PublishHandler<'_> {
         };
         let mut keys = LoggedForBuf::default();
         let mut refusal = None;
-        for (id, fill) in matching {
-            if *fill <= max_fill {
-                keys.push_object(*id);
+        matching.retain(|object| {
+            let has_room = object.fill <= max_fill;
+            if has_room {
+                keys.push_object(object.id);
             } else {
                 refusal = Some(Refusal::ObjectFull);
             }
-        }
+            has_room
+        });
         if refusal.is_some() {
             self.shared.control.view(&mut |view| {
                 if view.is_log_full() {
@@ -174,7 +205,68 @@ impl PublishHandler<'_> {
             None => {}
         }
         let source = source.filter(|_| !keys.get().as_str().is_empty());
-        Ok(source.map(|source| ObjectAppend { source, keys }))
+        Ok(source.map(|source| ObjectAppend {
+            source,
+            keys,
+            objects: matching,
+        }))
+    }
+
+    /// Encodes the message for the object shard, and takes its room in the objects' windows.
+    pub(super) fn object_append(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+        planned: &ObjectAppend,
+        ack_id: Option<PendingAckId>,
+    ) -> Append {
+        let subject = if origin.is_event(will) {
+            self.event_subject(message)
+        } else {
+            None
+        };
+        let author = match &subject {
+            Some(subject) => Author {
+                client_id: Some(&subject.clientid),
+                principal: subject.username.as_deref(),
+            },
+            None => self.author(origin, will),
+        };
+        let record = self.encode_record(message, origin, author);
+        let size = message_size(message.topic, &record);
+        let node_count = u64::from(self.shared.peers.count()) + 1;
+        let mut charges = Vec::new();
+        for object in &planned.objects {
+            // Only a connection can be made to wait, so other messages must not close a window.
+            if let Some(limit) = object.refusal_limit.filter(|_| origin.session.is_some()) {
+                let windows = &self.shared.log.windows;
+                charges.push(windows.charge(object.id, limit, node_count, size));
+            }
+        }
+        Append {
+            record,
+            source: planned.source,
+            addressees: None,
+            logged_groups: None,
+            // The keys alone say which objects have the message.
+            view_revision: Some(Revision::default()),
+            is_will_or_event: false,
+            will_readers: Box::default(),
+            ack_id,
+            charges,
+        }
+    }
+
+    fn event_subject(&self, event: &MessageRef<'_>) -> Option<EventSubject> {
+        let mut version = 0;
+        self.shared
+            .control
+            .view(&mut |view| version = view.cluster_version());
+        if version < EventSubject::SINCE_VERSION {
+            return None;
+        }
+        EventSubject::of(event.payload)
     }
 
     /// Publishes a delayed message, or holds it back if its author may no longer do so. Dropping

@@ -5,7 +5,7 @@ use quorate_model::message_log::{AddresseesBuf, LoggedForBuf};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 
-use crate::messaging::forwarding::Destinations;
+use crate::messaging::forwarding::{Destinations, MatchedObject};
 use crate::messaging::persistent::{AppendSource, fits_into_log};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +49,8 @@ pub(super) struct Plan {
 pub(super) struct ObjectAppend {
     pub(super) source: AppendSource,
     pub(super) keys: LoggedForBuf,
+    /// The objects that `keys` stand for.
+    pub(super) objects: Vec<MatchedObject>,
 }
 
 /// Why a message cannot be stored or forwarded everywhere that it must go.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_model::ids::ObjectId;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::util::ids::ConnectionKey;
@@ -23,6 +24,8 @@ pub(crate) enum Resource {
     Proposals,
     /// The writer of this shard of the message log.
     Log(u8),
+    /// The node's window for this object. It has no debt of its own, but uses that of the log.
+    Object(ObjectId),
 }
 
 /// One connection's debts. Each is stored as the time at which it is repaid, multiplied by
@@ -35,6 +38,8 @@ pub(crate) struct Usage {
     shard: Option<u8>,
     /// The connection has waited, so its next packet does not.
     pub(super) has_turn: bool,
+    /// Its latest wait was for an object. A turn at another resource does not open a window.
+    pub(crate) has_awaited_object: bool,
 }
 
 impl Usage {
@@ -47,6 +52,7 @@ impl Usage {
         match resource {
             Resource::Proposals => self.proposals = repaid_at,
             Resource::Log(shard) => (self.log, self.shard) = (repaid_at, Some(shard)),
+            Resource::Object(_) => self.log = repaid_at,
         }
     }
 
@@ -66,7 +72,7 @@ impl Usage {
     fn repaid_at(&self, resource: Resource, cost: usize, now: MonotonicTime) -> u64 {
         let repaid_at = match resource {
             Resource::Proposals => self.proposals,
-            Resource::Log(_) => self.log,
+            Resource::Log(_) | Resource::Object(_) => self.log,
         };
         let now = now.millis() * REPAID_BYTES_PER_MS;
         (repaid_at.max(now) + cost as u64).min(now + MAX_DEBT_BYTES)

@@ -199,6 +199,13 @@ impl Connection {
             .is_some_and(|layers| layers.is_throttled())
     }
 
+    /// Whether no packet may be handled until the byte rate limit has covered the aliased topics.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.layers
+            .as_ref()
+            .is_some_and(|layers| layers.is_overdrawn())
+    }
+
     pub(crate) const fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Closing { .. })
     }

@@ -88,6 +88,9 @@ pub(crate) struct Connections {
     /// Connections that were paused until the next turn, usually because of the work budget.
     yielded: Vec<ConnectionKey>,
     waiters: Waiters,
+    /// The latest connection to use a topic alias, and the length of its aliased topics since it
+    /// last yielded.
+    aliased: Option<(ConnectionKey, usize)>,
     /// Connections whose packet queue may be able to proceed.
     woken: Vec<ConnectionKey>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
@@ -117,7 +120,7 @@ pub(crate) struct ReadBuffers {
 pub(crate) struct Received<'a> {
     /// Borrowed from the read buffers, unless the bytes continue a large remainder.
     bytes: Cow<'a, [u8]>,
-    /// How many of the bytes the message rate limit allows to be handled now.
+    /// How many of the bytes the rate limits allow to be handled now.
     allowed: usize,
     /// Some of the bytes have just arrived. Traffic of the layers themselves, such as a WebSocket
     /// ping, does not count.
@@ -182,6 +185,7 @@ impl Connections {
             paused: Vec::new(),
             yielded: Vec::new(),
             waiters: Waiters::default(),
+            aliased: None,
             woken: Vec::new(),
             migrating: Vec::new(),
             shed_queue: VecDeque::new(),
@@ -896,6 +900,26 @@ impl Connections {
         false
     }
 
+    /// Counts a topic of `length` bytes as input, both for the rate limit and for what one read
+    /// brings. Must follow the handling of its PUBLISH, or this pause would hide a longer one.
+    pub(crate) fn charge_aliased_topic(&mut self, key: ConnectionKey, length: usize, turn: &Turn) {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return;
+        };
+        if let Some(layers) = &mut connection.layers {
+            layers.charge_aliased_topic(length);
+        }
+        let earlier = self.aliased.take().filter(|(other, _)| *other == key);
+        let total = length + earlier.map_or(0, |(_, bytes)| bytes);
+        let must_yield = total >= READ_BUFFER_BYTES && turn.may_yield();
+        if must_yield || connection.is_overdrawn() {
+            // If the rate limit is overdrawn, the next turn starts its timer.
+            self.pause(key, PauseReason::Yielded);
+        } else {
+            self.aliased = Some((key, total));
+        }
+    }
+
     /// Applies its listener's present rate limits to a connection that is not being read.
     pub(crate) fn update_rate_limits(&mut self, key: ConnectionKey, now: MonotonicTime) {
         if let Some(connection) = lookup(&mut self.slots, key) {
@@ -978,8 +1002,11 @@ impl Connections {
         turn: &Turn,
     ) {
         let now = turn.now();
-        let usage = self.get(key).map(|connection| &connection.usage);
-        let due_at = usage.map_or(now, |usage| usage.due_at(resource, cost, now));
+        let mut due_at = now;
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            due_at = connection.usage.due_at(resource, cost, now);
+            connection.usage.has_awaited_object = matches!(resource, Resource::Object(_));
+        }
         self.waiters.add(resource, due_at, key);
         self.pause(key, PauseReason::AwaitingTurn);
     }

@@ -1,12 +1,12 @@
 //! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed, never
 //! dropped.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::{Duration, Instant};
 
 use quorate_conf::{ByteSize, ListenerConfig};
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
@@ -97,6 +97,29 @@ fn byte_rate_is_limited() {
     // threshold allows for one message (0.2 seconds) passing early.
     let elapsed = fastest_burst(|listener| listener.max_bytes_rate = rate, 15, 10_000);
     assert!(elapsed >= Duration::from_millis(1700), "{elapsed:?}");
+}
+
+#[test]
+fn aliased_topic_counts_towards_the_byte_rate() {
+    let mut limited = tcp_listener();
+    limited.common.max_bytes_rate = Some(ByteSize::new(50_000));
+    let broker = TestBroker::with_listeners(vec![limited]);
+    let mut client = broker.watcher("other");
+    let topic = "x".repeat(10_000);
+    let start = Instant::now();
+    let mut bytes = Vec::new();
+    for topic in [topic.as_str()].into_iter().chain([""; 9]) {
+        let publish = Publish {
+            topic_alias: Some(NonZeroU16::MIN),
+            ..message(topic, QoS::AtMostOnce, b"")
+        };
+        bytes.extend(encode_packet(Version::V5, &Packet::Publish(publish)));
+    }
+    client.send_bytes(&bytes);
+    // Of the 100 kB, the first 50 kB pass as a burst and the rest take a second.
+    client.expect_nothing_pending();
+    let elapsed = start.elapsed();
+    assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::limits::Resource;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus};
-use quorate_model::quota::Quotas;
+use quorate_model::quota::{Quotas, SMALL_USAGE_BYTES};
 
 use super::holders::Tally;
 use super::snapshot::{ObjectSnapshot, SeekTarget};
@@ -293,17 +293,26 @@ pub(super) fn delayed_status(
     current: &ObjectStatus,
 ) -> ObjectStatus {
     let held = tables.stats(ObjectId::DELAYED).held;
-    let total = ObjectTables::delayed_charge(held);
+    let share = quotas.delayed_share();
+    // What a burst has taken beyond its principal's share must not get the others refused.
+    let largest = tables.delayed_usage().next().map_or(0, |(own, _)| own);
+    let total = ObjectTables::delayed_charge(held) - largest.saturating_sub(share);
     let mut refused_principals = Vec::new();
+    let mut refused_clients = Vec::new();
     for (own, key) in tables.delayed_usage().take(MAX_REFUSED_PRINCIPALS) {
-        if quotas
-            .check_growth(Resource::DelayedBytes, total, own)
-            .is_ok()
-        {
+        let growth = quotas.check_growth(Resource::DelayedBytes, total, own);
+        let is_refused = own > share || growth.is_err();
+        if is_refused {
+            refused_principals.push(key);
+        }
+        if own > quotas.delayed_client_limit() {
+            let room = MAX_REFUSED_PRINCIPALS - refused_clients.len();
+            refused_clients.extend(largest_delayed_clients(tables, key).take(room));
+        } else if !is_refused {
             break;
         }
-        refused_principals.push(key);
     }
+    refused_principals.append(&mut refused_clients);
     refused_principals.sort_unstable();
     ObjectStatus {
         fill: fill(total, quotas.delayed_bytes, current.fill),
@@ -311,6 +320,16 @@ pub(super) fn delayed_status(
         refused_principals,
         ..ObjectStatus::default()
     }
+}
+
+/// The keys of the principal's clients that hold more than half as much as its largest.
+fn largest_delayed_clients(tables: &ObjectTables, principal: u64) -> impl Iterator<Item = u64> {
+    let mut clients = tables.delayed_usage_within(principal).peekable();
+    let largest = clients.peek().map_or(0, |(usage, _)| *usage);
+    let threshold = SMALL_USAGE_BYTES.max(largest / 2);
+    clients
+        .take_while(move |(usage, _)| *usage > threshold)
+        .map(|(_, key)| key)
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@
 //! - `v3`: the size limits of cluster version 3.
 
 mod accounts;
+#[cfg(test)]
+mod delayed_tests;
 mod forecast;
 mod holders;
 pub(crate) mod leader;

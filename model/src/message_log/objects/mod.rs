@@ -14,7 +14,9 @@
 //! - `gaps`: the messages that have been removed after a cursor.
 //! - `tables`: those rows for all objects, and the commands that change them.
 //! - `requests`: reads and listings.
+//! - `delayed_clients`: which clients of a principal have the most delayed messages.
 
+mod delayed_clients;
 mod gaps;
 mod requests;
 mod rows;

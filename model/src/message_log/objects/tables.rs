@@ -10,6 +10,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::delayed_clients::DelayedClients;
 use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
@@ -45,6 +46,7 @@ pub struct ObjectTables {
     /// What each principal's delayed messages count towards the quota, and the same by size.
     delayed_usage: OrdMap<u64, u64>,
     principals_by_usage: OrdSet<(u64, u64)>,
+    delayed_clients: DelayedClients,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -310,6 +312,11 @@ impl ObjectTables {
         self.principals_by_usage.iter().rev().copied()
     }
 
+    /// The same for the clients of one principal, as far as this replica knows them.
+    pub fn delayed_usage_within(&self, principal: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.delayed_clients.of(principal)
+    }
+
     /// Adds a message to the objects that it is logged for. Must be followed by `finish_append`.
     #[inline]
     pub(in crate::message_log) fn append(
@@ -336,8 +343,15 @@ impl ObjectTables {
             if let Some(record) = Record::decode(message.body)
                 && let Some(delay) = record.delay
             {
-                let pending = Pending::new(time, bytes, record.author.principal_key(), delay.due);
+                let principal = record.author.principal_key();
+                let pending = Pending::new(time, bytes, principal, delay.due);
                 self.set_pending(id, offset, Some(pending));
+                // An anonymous client has its principal's whole share.
+                if record.author.principal.is_some() {
+                    let client = record.author.client_key();
+                    let charge = Self::delayed_charge(Amount::one(bytes));
+                    self.delayed_clients.add(offset, principal, client, charge);
+                }
             }
         }
     }
@@ -521,7 +535,11 @@ impl ObjectTables {
                 totals.dead_letters = totals.dead_letters - amount;
             }
             if id == ObjectId::DELAYED {
-                self.update_usage(old.key, |usage| usage - Self::delayed_charge(amount));
+                let charge = Self::delayed_charge(amount);
+                self.update_usage(old.key, |usage| usage - charge);
+                if new.is_none() {
+                    self.delayed_clients.remove(offset, old.key, charge);
+                }
             } else {
                 self.retriable.remove(&(id, offset));
             }

@@ -67,6 +67,8 @@ pub struct FullClusterPlan {
     pub shards: u8,
     /// The value of `sessions.max_log_bytes`, if the plan lowers it in order to fill the log.
     pub max_log_bytes: Option<u64>,
+    /// The value of `quotas.max_delayed_bytes`, if a script lowers it.
+    pub max_delayed_bytes: Option<u64>,
     /// Whether brokers drop every offline session from their memory.
     pub unloads_sessions: bool,
     /// Whether cores also serve MQTT clients.
@@ -355,6 +357,7 @@ impl FullClusterPlan {
             replicants,
             shards: 1,
             max_log_bytes: None,
+            max_delayed_bytes: None,
             unloads_sessions: false,
             cores_serve: false,
             reactors: 1,

@@ -32,6 +32,7 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
     let defaults = process.core_settings(CLUSTER_NAME, |config| config);
     let adjust_config = defaults.adjust_config;
     let max_log_bytes = process.world.plan.max_log_bytes;
+    let max_delayed_bytes = process.world.plan.max_delayed_bytes;
     NodeSettings {
         cookie: Some(COOKIE.clone()),
         replicant_secret: Some(REPLICANT_SECRET.clone()),
@@ -48,6 +49,9 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
             if let Some(bytes) = max_log_bytes {
                 config.storage.write().sessions.max_log_bytes = ByteSize::new(bytes);
                 config.compaction.shard_purge_bytes = SMALL_LOG_PURGE_BYTES;
+            }
+            if let Some(bytes) = max_delayed_bytes {
+                config.storage.write().quotas.max_delayed_bytes = Some(ByteSize::new(bytes));
             }
             config
         }),

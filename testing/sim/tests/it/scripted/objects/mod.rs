@@ -1,5 +1,6 @@
 //! Streams, queues, sinks and delayed messages. Machine 1 is a core, and the clients use replicants.
 
+mod bursts;
 mod consumers;
 mod delayed;
 mod floods;
