@@ -18,7 +18,7 @@ use crate::cluster::{
 use crate::config::{BrokerConfig, LiveLimits};
 use crate::internode::control_plane::ControlPlane;
 use crate::internode::proposals::Proposals;
-use crate::state::connection::PartialPacketTotals;
+use crate::state::connection::{Occupancy, PartialPacketTotals};
 use crate::state::listeners::Listeners;
 use crate::state::mailbox::{Mailbox, Mailboxes};
 use crate::state::quotas::LocalQuotas;
@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) statistics: Statistics,
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) listeners: Arc<Listeners>,
+    pub(crate) occupancy: Arc<Occupancy>,
     pub(crate) authenticator: Authenticator,
     pub(crate) partial_packets: PartialPacketTotals,
     pub(crate) session_numbers: SessionNumbers,
@@ -121,6 +122,7 @@ impl Shared {
             statistics: Statistics::default(),
             mailboxes,
             listeners: Arc::default(),
+            occupancy: Arc::default(),
             authenticator,
             partial_packets: PartialPacketTotals::default(),
             session_numbers: SessionNumbers::default(),

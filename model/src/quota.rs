@@ -13,6 +13,7 @@ use crate::ids::Digest;
 use crate::limits::{CommandLimit, Resource, Scope};
 use crate::packed::Counters;
 use crate::table::Row;
+use crate::topic::shape::{PrincipalShapes, Shape, ShapeSet};
 
 /// A principal that uses at most this much of a table is limited only by the ceiling.
 pub const SMALL_USAGE_BYTES: u64 = 16 * 1024;
@@ -117,9 +118,39 @@ impl Quotas {
         Ok(())
     }
 
+    /// Checks whether a client of `user` may subscribe with a complex shape. `is_first_of_client`
+    /// matters only if the client is anonymous.
+    pub fn check_shape(
+        &self,
+        shape: &Shape,
+        user: Option<&str>,
+        (in_use, principals): (&ShapeSet, &PrincipalShapes),
+        is_first_of_client: impl FnOnce() -> bool,
+    ) -> Result<(), Exceeded> {
+        let resource = Resource::ComplexShapes;
+        if let Some(user) = user
+            && !principals.contains(user, shape)
+        {
+            let own = principals.count(user) as u64 + 1;
+            self.check(resource, Scope::Principal, own)?;
+        }
+        if in_use.contains(shape) {
+            return Ok(());
+        }
+        // Sessions that move or are adopted bring their shapes unchecked. What the largest principal
+        // gains in that way does not count against the others.
+        let share = self.limit(resource, Scope::Principal);
+        let excess = (principals.largest_count() as u64).saturating_sub(share);
+        let counted = in_use.complex_count().saturating_sub(excess as usize);
+        self.check_new_shape(counted, || match user {
+            Some(user) => principals.count(user) == 0,
+            None => is_first_of_client(),
+        })
+    }
+
     /// Checks whether a complex shape may be added to the `in_use` ones. The reserve is left for
-    /// the first complex shape of each client, so that a few clients cannot use up the budget.
-    pub fn check_new_shape(
+    /// the first complex shape of each principal, so that a few cannot use up the budget.
+    pub(crate) fn check_new_shape(
         &self,
         in_use: usize,
         is_first: impl FnOnce() -> bool,
@@ -203,6 +234,29 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shapes_beyond_a_share_do_not_count_against_other_principals() {
+        let shape = |number: usize| Shape::of(&("x/".repeat(12 + number) + "+"));
+        let mut in_use = ShapeSet::default();
+        let mut principals = PrincipalShapes::default();
+        for number in 0..300 {
+            in_use.add(shape(number));
+            principals.add("fleet", &shape(number));
+        }
+        let is_allowed = |user, number| {
+            let usage = (&in_use, &principals);
+            let result = Quotas::DEFAULT.check_shape(&shape(number), Some(user), usage, || false);
+            result.is_ok()
+        };
+        assert!(is_allowed("fleet", 0));
+        assert!(!is_allowed("fleet", 300));
+        assert!(is_allowed("other", 300));
+        for number in 0..300 {
+            principals.remove("fleet", &shape(number));
+        }
+        assert_eq!(principals, PrincipalShapes::default());
+    }
 
     #[test]
     fn large_principal_leaves_a_share_and_all_large_ones_leave_the_reserve() {

@@ -30,9 +30,9 @@ mod tls;
 mod token_bucket;
 pub mod websocket;
 
-pub use addresses::AddressCounts;
+pub use addresses::{AddressCounts, network};
 pub use layers::{LayerCloseReason, Layers, LayersBuilder};
-pub use listener::{Listener, ListenerError};
+pub use listener::{Listener, ListenerError, login_reserve};
 pub use output::{Output, WriteStatus};
 pub use quic::{QuicHost, QuicListener, QuicRefusal};
 pub use socket::{MemoryStream, Peeked, Socket};

@@ -16,6 +16,12 @@ use crate::addresses::AddressCounts;
 use crate::layers::{Layers, LayersBuilder, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
+/// The room that a limit on connections keeps for those that have yet to log in. Without it, a full
+/// node could not tell whose connection it refuses.
+pub fn login_reserve(limit: usize) -> usize {
+    (limit / 16).min(256)
+}
+
 #[derive(Debug)]
 pub struct Listener {
     /// Replaced as a whole, so every key that is read from here can change. The ID cannot.
@@ -119,15 +125,24 @@ impl Listener {
         self.connections.load(Ordering::Relaxed)
     }
 
-    pub fn is_full(&self) -> bool {
-        let max = self.config.read().common.max_connections.get() as usize;
-        self.connections.load(Ordering::Relaxed) >= max
+    /// How many clients may be logged in.
+    pub fn max_clients(&self) -> usize {
+        self.config.read().common.max_connections.get() as usize
     }
 
-    /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
-    /// reached.
+    /// How many connections may be open, including those that have yet to log in.
+    pub fn max_open(&self) -> usize {
+        let max_clients = self.max_clients();
+        max_clients.saturating_add(login_reserve(max_clients))
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.connection_count() >= self.max_open()
+    }
+
+    /// Counts a new connection. Returns `false`, without counting it, if the listener is full.
     pub fn try_add_connection(&self) -> bool {
-        let max = self.config.read().common.max_connections.get() as usize;
+        let max = self.max_open();
         let previous = self.connections.fetch_add(1, Ordering::Relaxed);
         if previous >= max {
             self.remove_connection();

@@ -119,6 +119,7 @@ impl Fixture {
                 Poll::new().unwrap().registry().try_clone().unwrap(),
                 &shared.config,
                 Arc::clone(&shared.listeners),
+                Arc::clone(&shared.occupancy),
                 &shared.partial_packets,
                 Arc::clone(&shared.metrics),
             ),

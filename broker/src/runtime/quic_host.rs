@@ -9,6 +9,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::clients::ingress::request_shedding;
 use crate::shared::Shared;
+use crate::state::connection::Pool;
 use crate::state::mailbox::{AcceptedSocket, ReactorEvent};
 use crate::telemetry::refusals::{Refusal, RefusalCause};
 
@@ -56,12 +57,16 @@ impl QuicHost for BrokerQuicHost {
     }
 
     fn request_shedding(&self) -> bool {
-        request_shedding(&self.shared)
+        request_shedding(&self.shared, Pool::Descriptors)
     }
 
     fn on_refused(&self, peer: SocketAddr, refusal: &QuicRefusal) {
         let refusal = match refusal {
-            QuicRefusal::ConnectionLimit => Refusal::at_limit(RefusalCause::ConnectionLimit),
+            QuicRefusal::ConnectionLimit => {
+                // This makes room for the client's next attempt.
+                request_shedding(&self.shared, Pool::Listener(self.listener_index as u16));
+                Refusal::at_limit(RefusalCause::ConnectionLimit)
+            }
             QuicRefusal::DescriptorLimit => Refusal::at_limit(RefusalCause::DescriptorLimit),
             QuicRefusal::Timeout => {
                 let detail = &"no QUIC stream within first_packet_timeout";

@@ -157,6 +157,7 @@ impl Reactor {
                 poll.registry().try_clone()?,
                 config,
                 Arc::clone(&shared.listeners),
+                Arc::clone(&shared.occupancy),
                 &shared.partial_packets,
                 Arc::clone(&shared.metrics),
             ),
@@ -1186,7 +1187,8 @@ impl Reactor {
             ReactorEvent::Kick { client, reply } => {
                 let _ = reply.send(self.kick(&client));
             }
-            ReactorEvent::ShedConnections => self.accept_handler().on_shed_request(),
+            ReactorEvent::ShedConnections(pool) => self.accept_handler().on_shed_request(pool),
+            ReactorEvent::Displace(key, pool) => self.handshake_handler().displace(key, pool),
             ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
         }

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::access::UserName;
 use quorate_model::limits::{CommandLimit, Resource};
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::shape::{PrincipalShapes, Shape};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::telemetry::metrics::Metrics;
@@ -23,6 +25,7 @@ type Accounts = Mutex<BTreeMap<UserName, Weak<Account>>>;
 
 pub(crate) struct LocalQuotas {
     accounts: Arc<Accounts>,
+    shapes: Arc<Mutex<PrincipalShapes>>,
     metrics: Arc<Metrics>,
     /// Indexed by `Resource`.
     quota_warnings: [LogThrottle; Resource::ALL.len()],
@@ -36,12 +39,14 @@ pub(crate) struct Account {
     pub(crate) route_bytes: AtomicU64,
     user: UserName,
     accounts: Weak<Accounts>,
+    shapes: Arc<Mutex<PrincipalShapes>>,
 }
 
 impl LocalQuotas {
     pub(crate) fn new(metrics: &Arc<Metrics>) -> Self {
         Self {
             accounts: Arc::default(),
+            shapes: Arc::default(),
             metrics: Arc::clone(metrics),
             quota_warnings: Default::default(),
             filter_warning: LogThrottle::default(),
@@ -58,6 +63,7 @@ impl LocalQuotas {
             route_bytes: AtomicU64::new(0),
             user: user.clone(),
             accounts: Arc::downgrade(&self.accounts),
+            shapes: Arc::clone(&self.shapes),
         });
         accounts.insert(user.clone(), Arc::downgrade(&account));
         account
@@ -66,6 +72,12 @@ impl LocalQuotas {
     /// The number of the principal's sessions on this node.
     pub(crate) fn session_count(&self, user: &UserName) -> usize {
         self.accounts.lock().get(user).map_or(0, Weak::strong_count)
+    }
+
+    /// The complex shapes of the principals' sessions on this node. No other lock may be taken
+    /// while this one is held.
+    pub(crate) fn shapes(&self) -> MutexGuard<'_, PrincipalShapes> {
+        self.shapes.lock()
     }
 
     /// Counts a request that exceeded a quota, and logs some of them.
@@ -85,6 +97,21 @@ impl LocalQuotas {
         let total = self.metrics.refused_filters.fetch_add(1, Ordering::Relaxed) + 1;
         if self.filter_warning.should_log(now) {
             tracing::warn!(?client, total, "subscription refused by {limit}");
+        }
+    }
+}
+
+impl Account {
+    /// Counts the filter's shape, if it is complex.
+    pub(crate) fn add_shape(&self, filter: &TopicFilter) {
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.shapes.lock().add(self.user.as_str(), &shape);
+        }
+    }
+
+    pub(crate) fn remove_shape(&self, filter: &TopicFilter) {
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.shapes.lock().remove(self.user.as_str(), &shape);
         }
     }
 }

@@ -8,8 +8,6 @@ pub struct Descriptors {
     limit: AtomicUsize,
     /// Exceeds `limit` only if that has been lowered.
     used: AtomicUsize,
-    /// The connections that have not authenticated or only linger. They make room for new ones.
-    pub(crate) sheddable: AtomicUsize,
 }
 
 impl Default for Descriptors {
@@ -17,7 +15,6 @@ impl Default for Descriptors {
         Self {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
-            sheddable: AtomicUsize::new(0),
         }
     }
 }
@@ -48,16 +45,5 @@ impl Descriptors {
 
     pub(crate) fn release(&self, count: usize) {
         self.used.fetch_sub(count, Ordering::Relaxed);
-    }
-
-    /// Whether shedding should go on. It frees a few more descriptors than one connection needs,
-    /// because others are likely to follow.
-    pub(crate) fn is_short(&self) -> bool {
-        let headroom = (self.limit() / 16).clamp(2, 32);
-        self.used().saturating_add(headroom) > self.limit()
-    }
-
-    pub(crate) fn has_sheddable(&self) -> bool {
-        self.sheddable.load(Ordering::Relaxed) > 0
     }
 }

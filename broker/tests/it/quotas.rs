@@ -68,6 +68,25 @@ fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
 }
 
 #[test]
+fn clients_of_one_principal_leave_complex_shapes_to_others() {
+    let (broker, _users) = broker_with_users(true);
+    let connect = |id: &str, user: &str, password: &str| {
+        broker.connect(&connect_as(Version::V5, id, user, password))
+    };
+    let shapes = |client: usize| (0..64).map(move |filter| overlapping(64 * client + filter, 16));
+    let mut fleet = Vec::new();
+    for (number, expected) in [64, 64, 64, 0].into_iter().enumerate() {
+        let mut client = connect(&format!("device-{number}"), "alice", "pencil");
+        assert_eq!(granted(&mut client, shapes(number)), expected);
+        fleet.push(client);
+    }
+    let mut other = connect("other", "bob", "rubber");
+    assert_eq!(granted(&mut other, shapes(4).take(20)), 20);
+    drop(fleet.remove(0));
+    wait_until(|| granted(&mut fleet[2], shapes(3)) == 64);
+}
+
+#[test]
 fn client_has_few_shapes_but_many_filters_of_each() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");

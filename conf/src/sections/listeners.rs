@@ -50,8 +50,9 @@ section! {
         #[key(boolean(), default = true)]
         pub enabled: bool,
 
-        /// Maximum number of concurrent connections on the listener. Further connections are closed
-        /// immediately.
+        /// Maximum number of connected clients on the listener. A further client displaces one of
+        /// the principal that has the most, or else is refused. Another sixteenth, at most 256, may
+        /// be logging in.
         #[key(integer(1..=u32::MAX), default = 10000000)]
         pub max_connections: NonZeroU32,
 

@@ -59,8 +59,9 @@ section! {
         #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_clients_per_principal: Option<u32>,
 
-        /// Percentage of each of the five sizes, and of mqtt.max_sessions, that one principal may
-        /// use. An anonymous client is a principal of its own.
+        /// Percentage of each of the five sizes, of quotas.max_complex_shapes and of
+        /// mqtt.max_sessions that one principal may use. An anonymous client is a principal of its
+        /// own.
         #[key(integer(1..=100), default = 75, live = true)]
         pub principal_percent: u8,
 
@@ -70,7 +71,7 @@ section! {
         pub client_percent: u8,
 
         /// Percentage of each of the five sizes that is reserved for principals that use at most
-        /// 16KB of it. The same part of quotas.max_complex_shapes is reserved for each client's
+        /// 16KB of it. The same part of quotas.max_complex_shapes is reserved for each principal's
         /// first complex shape.
         #[key(integer(0..=100), default = 10, live = true)]
         pub reserve_percent: u8,

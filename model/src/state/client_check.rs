@@ -3,6 +3,7 @@
 //! The indexes, counters and routes are not looked up. Their digests are sums, so the pass adds up
 //! what each row should have contributed, and compares the results.
 
+use crate::access::UserName;
 use crate::ids::{Digest, NodeId, Origin};
 use crate::quota::{Charge, Usage};
 use crate::routing::holders::route_digest;
@@ -49,7 +50,8 @@ pub(super) fn check_clients(
         if filter.share_group().is_none() {
             return Err(format!("the filter {filter} of a group is not shared"));
         }
-        check.totals.add_filter(filter);
+        let user = group.user.as_ref().map(UserName::as_str);
+        check.totals.add_filter(user, filter);
         check.expect_charge(&clients.session_bytes, (None, group.size(filter) as u64));
         check.expect_route_ref(NodeId::LOG, filter);
         check.expect_route_ref(NodeId::LOG, &filter.unshared());
@@ -128,7 +130,7 @@ impl Check<'_> {
         if client.session.is_none() {
             return Err("it has a subscription but no session");
         }
-        self.totals.add_filter(&filter);
+        self.totals.add_filter(client.session_user(), &filter);
         let table = &self.clients.table;
         let entries = table.index_digest_of_subscription(&client.id, &filter, subscription);
         self.indexes = self.indexes.with(entries);

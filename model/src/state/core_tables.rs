@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdSet;
 
+use crate::access::UserName;
 use crate::admin::{AuditEntry, AuditLog, Operators, PublishAuditLog};
 use crate::cluster::alarm_history::AlarmHistory;
 use crate::cluster::event::Event;
@@ -401,7 +402,8 @@ impl CoreTables {
     pub(super) fn add_group(&mut self, filter: &TopicFilter, group: LoggedGroup) {
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.add(None, group.size(filter) as u64);
-        self.clients.totals.add_filter(filter);
+        let user = group.user.as_ref().map(UserName::as_str);
+        self.clients.totals.add_filter(user, filter);
         self.group_expiries.insert((group.expires, filter.clone()));
         self.group_readers
             .insert((filter.unshared(), filter.clone()));
@@ -421,6 +423,7 @@ impl CoreTables {
         let mut group = previous.clone();
         update(&mut group);
         assert_eq!(previous.since, group.since, "a group is created only once");
+        assert_eq!(previous.user, group.user, "a group keeps its principal");
         let charge = |group: &LoggedGroup| Some((None, group.size(filter) as u64));
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.replace(charge(previous), charge(&group));
@@ -434,7 +437,8 @@ impl CoreTables {
         let removed = self.rows.groups.remove(filter)?;
         let session_bytes = &mut self.clients.stored.session_bytes;
         session_bytes.remove(None, removed.size(filter) as u64);
-        self.clients.totals.remove_filter(filter);
+        let user = removed.user.as_ref().map(UserName::as_str);
+        self.clients.totals.remove_filter(user, filter);
         self.group_expiries
             .remove(&(removed.expires, filter.clone()));
         self.group_readers

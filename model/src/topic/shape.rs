@@ -5,8 +5,10 @@
 //! therefore need no limit. The number of *complex* ones in use is subject to a quota.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::topic::filter::pattern_is_wildcard;
 
@@ -155,6 +157,95 @@ impl ShapeSet {
         let shapes = self.patterns.keys();
         shapes.take_while(move |shape| shape.levels <= levels)
     }
+}
+
+/// The complex shapes that each principal uses. Principals and shapes are stored as hashes, so that
+/// a fleet with a principal for each device takes little memory.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct PrincipalShapes {
+    /// The number of patterns, by principal and shape.
+    patterns: BTreeMap<(u64, u64), usize>,
+    /// The number of distinct shapes, by principal.
+    counts: BTreeMap<u64, usize>,
+    /// The number of principals, by their value in `counts`.
+    histogram: BTreeMap<usize, usize>,
+}
+
+impl PrincipalShapes {
+    pub fn contains(&self, user: &str, shape: &Shape) -> bool {
+        self.patterns.contains_key(&Self::key(user, shape))
+    }
+
+    pub fn count(&self, user: &str) -> usize {
+        let count = self.counts.get(&Self::principal_key(user));
+        count.copied().unwrap_or(0)
+    }
+
+    /// The most shapes that one principal uses.
+    pub fn largest_count(&self) -> usize {
+        let largest = self.histogram.last_key_value();
+        largest.map_or(0, |(count, _)| *count)
+    }
+
+    /// Counts one more pattern with this shape.
+    pub fn add(&mut self, user: &str, shape: &Shape) {
+        let key = Self::key(user, shape);
+        if increment(&mut self.patterns, key) > 1 {
+            return;
+        }
+        let count = increment(&mut self.counts, key.0);
+        increment(&mut self.histogram, count);
+        if count > 1 {
+            decrement(&mut self.histogram, count - 1);
+        }
+    }
+
+    /// Undoes one `add`.
+    pub fn remove(&mut self, user: &str, shape: &Shape) {
+        let key = Self::key(user, shape);
+        if decrement(&mut self.patterns, key) > 0 {
+            return;
+        }
+        let count = decrement(&mut self.counts, key.0);
+        decrement(&mut self.histogram, count + 1);
+        if count > 0 {
+            increment(&mut self.histogram, count);
+        }
+    }
+
+    fn principal_key(user: &str) -> u64 {
+        xxh3_64(user.as_bytes())
+    }
+
+    fn key(user: &str, shape: &Shape) -> (u64, u64) {
+        let principal = Self::principal_key(user);
+        let mut levels = vec![b'x'; shape.levels];
+        for &level in &shape.plus_levels {
+            levels[level] = b'+';
+        }
+        levels.push(u8::from(shape.ends_with_hash));
+        (principal, xxh3_64_with_seed(&levels, principal))
+    }
+}
+
+/// Returns the new count.
+fn increment<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) -> usize {
+    let count = counts.entry(key).or_default();
+    *count += 1;
+    *count
+}
+
+/// Returns the new count, and removes it if it is zero.
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) -> usize {
+    let Entry::Occupied(mut entry) = counts.entry(key) else {
+        panic!("a principal's shape was removed more often than it was added");
+    };
+    *entry.get_mut() -= 1;
+    let count = *entry.get();
+    if count == 0 {
+        entry.remove();
+    }
+    count
 }
 
 /// Summarises the deep wildcard patterns of a table, so that a topic finds them by exact lookups.

@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quinn::{Endpoint, Incoming, TokioRuntime, VarInt};
+use socket2::SockRef;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -27,6 +28,9 @@ use crate::token_bucket::TokenBucket;
 /// Limit on each wait during shutdown: for connections to flush their output, then for the endpoint
 /// to become idle.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The default is smaller than one client's receive window, so a burst from that client would make
+/// the kernel drop the datagrams of others.
+const RECEIVE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Handle to the listener thread. Dropping it also stops the thread and its workers.
 pub struct QuicListener {
@@ -53,6 +57,8 @@ impl QuicListener {
         index: usize,
         threads: usize,
     ) -> io::Result<Self> {
+        // The kernel may grant less, which only makes drops more likely.
+        let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let endpoint = {
             let _runtime_guard = runtime.enter();

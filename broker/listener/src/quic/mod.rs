@@ -17,6 +17,7 @@
 //!
 //! - `listener`, `accept`, `config`: accepting connections, on behalf of a `host`.
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
+//! - `pacer`: slowing down a client that would saturate its thread.
 //! - `demux`, `subscriptions`: routing packets to streams.
 //! - `boundary`, `split`, `packet_head`: minimal MQTT parsing.
 
@@ -29,6 +30,7 @@ mod demux;
 mod downlink;
 mod host;
 mod listener;
+mod pacer;
 mod packet_head;
 mod split;
 mod stream_queues;

@@ -12,10 +12,12 @@ use quinn::RecvStream;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use super::boundary::BoundaryTracker;
 use super::bridge::{Bridge, Stage};
 use super::demux::StreamRef;
+use super::pacer::Pacer;
 use super::packet_head::{VERSION_PREFIX_BYTES, connect_version};
 
 /// Maximum size of one read from a stream.
@@ -32,6 +34,8 @@ pub(super) struct Uplink {
     socket: OwnedWriteHalf,
     /// Nothing more may be written to the reactor.
     is_closed: bool,
+    /// Its pauses hold the mutex, and so apply to all streams.
+    pacer: Pacer,
 }
 
 /// Error returned once the uplink accepts no more bytes.
@@ -39,10 +43,11 @@ pub(super) struct Uplink {
 pub(super) struct UplinkClosed;
 
 impl Uplink {
-    pub(super) const fn new(socket: OwnedWriteHalf) -> Self {
+    pub(super) fn new(socket: OwnedWriteHalf) -> Self {
         Self {
             socket,
             is_closed: false,
+            pacer: Pacer::default(),
         }
     }
 
@@ -51,7 +56,11 @@ impl Uplink {
             return Err(UplinkClosed);
         }
         let result = self.socket.write_all(bytes).await;
-        result.map_err(|_: io::Error| self.close())
+        result.map_err(|_: io::Error| self.close())?;
+        if let Some(pause) = self.pacer.on_chunk(bytes.len()) {
+            sleep(pause).await;
+        }
+        Ok(())
     }
 
     /// Makes the reactor disconnect the client for a violation that only the bridge can detect.

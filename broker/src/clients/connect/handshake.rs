@@ -31,7 +31,8 @@ use crate::clients::presence;
 use crate::messaging::authorization::is_banned;
 use crate::shared::Shared;
 use crate::state::connection::{
-    AuthStage, Authenticating, Connection, Connections, LoginBudget, PendingConnect, Phase,
+    AuthStage, Authenticating, Connection, Connections, Identity, LoginBudget, PendingConnect,
+    Phase, Pool,
 };
 use crate::state::mailbox::ReactorEvent;
 use crate::state::session::{Sessions, trace_packet};
@@ -385,6 +386,15 @@ impl HandshakeHandler<'_> {
     }
 
     fn start_claim(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>) {
+        let holder = pending.identity.holder();
+        let displaced = match self.connections.log_in(key, holder, self.turn.reactor()) {
+            Ok(displaced) => displaced,
+            Err(pool) => return self.refuse_for_room(key, &pending, pool),
+        };
+        for (victim, pool) in displaced {
+            let mailbox = &self.shared.mailboxes[victim.reactor.index()];
+            mailbox.push(ReactorEvent::Displace(victim.key, pool));
+        }
         let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
         let of_listener = listener.config().common.max_inflight;
         let user = pending.identity.user();
@@ -393,6 +403,47 @@ impl HandshakeHandler<'_> {
         pending.params.negotiated.max_inflight = max_inflight;
         self.connections.set_phase(key, Phase::Claiming(pending));
         self.turn.emit(Effect::Claim(key));
+    }
+
+    fn refuse_for_room(&mut self, key: ConnectionKey, pending: &PendingConnect, pool: Pool) {
+        let client = &pending.params.client_id;
+        self.record_lack_of_room(key, client, &pending.identity, pool);
+        let version = pending.params.negotiated.version;
+        self.connections
+            .refuse(key, version, ReasonCode::ServerBusy, self.turn);
+    }
+
+    /// Closes a connection whose room has gone to a smaller principal.
+    pub(crate) fn displace(&mut self, key: ConnectionKey, pool: Pool) {
+        if let Some(pending) = self.connections.take_pending_connect(key) {
+            self.refuse_for_room(key, &pending, pool);
+        } else if let Some(session) = self.connections.session(key) {
+            let entry = &self.sessions[session];
+            let client = entry.session.client_id();
+            self.record_lack_of_room(key, client, entry.access.identity(), pool);
+            self.disconnect(session, ReasonCode::QuotaExceeded);
+        }
+    }
+
+    fn record_lack_of_room(
+        &self,
+        key: ConnectionKey,
+        client: &ClientId,
+        identity: &Identity,
+        pool: Pool,
+    ) {
+        let holder = match identity.user() {
+            Some(user) => format!("user {:?} has", user.as_str()),
+            None => "anonymous clients have".to_owned(),
+        };
+        let detail = format!("no connection is free, and {holder} at least an even share");
+        let refusal = refusals::Refusal {
+            cause: pool.refusal_cause(),
+            client: Some(client.as_str()),
+            detail: &detail,
+        };
+        self.connections
+            .record_refusal(key, refusal, self.turn.now());
     }
 
     /// Enforces the deadline by which a connection must have completed its CONNECT.

@@ -1,8 +1,8 @@
 //! Accepts TCP connections within each listener's rate and connection limits, and takes on the
 //! connections that QUIC listeners have accepted.
 //!
-//! Once connections have used up their file descriptors, a new one replaces the oldest that has not
-//! authenticated or only lingers. If there is none, the new one is refused.
+//! Once the file descriptors or a listener's connections are used up, a new connection replaces one
+//! that has not authenticated or only lingers. If there is none, the new one is refused.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +11,12 @@ use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 
 use mio::net::TcpStream;
-use quorate_listener::{Socket, TokenBucket};
+use quorate_listener::{Socket, TokenBucket, login_reserve};
 use quorate_mqtt::time::MonotonicTime;
 use socket2::SockRef;
 
 use crate::shared::Shared;
-use crate::state::connection::{Connection, Connections};
+use crate::state::connection::{Connection, Connections, Pool};
 use crate::state::mailbox::{AcceptedSocket, ReactorEvent};
 use crate::state::turn::{Timer, Turn};
 use crate::telemetry::refusals::{Refusal, RefusalCause};
@@ -46,14 +46,31 @@ const MAX_ACCEPTS_PER_CALL: usize = 1_024;
 /// The most connections that a reactor closes for one `ReactorEvent::ShedConnections`.
 const SHED_BATCH: usize = 32;
 
-/// Asks all reactors to close their sheddable connections. Returns false if there are none.
-pub(crate) fn request_shedding(shared: &Shared) -> bool {
-    let has_sheddable = shared.metrics.descriptors.has_sheddable();
+/// Asks all reactors to close sheddable connections of the pool. Returns false if there are none.
+pub(crate) fn request_shedding(shared: &Shared, pool: Pool) -> bool {
+    let has_sheddable = shared.occupancy.has_sheddable(pool);
     if has_sheddable {
         let mailboxes = &shared.mailboxes;
-        mailboxes.broadcast(|| ReactorEvent::ShedConnections);
+        mailboxes.broadcast(|| ReactorEvent::ShedConnections(pool));
     }
     has_sheddable
+}
+
+/// Whether shedding should go on. It frees a little more than one connection needs, because others
+/// are likely to follow.
+fn is_short(shared: &Shared, pool: Pool) -> bool {
+    let (used, limit) = match pool {
+        Pool::Descriptors => {
+            let descriptors = &shared.metrics.descriptors;
+            (descriptors.used(), descriptors.limit())
+        }
+        Pool::Listener(index) => {
+            let listener = &shared.listeners[usize::from(index)];
+            (listener.connection_count(), listener.max_open())
+        }
+    };
+    let headroom = (login_reserve(limit) / 4).clamp(2, SHED_BATCH);
+    used.saturating_add(headroom) > limit
 }
 
 impl AcceptState {
@@ -84,7 +101,7 @@ impl Acceptor {
         self.listeners.entry(listener).or_default()
     }
 
-    /// Drops the connections that wait for a descriptor.
+    /// Drops the connections that wait for another to be shed.
     pub(crate) fn close(&mut self) {
         self.listeners.clear();
     }
@@ -137,16 +154,18 @@ impl AcceptHandler<'_> {
             let Some((socket, peer)) = self.next_connection(listener) else {
                 return;
             };
-            // A connection that its listener refuses must not displace another.
-            if let Some(cause) = self.exceeded_limit(listener, peer) {
-                self.record_refusal(peer, cause);
-            } else if self.acquire_descriptor() {
-                self.on_tcp_accepted(listener, socket, peer);
-            } else if request_shedding(self.shared) {
-                self.acceptor.state(listener).waiting = Some((socket, peer));
-                return self.schedule_accept(listener, now.plus_millis(SHED_RETRY_DELAY_MS));
-            } else {
-                self.record_refusal(peer, RefusalCause::DescriptorLimit);
+            // A connection that its address has no room for must not replace another.
+            if self.is_address_full(listener, peer) {
+                self.record_refusal(peer, RefusalCause::AddressLimit);
+                continue;
+            }
+            match self.acquire_room(listener) {
+                Ok(()) => self.on_tcp_accepted(listener, socket, peer),
+                Err(pool) if request_shedding(self.shared, pool) => {
+                    self.acceptor.state(listener).waiting = Some((socket, peer));
+                    return self.schedule_accept(listener, now.plus_millis(SHED_RETRY_DELAY_MS));
+                }
+                Err(pool) => self.record_refusal(peer, pool.refusal_cause()),
             }
         }
         self.schedule_accept(listener, now.plus_millis(1));
@@ -187,30 +206,44 @@ impl AcceptHandler<'_> {
         }
     }
 
-    fn exceeded_limit(&self, listener: usize, peer: SocketAddr) -> Option<RefusalCause> {
+    fn is_address_full(&self, listener: usize, peer: SocketAddr) -> bool {
         let listener = &self.shared.listeners[listener];
-        if listener.is_full() {
-            return Some(RefusalCause::ConnectionLimit);
-        }
         let is_client_address = !listener.config().common.proxy_protocol;
-        let is_address_full = is_client_address && listener.addresses().is_full(peer.ip());
-        is_address_full.then_some(RefusalCause::AddressLimit)
+        is_client_address && listener.addresses().is_full(peer.ip())
     }
 
-    /// Sheds one of this reactor's connections if no descriptor is left.
-    fn acquire_descriptor(&mut self) -> bool {
-        let descriptors = &self.shared.metrics.descriptors;
-        if descriptors.try_acquire(1) {
-            return true;
+    /// Acquires a descriptor if the listener has room, or returns the pool that is full. Sheds a
+    /// connection first, if that is needed and this reactor has the one that is due.
+    fn acquire_room(&mut self, index: usize) -> Result<(), Pool> {
+        let shared = self.shared;
+        let listener = &shared.listeners[index];
+        if listener.is_full() {
+            let pool = Pool::Listener(index as u16);
+            self.shed(pool, 1);
+            if listener.is_full() {
+                return Err(pool);
+            }
         }
-        self.connections.shed_oldest(self.turn.now()) && descriptors.try_acquire(1)
+        let descriptors = &shared.metrics.descriptors;
+        if !descriptors.try_acquire(1) {
+            self.shed(Pool::Descriptors, 1);
+            if !descriptors.try_acquire(1) {
+                return Err(Pool::Descriptors);
+            }
+        }
+        Ok(())
     }
 
-    pub(crate) fn on_shed_request(&mut self) {
-        let descriptors = &self.shared.metrics.descriptors;
-        for _ in 0..SHED_BATCH {
-            if !descriptors.is_short() || !self.connections.shed_oldest(self.turn.now()) {
-                break;
+    pub(crate) fn on_shed_request(&mut self, pool: Pool) {
+        self.shed(pool, SHED_BATCH);
+    }
+
+    /// Closes this reactor's part of the next `count` connections that are due to be shed.
+    fn shed(&mut self, pool: Pool, count: usize) {
+        let now = self.turn.now();
+        for victim in self.shared.occupancy.to_shed(pool, count, now) {
+            if victim.reactor == self.turn.reactor() && is_short(self.shared, pool) {
+                self.connections.shed(victim.key, pool, now);
             }
         }
     }
@@ -280,8 +313,6 @@ impl AcceptHandler<'_> {
             return false;
         }
         shared.metrics.connections.fetch_add(1, Ordering::Relaxed);
-        let sheddable = &shared.metrics.descriptors.sheddable;
-        sheddable.fetch_add(1, Ordering::Relaxed);
         let needs_tls_handshake = listener.needs_tls_handshake();
         connection.needs_handshake = needs_tls_handshake;
         // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are

@@ -1,5 +1,6 @@
 //! Decides whether a session may have a subscription.
 
+use quorate_model::access::UserName;
 use quorate_model::limits::{Resource, Scope};
 use quorate_model::quota::{Exceeded, SMALL_USAGE_BYTES};
 use quorate_model::retained::QoS;
@@ -55,7 +56,7 @@ pub(super) fn admit(
     // Replacing an existing subscription uses no further quota.
     if !filters.contains(filter) {
         check_client_limits(filters, filter, shared).map_err(refuse)?;
-        let quotas = check_complex_shapes(filters, filter, shared)
+        let quotas = check_complex_shapes(entry, filter, shared)
             .and_then(|()| check_routes(filters, filter, shared));
         if let Err(exceeded) = quotas {
             shared.quotas.report(exceeded, now);
@@ -117,13 +118,14 @@ fn check_client_limits(
     Err((ReasonCode::QuotaExceeded, limit))
 }
 
-/// Checks the client's and this node's complex shapes. The cluster checks those of all persistent
-/// sessions, which can move between nodes.
+/// Checks the complex shapes of the client, its principal and this node. The cluster checks those
+/// of all persistent sessions, which can move between nodes.
 fn check_complex_shapes(
-    filters: &FilterSet,
+    entry: &SessionEntry,
     filter: &TopicFilter,
     shared: &Shared,
 ) -> Result<(), Exceeded> {
+    let filters = &entry.filters;
     let shape = Shape::if_complex(filter.pattern());
     let Some(shape) = shape.filter(|shape| !filters.shapes().contains(shape)) else {
         return Ok(());
@@ -132,13 +134,11 @@ fn check_complex_shapes(
     let resource = Resource::ComplexShapes;
     let own = filters.shapes().complex_count();
     quotas.check(resource, Scope::Client, own as u64 + 1)?;
+    let user = entry.access.user().map(UserName::as_str);
     let router = shared.router.read();
-    let on_node = router.deep_shapes();
-    if on_node.contains(&shape) {
-        Ok(())
-    } else {
-        quotas.check_new_shape(on_node.complex_count(), || own == 0)
-    }
+    let principals = shared.quotas.shapes();
+    let usage = (router.deep_shapes(), &*principals);
+    quotas.check_shape(&shape, user, usage, || own == 0)
 }
 
 /// Checks the principal's share of the routes. Its clients are assumed to subscribe to as much on

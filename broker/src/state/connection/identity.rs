@@ -9,7 +9,7 @@ use quorate_mqtt::message::Message;
 use quorate_mqtt::session::Will;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::util::Clock;
+use crate::util::{Clock, content_hash};
 
 #[derive(Debug)]
 pub(crate) struct Identity {
@@ -32,6 +32,13 @@ impl Identity {
 
     pub(crate) fn user(&self) -> Option<&UserName> {
         self.principal.as_ref().map(|principal| &principal.name)
+    }
+
+    /// Identifies the principal where the largest holder pays. All anonymous clients are one holder,
+    /// because their number costs an attacker nothing.
+    pub(crate) fn holder(&self) -> u64 {
+        let name = self.user().map_or("", UserName::as_str);
+        content_hash(name.as_bytes())
     }
 
     /// When the client's token or login expires.

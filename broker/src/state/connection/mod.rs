@@ -6,11 +6,13 @@
 //! - `pending_connect`: a client between CONNECT and CONNACK.
 //! - `sequencer`: a queue for incoming packets that cannot be processed yet.
 //! - `fair_share`: makes the heaviest users of a congested queue wait for their turn.
+//! - `occupancy`: who holds the node's connections, and who pays when they run out.
 //! - `outbox`: how a session writes to the output buffer.
 //! - `partial_packets`: limits the memory for partly received packets.
 
 mod fair_share;
 mod identity;
+mod occupancy;
 mod outbox;
 mod partial_packets;
 mod pending_connect;
@@ -22,6 +24,8 @@ use std::net::SocketAddr;
 pub(crate) use fair_share::Resource;
 use fair_share::Usage;
 pub(crate) use identity::Identity;
+use occupancy::Registration;
+pub(crate) use occupancy::{Capacity, Occupancy, Occupant, Pool};
 pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
@@ -31,7 +35,7 @@ use sequencer::Sequencer;
 pub(crate) use sequencer::{Barriers, QueuedPacket};
 pub(crate) use table::{Connections, Received, key_for_token};
 
-use crate::util::ids::{ConnectionKey, SessionKey};
+use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};
 
 /// The first byte of a DISCONNECT.
 const DISCONNECT_HEADER: u8 = 0xe0;
@@ -75,9 +79,8 @@ pub(crate) struct Connection {
     /// The connection uses TLS, and has not asked to start its handshake yet.
     pub(crate) needs_handshake: bool,
     is_authenticated: bool,
-    /// The connection can be closed at once to free its descriptor, because it has not
-    /// authenticated or only lingers.
-    is_sheddable: bool,
+    /// `None` until a reactor adopts the connection.
+    registration: Option<Registration>,
     /// The connection counts towards its listener's limit for the address in `peer`.
     is_address_counted: bool,
 }
@@ -170,7 +173,7 @@ impl Connection {
             is_close_held: false,
             needs_handshake: false,
             is_authenticated: false,
-            is_sheddable: true,
+            registration: None,
             is_address_counted: false,
         }
     }
@@ -178,6 +181,22 @@ impl Connection {
     /// Only QUIC connections reach the reactor through a bridge.
     pub(crate) const fn is_quic(&self) -> bool {
         self.socket.is_bridge()
+    }
+
+    /// Whether the connection can be closed at once to make room, because it has not authenticated
+    /// or only lingers.
+    fn is_sheddable(&self) -> bool {
+        let registration = self.registration.as_ref();
+        registration.is_some_and(Registration::is_sheddable)
+    }
+
+    const fn occupant(&self, reactor: ReactorNumber) -> Occupant {
+        Occupant {
+            reactor,
+            key: self.key,
+            listener: self.listener,
+            descriptors: if self.is_quic() { 2 } else { 1 },
+        }
     }
 
     pub(crate) const fn is_paused(&self) -> bool {

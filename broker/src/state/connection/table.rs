@@ -11,7 +11,6 @@
 //! packet queue cannot take it.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::mem;
 use std::net::Shutdown;
@@ -20,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
-use quorate_listener::{LayerCloseReason, WriteStatus};
+use quorate_listener::{LayerCloseReason, WriteStatus, login_reserve};
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::{ConnAck, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -32,8 +31,9 @@ use super::fair_share::Waiters;
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
 use super::sequencer::{PacketQueueBudget, Sequencer};
 use super::{
-    Authenticating, Barriers, Connection, ConnectionOutbox, OutputPool, PartialPacketTotals,
-    PauseReason, PendingConnect, Phase, QueuedPacket, Resource,
+    Authenticating, Barriers, Capacity, Connection, ConnectionOutbox, Occupancy, Occupant,
+    OutputPool, PartialPacketTotals, PauseReason, PendingConnect, Phase, Pool, QueuedPacket,
+    Resource,
 };
 use crate::config::BrokerConfig;
 use crate::state::listeners::Listeners;
@@ -65,8 +65,6 @@ const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
 /// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
 /// a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
-/// A connection has this long to log in, or to read its final packets, before it can be shed.
-const SHED_GRACE_MS: u64 = 100;
 
 pub(crate) struct Connections {
     slots: Slab<Connection>,
@@ -95,9 +93,7 @@ pub(crate) struct Connections {
     woken: Vec<ConnectionKey>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
-    /// When each connection became sheddable, from the oldest that still is. The time allowed for
-    /// a login or for lingering bounds its length.
-    shed_queue: VecDeque<(ConnectionKey, MonotonicTime)>,
+    occupancy: Arc<Occupancy>,
     queue_budget: PacketQueueBudget,
     /// Clients that have not completed CONNECT have a budget of their own for partial packets, so
     /// that they cannot cause connected clients to be evicted.
@@ -167,6 +163,7 @@ impl Connections {
         registry: Registry,
         config: &BrokerConfig,
         listeners: Arc<Listeners>,
+        occupancy: Arc<Occupancy>,
         totals: &PartialPacketTotals,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -188,7 +185,7 @@ impl Connections {
             aliased: None,
             woken: Vec::new(),
             migrating: Vec::new(),
-            shed_queue: VecDeque::new(),
+            occupancy,
             queue_budget: PacketQueueBudget::default(),
             pre_connect_budget: budget(PRE_CONNECT_LIMIT_BYTES, &totals.pre_connect),
             connected_budget: budget(connected_limit, &totals.connected),
@@ -273,7 +270,7 @@ impl Connections {
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.slots.insert(connection);
-        self.queue_for_shedding(key, turn.now());
+        self.make_sheddable(key, turn);
         turn.set_timer(deadline, Timer::Connect(key));
         self.mark_dirty(key);
         has_input.then_some(key)
@@ -308,42 +305,49 @@ impl Connections {
         if let Some(connection) = lookup(&mut self.slots, key) {
             let is_authenticated = matches!(phase, Phase::Claiming(_) | Phase::Connected(_));
             connection.is_authenticated |= is_authenticated;
-            if is_authenticated && mem::take(&mut connection.is_sheddable) {
-                let sheddable = &self.metrics.descriptors.sheddable;
-                sheddable.fetch_sub(1, Ordering::Relaxed);
-            }
             connection.phase = phase;
         }
     }
 
-    fn queue_for_shedding(&mut self, key: ConnectionKey, now: MonotonicTime) {
-        self.trim_shed_queue();
-        self.shed_queue.push_back((key, now));
-    }
-
-    fn trim_shed_queue(&mut self) {
-        while let Some(&(key, _)) = self.shed_queue.front()
-            && self.get(key).is_none_or(|oldest| !oldest.is_sheddable)
-        {
-            self.shed_queue.pop_front();
+    fn make_sheddable(&mut self, key: ConnectionKey, turn: &Turn) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            let occupant = connection.occupant(turn.reactor());
+            let address = connection.peer.ip();
+            let registration = self.occupancy.add_sheddable(occupant, address, turn.now());
+            connection.registration = Some(registration);
         }
     }
 
-    /// Closes the connection that has been sheddable for longest, once its grace period has ended.
-    /// Returns whether there was one.
-    pub(crate) fn shed_oldest(&mut self, now: MonotonicTime) -> bool {
-        self.trim_shed_queue();
-        let Some(&(key, sheddable_since)) = self.shed_queue.front() else {
-            return false;
+    /// Closes a connection to make room in `pool`, unless it has logged in meanwhile.
+    pub(crate) fn shed(&mut self, key: ConnectionKey, pool: Pool, now: MonotonicTime) {
+        if self.get(key).is_some_and(Connection::is_sheddable) {
+            let detail = "closed before it had logged in, to make room for a new connection";
+            let refusal = Refusal::before_connect(pool.refusal_cause(), &detail);
+            self.record_refusal(key, refusal, now);
+            self.remove(key);
+        }
+    }
+
+    /// Counts the connection against its principal, `holder`. Returns the connections that the
+    /// caller must close to make room for it, or else the pool that has no room.
+    pub(crate) fn log_in(
+        &mut self,
+        key: ConnectionKey,
+        holder: u64,
+        reactor: ReactorNumber,
+    ) -> Result<Vec<(Occupant, Pool)>, Pool> {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return Ok(Vec::new());
         };
-        if now < sheddable_since.plus_millis(SHED_GRACE_MS) {
-            return false;
-        }
-        let detail = "closed before it had logged in, to free a file descriptor";
-        let refusal = Refusal::before_connect(RefusalCause::DescriptorLimit, &detail);
-        self.record_refusal(key, refusal, now);
-        self.remove(key);
-        true
+        let descriptors = self.metrics.descriptors.limit();
+        let capacity = Capacity {
+            descriptors: descriptors - login_reserve(descriptors),
+            listener: self.listeners[usize::from(connection.listener)].max_clients(),
+        };
+        let occupant = connection.occupant(reactor);
+        let admitted = self.occupancy.log_in(occupant, holder, capacity)?;
+        connection.registration = Some(admitted.registration);
+        Ok(admitted.displaced)
     }
 
     /// Counts the connection towards the limit for its address, if its listener has one. Returns
@@ -470,10 +474,8 @@ impl Connections {
         }
         if has_final_output {
             // Otherwise one client could hold every descriptor, by taking over from itself.
-            if !mem::replace(&mut connection.is_sheddable, true) {
-                let sheddable = &self.metrics.descriptors.sheddable;
-                sheddable.fetch_add(1, Ordering::Relaxed);
-                self.queue_for_shedding(key, turn.now());
+            if !connection.is_sheddable() {
+                self.make_sheddable(key, turn);
             }
             self.charge_partial_packet(key, (0, 0));
             self.mark_dirty(key);
@@ -561,9 +563,6 @@ impl Connections {
         }
         if connection.is_address_counted {
             listener.addresses().remove(connection.peer.ip());
-        }
-        if connection.is_sheddable {
-            descriptors.sheddable.fetch_sub(1, Ordering::Relaxed);
         }
         self.metrics.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -26,7 +26,7 @@ use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, UnackedBatch};
 use crate::internode::proposals::FilterSlot;
 use crate::internode::proposals::{ProposalResult, ResyncGuard};
-use crate::state::connection::{Connection, Connections};
+use crate::state::connection::{Connection, Connections, Pool};
 use crate::state::session::{Sessions, Target};
 use crate::util::ids::{ConnectionKey, LeasePeriod, PendingAckId};
 
@@ -136,8 +136,10 @@ pub(crate) enum ReactorEvent {
         client: ClientId,
         reply: oneshot::Sender<bool>,
     },
-    /// New connections lack file descriptors: close some that are sheddable.
-    ShedConnections,
+    /// New connections lack room in the pool: close some that are sheddable.
+    ShedConnections(Pool),
+    /// Close this connection, whose room in the pool has gone to a smaller principal.
+    Displace(ConnectionKey, Pool),
     /// `Shared::limits` has changed.
     LimitsChanged,
     /// Shut down: accept no new clients and disconnect the existing ones.

@@ -82,10 +82,24 @@ impl FilterSet {
 
     /// Charges the present and future filters to `account` instead of the previous one.
     pub(crate) fn charge_to(&mut self, account: Option<Arc<Account>>) {
+        if self.account.as_ref().map(Arc::as_ptr) == account.as_ref().map(Arc::as_ptr) {
+            return;
+        }
         let route_bytes = self.route_bytes;
-        self.set_route_bytes(0);
+        self.refund_all();
         self.account = account;
         self.set_route_bytes(route_bytes);
+        if let Some(account) = &self.account {
+            self.iter().for_each(|filter| account.add_shape(filter));
+        }
+    }
+
+    /// The caller must then remove the filters, or replace the account.
+    fn refund_all(&mut self) {
+        self.set_route_bytes(0);
+        if let Some(account) = &self.account {
+            self.iter().for_each(|filter| account.remove_shape(filter));
+        }
     }
 
     fn set_route_bytes(&mut self, route_bytes: u64) {
@@ -152,6 +166,9 @@ impl FilterSet {
         if self.filters.insert(filter.clone()) {
             self.bytes += filter.as_str().len();
             self.set_route_bytes(self.route_bytes + route_bytes(&filter) as u64);
+            if let Some(account) = &self.account {
+                account.add_shape(&filter);
+            }
             if let Some(summary) = self.summary.get_mut() {
                 summary.add(&filter);
             }
@@ -164,6 +181,9 @@ impl FilterSet {
         if was_present {
             self.bytes -= filter.as_str().len();
             self.set_route_bytes(self.route_bytes - route_bytes(filter) as u64);
+            if let Some(account) = &self.account {
+                account.remove_shape(filter);
+            }
             if let Some(summary) = self.summary.get_mut() {
                 summary.remove(filter);
             }
@@ -173,7 +193,7 @@ impl FilterSet {
 
     /// Removes and returns all filters.
     pub(crate) fn take(&mut self) -> Vec<TopicFilter> {
-        self.set_route_bytes(0);
+        self.refund_all();
         self.bytes = 0;
         self.summary = OnceCell::new();
         match mem::replace(&mut self.filters, Filters::Sorted(Vec::new())) {
@@ -239,7 +259,7 @@ impl FilterSet {
 
 impl Drop for FilterSet {
     fn drop(&mut self) {
-        self.set_route_bytes(0);
+        self.refund_all();
     }
 }
 

@@ -56,7 +56,7 @@ pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 pub(crate) use traffic::ClientTraffic;
 use traffic::MeteredOutbox;
-use wide_windows::WideWindows;
+use wide_windows::{WideWindows, WindowCharge};
 pub(crate) use withheld::Decided;
 
 use crate::internode::proposals::Continuation;
@@ -128,8 +128,7 @@ pub(crate) struct SessionEntry {
     match_stamp: u32,
     /// This session's position in that message's list of recipients.
     target_index: u32,
-    /// The bytes that `Sessions::wide_windows` counts for this session.
-    window_charge: usize,
+    window_charge: WindowCharge,
 }
 
 impl SessionEntry {
@@ -365,7 +364,7 @@ impl Sessions {
             next_timer: MonotonicTime::NEVER,
             match_stamp: 0,
             target_index: 0,
-            window_charge: 0,
+            window_charge: WindowCharge::default(),
         });
         let key = SessionKey(key);
         let entries = &self.entries;
@@ -386,7 +385,9 @@ impl Sessions {
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
         let mut entry = self.entries.remove(key.0);
-        self.wide_windows.update(key, &mut entry.window_charge, 0);
+        let principal = || entry.access.identity().holder();
+        self.wide_windows
+            .update(key, &mut entry.window_charge, 0, principal);
         let loss = if entry.session.is_attached() {
             self.drops.close_reason
         } else {
@@ -527,11 +528,12 @@ impl Sessions {
             window_charge,
             ..
         } = &mut self.entries[key.0];
+        let principal = || access.identity().holder();
         let context = Context {
             now,
             limits: &self.limits,
             is_fenced: self.is_fenced && persistent.is_some(),
-            window_budget: self.wide_windows.budget_for(*window_charge),
+            window_budget: self.wide_windows.budget_for(window_charge, principal),
         };
         let negotiated = session.negotiated();
         let format = (negotiated.version, negotiated.max_packet_bytes);
@@ -557,7 +559,7 @@ impl Sessions {
             connections.schedule_write(key);
         }
         self.wide_windows
-            .update(key, window_charge, session.wide_window_bytes());
+            .update(key, window_charge, session.wide_window_bytes(), principal);
         if session.needs_announcement() {
             let number = session.number();
             self.due_announcements.push(SessionHandle { key, number });
@@ -577,8 +579,9 @@ impl Sessions {
     pub(crate) fn update_window_charge(&mut self, key: SessionKey) {
         let entry = &mut self.entries[key.0];
         let bytes = entry.session.wide_window_bytes();
+        let principal = || entry.access.identity().holder();
         self.wide_windows
-            .update(key, &mut entry.window_charge, bytes);
+            .update(key, &mut entry.window_charge, bytes, principal);
     }
 
     pub(crate) const fn has_due_announcements(&self) -> bool {

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use quorate_conf::{ByteSize, ListenerConfig};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use crate::support::users::{Users, connect_as, mosquitto_hash};
 use crate::support::{
     Client, Connector, TestBroker, TestCa, connect_client, encode_packet, message, open_client,
     tcp_listener, wait_until,
@@ -181,6 +183,42 @@ fn finish_connect(client: &mut Client) -> bool {
     let connect = Packet::Connect(Connect::new(Version::V5, "four"));
     let bytes = encode_packet(Version::V5, &connect);
     client.stream.write_all(&bytes[1..]).is_ok() && client.try_receive().is_some()
+}
+
+#[test]
+fn principal_that_has_all_connections_makes_room_for_another() {
+    let mut limited = tcp_listener();
+    limited.common.max_connections = NonZeroU32::new(30).unwrap();
+    for (listener, max_descriptors) in [(limited, None), (tcp_listener(), Some(32))] {
+        let broker = TestBroker::with_config(|config| {
+            config.listeners = vec![listener];
+            config.max_descriptors = max_descriptors;
+            config.auth.allow_anonymous = Some(true);
+        });
+        let users = Users::add_to(&broker);
+        users.set("fleet", mosquitto_hash("shared", 1));
+        users.set("other", mosquitto_hash("own", 1));
+        let device = |id: &str| broker.connect(&connect_as(Version::V5, id, "fleet", "shared"));
+        let mut fleet: Vec<Client> = (0..30).map(|id| device(&id.to_string())).collect();
+        let expect_refusal = || {
+            let mut client = broker.open_socket(Version::V5);
+            let connect = connect_as(Version::V5, "extra", "fleet", "shared");
+            client.send(&Packet::Connect(connect));
+            client.expect_refusal(ReasonCode::ServerBusy);
+        };
+        expect_refusal();
+
+        // Connections that stay silent do not keep the other principal out either.
+        let silent = [(); 3].map(|()| broker.open_socket(Version::V5));
+        let mut other = broker.connect(&connect_as(Version::V5, "other", "other", "own"));
+        let mut newest = fleet.pop().unwrap();
+        newest.expect_disconnect(ReasonCode::QuotaExceeded);
+        drop((silent, newest));
+        wait_until(|| broker.connection_count() == 30);
+        expect_refusal();
+        other.expect_nothing_pending();
+        fleet.iter_mut().for_each(Client::expect_nothing_pending);
+    }
 }
 
 #[test]

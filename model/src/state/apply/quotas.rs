@@ -118,13 +118,22 @@ pub(super) fn check_subscription(
     if previous.is_some() {
         return Ok(());
     }
-    let shapes = &tx.core.clients.totals.complex_shapes;
-    if Shape::if_complex(filter.pattern()).is_some_and(|shape| !shapes.contains(&shape)) {
-        let is_first = || is_small_and_simple(tx, &client.id);
-        (tx.view.quotas()).check_new_shape(shapes.complex_count(), is_first)?;
+    if let Some(shape) = Shape::if_complex(filter.pattern()) {
+        check_shape(tx, client, &shape)?;
     }
     let (user, size) = client.subscription_charge(filter);
     check_session_growth(tx, user, &client.id, size as usize)
+}
+
+fn check_shape(tx: &Transaction<'_>, client: &Client, shape: &Shape) -> Result<(), Exceeded> {
+    let quotas = tx.view.quotas();
+    let totals = &tx.core.clients.totals;
+    let is_first = || is_small_and_simple(tx, &client.id);
+    if tx.view.cluster_version() < 4 {
+        return v3::check_shape(quotas, shape, &totals.complex_shapes, is_first);
+    }
+    let usage = (&totals.complex_shapes, &totals.principal_shapes);
+    quotas.check_shape(shape, client.session_user(), usage, is_first)
 }
 
 /// Whether the session has no complex shape. A large session is assumed to have one, which bounds
@@ -159,4 +168,22 @@ fn check_session_growth(
         own += tx.core.client_table().subscription_bytes(client, limit) as u64;
     }
     quotas.check_growth(Resource::SessionBytes, total, own)
+}
+
+mod v3 {
+    use crate::quota::{Exceeded, Quotas};
+    use crate::topic::shape::{Shape, ShapeSet};
+
+    /// Principals have no share, and the reserve is for the first complex shape of each client.
+    pub(super) fn check_shape(
+        quotas: &Quotas,
+        shape: &Shape,
+        in_use: &ShapeSet,
+        is_first: impl FnOnce() -> bool,
+    ) -> Result<(), Exceeded> {
+        if in_use.contains(shape) {
+            return Ok(());
+        }
+        quotas.check_new_shape(in_use.complex_count(), is_first)
+    }
 }

@@ -104,11 +104,11 @@ impl Clients {
         match (old, new) {
             (None, Some(_)) => {
                 stored.session_bytes.add(user, bytes);
-                self.totals.add_filter(filter);
+                self.totals.add_filter(user, filter);
             }
             (Some(_), None) => {
                 stored.session_bytes.remove(user, bytes);
-                self.totals.remove_filter(filter);
+                self.totals.remove_filter(user, filter);
             }
             (None, None) | (Some(_), Some(_)) => {}
         }
@@ -122,6 +122,13 @@ impl Clients {
             .session_bytes
             .remove(client.session_user(), bytes);
         self.stored.session_bytes.add(user, bytes);
+        if self.totals.complex_shapes.is_empty() {
+            return;
+        }
+        for (filter, _) in self.stored.table.subscriptions(&client.id) {
+            self.totals.remove_filter(client.session_user(), &filter);
+            self.totals.add_filter(user, &filter);
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use super::rows::Client;
 use crate::ids::Origin;
 use crate::retained::replaced::RetainedId;
 use crate::topic::filter::TopicFilter;
-use crate::topic::shape::{Shape, ShapeSet};
+use crate::topic::shape::{PrincipalShapes, Shape, ShapeSet};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::state) struct ClientTotals {
@@ -16,6 +16,8 @@ pub(in crate::state) struct ClientTotals {
     pub(in crate::state) by_owner: BTreeMap<Origin, OwnedCount>,
     /// The complex shapes among the subscriptions and groups.
     pub(in crate::state) complex_shapes: ShapeSet,
+    /// The same by principal, without those of anonymous clients.
+    pub(in crate::state) principal_shapes: PrincipalShapes,
     /// The number of references from the sessions' checkpoints to each retained message.
     unacknowledged_retained: BTreeMap<RetainedId, u32>,
 }
@@ -61,14 +63,20 @@ impl ClientTotals {
     }
 
     /// Counts the filter of a subscription or group.
-    pub(in crate::state) fn add_filter(&mut self, filter: &TopicFilter) {
+    pub(in crate::state) fn add_filter(&mut self, user: Option<&str>, filter: &TopicFilter) {
         if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            if let Some(user) = user {
+                self.principal_shapes.add(user, &shape);
+            }
             self.complex_shapes.add(shape);
         }
     }
 
-    pub(in crate::state) fn remove_filter(&mut self, filter: &TopicFilter) {
+    pub(in crate::state) fn remove_filter(&mut self, user: Option<&str>, filter: &TopicFilter) {
         if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            if let Some(user) = user {
+                self.principal_shapes.remove(user, &shape);
+            }
             self.complex_shapes.remove(&shape);
         }
     }

@@ -182,6 +182,36 @@ fn persistent_sessions_share_a_budget_of_complex_shapes() {
 }
 
 #[test]
+fn sessions_of_one_principal_leave_complex_shapes_to_others() {
+    let mut cluster = access::cluster_at(4);
+    cluster.accepts(Command::SetQuotas(Quotas {
+        complex_shapes: 20,
+        ..Quotas::DEFAULT
+    }));
+    let deep = |client: &str, epoch: Epoch, number: usize| {
+        let filter = "x/".repeat(12 + number) + "+";
+        subscribe(client, epoch, &filter, QoS::AtMostOnce)
+    };
+    // The principal is also charged for a session that it adopts.
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    assert!(cluster.run(deep("a", epoch, 100)).into_result().is_ok());
+    cluster.run(leave_session("a", epoch, Some(60)));
+    cluster.grant(1, "a", session_of("fleet", Some(epoch)));
+    let epoch = cluster.grant(1, "b", session_of("fleet", None)).epoch;
+    let filled = fill(&mut cluster, |number| deep("b", epoch, number));
+    assert_eq!(filled, (14, Resource::ComplexShapes, Scope::Principal));
+    let epoch = cluster.grant(1, "c", session_of("other", None)).epoch;
+    let filled = fill(&mut cluster, |number| deep("c", epoch, 20 + number));
+    assert_eq!(filled, (3, Resource::ComplexShapes, Scope::Reserve));
+    let epoch = cluster.grant(1, "d", session_of("other", None)).epoch;
+    let filled = fill(&mut cluster, |number| deep("d", epoch, 30 + number));
+    assert_eq!(filled, (0, Resource::ComplexShapes, Scope::Reserve));
+    let epoch = cluster.grant(1, "e", session_of("third", None)).epoch;
+    let filled = fill(&mut cluster, |number| deep("e", epoch, 30 + number));
+    assert_eq!(filled, (1, Resource::ComplexShapes, Scope::Reserve));
+}
+
+#[test]
 fn routes_have_a_ceiling() {
     let mut cluster = cluster_with(|quotas| quotas.route_bytes = 1_000);
     let filled = fill(&mut cluster, |number| add_route(&number.to_string()));

@@ -44,7 +44,8 @@ fn connections_cannot_exhaust_the_descriptors_of_a_core() {
         let mut client = Client::open(address, Version::V5);
         let connect = Packet::Connect(Connect::new(Version::V5, &id));
         client.try_send(&connect).ok()?;
-        client.try_receive().map(|_| client)
+        let connack = client.try_receive()?;
+        (!connack.as_connack().reason.is_error()).then_some(client)
     };
     let clients: Vec<Client> = (0..OPEN_FILE_LIMIT).filter_map(try_connect).collect();
     assert!(clients.len() < OPEN_FILE_LIMIT / 2, "{}", clients.len());
