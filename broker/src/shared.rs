@@ -29,7 +29,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::statistics::Statistics;
 use crate::telemetry::trace::Tracer;
 use crate::telemetry::traffic::TopicWatches;
-use crate::util::{Clock, LogThrottle};
+use crate::util::{Clock, Debts, LogThrottle};
 
 pub(crate) struct Shared {
     /// As of startup. See `limits`, `auth` and `listeners` for the keys that can change.
@@ -67,6 +67,9 @@ pub(crate) struct Shared {
     pub(crate) denial_notice: LogThrottle,
     pub(crate) reserved_prefix_warning: LogThrottle,
     pub(crate) stream_gap_warning: LogThrottle,
+    /// Pace the scans of streams, and the seeks in them.
+    pub(crate) scan_debts: Debts,
+    pub(crate) seek_debts: Debts,
 }
 
 impl Shared {
@@ -143,6 +146,8 @@ impl Shared {
             denial_notice: LogThrottle::default(),
             reserved_prefix_warning: LogThrottle::default(),
             stream_gap_warning: LogThrottle::default(),
+            scan_debts: Debts::default(),
+            seek_debts: Debts::default(),
         }
     }
 

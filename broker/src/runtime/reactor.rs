@@ -1001,6 +1001,9 @@ impl Reactor {
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
             Timer::Streams => self.stream_handler().on_timer(),
+            // The end of the turn starts the reads.
+            Timer::Scans => {}
+            Timer::Seeks => self.subscribe_handler().start_waiting_seeks(),
             Timer::Queues => {
                 let stalled = self.queue_handler().on_timer();
                 self.disconnect_each(stalled, DisconnectReason::new(ReasonCode::QuotaExceeded));

@@ -4,10 +4,14 @@
 //! - `slab`: the table that such identifiers index.
 //! - `sweep`: a walk over such a table that takes several turns.
 //! - `clock`: monotonic and wall-clock time.
+//! - `fair_queue`: requests that wait for a slot, in turns by principal and client.
+//! - `debts`: paces the work of a principal or client across all reactors.
 //! - `log_throttle`: limits how often a warning is logged.
 //! - `window`: a limit on outstanding work that adapts to its delay.
 
 mod clock;
+mod debts;
+mod fair_queue;
 pub(crate) mod ids;
 mod log_throttle;
 mod slab;
@@ -15,6 +19,8 @@ mod sweep;
 mod window;
 
 pub(crate) use clock::{Clock, PreciseTime};
+pub(crate) use debts::Debts;
+pub(crate) use fair_queue::{FairQueue, Requester, Slots, Ticket};
 pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};

@@ -68,6 +68,8 @@ pub(crate) struct Shard {
     /// Admits one requested survey at a time. Each can take seconds in a large fleet, so the retries
     /// of a console would otherwise use all blocking tasks, and stop the catch-up reads.
     pub(super) surveys: Arc<Semaphore>,
+    /// Admits one seek in the index at a time, because any subscriber of a stream can repeat them.
+    pub(super) seeks: Arc<Semaphore>,
 }
 
 /// Consecutive entries read from the shard's Raft log.
@@ -155,6 +157,7 @@ impl Shard {
             offload,
             blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
             surveys: Arc::new(Semaphore::new(1)),
+            seeks: Arc::new(Semaphore::new(1)),
             machine,
             purge_holds,
             replica: builder.run(),

@@ -8,12 +8,14 @@
 //!
 //! - `access`: finds the object of a subscription, and checks the client's rights.
 //! - `outlet`: passes a stored message to the session of one subscription.
+//! - `reads`: shares the reads of streams between principals.
 //! - `streams`: reads streams for their subscribers.
 //! - `queues`: consumes queues for their subscribers, and the delayed messages for this node.
 
 mod access;
 mod outlet;
 mod queues;
+mod reads;
 mod streams;
 
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@
 //! reactor. A reader that has no room for a message leaves the tail, and later reads from there.
 //!
 //! ```text
-//! due ── read ──> reading ── at the end ──> live
-//!  ^                 |                        |
-//!  `── blocked <─────┴───── no room ──────────'
+//! due ── its turn ──> reading ── at the end ──> live
+//!  ^                     |                        |
+//!  `── blocked <─────────┴───── no room ──────────'
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -33,6 +33,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedStream;
 use super::outlet::{self, OFFSET_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
+use super::reads::{Permit, ReadCost, ReadKind, ReadQueue};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::persistent::Checkpoints;
 use crate::shared::Shared;
@@ -42,10 +43,10 @@ use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
 use crate::telemetry::incidents::{DeliveryFailure, Occurrence};
 use crate::telemetry::reader_lag::LagGauge;
-use crate::util::handler;
+use crate::util::{PreciseTime, Requester, handler};
 
-/// Limits the reads in flight for single readers, and again those for the tails.
-const MAX_READS: usize = 4;
+/// Limits the reads in flight for the tails.
+const MAX_TAIL_READS: usize = 4;
 /// How often the blocked readers are checked. Their own acks wake them sooner, but the session's
 /// queue may be full of other messages.
 const TIMER_INTERVAL_MS: u64 = 128;
@@ -59,11 +60,14 @@ const SKIP_MESSAGES_PER_READER: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct Streams {
     readers: BTreeMap<OutletId, Reader>,
-    /// Each reader is in `due`, in `blocked` or in a tail, or has a read in flight.
+    /// Each reader is in `due`, `queue`, `in_flight` or `blocked`, or in a tail. The end of the
+    /// turn empties `due`.
     due: VecDeque<OutletId>,
+    queue: ReadQueue,
+    /// Also has the reads of readers that have been removed since.
+    in_flight: BTreeMap<OutletId, OwnRead>,
     blocked: BTreeSet<OutletId>,
     tails: BTreeMap<ObjectId, Tail>,
-    reads_in_flight: usize,
     tail_reads_in_flight: usize,
     /// The number of the latest read of the tails. An earlier one lacks the newest tail.
     last_tail_read: u64,
@@ -84,12 +88,18 @@ pub(crate) struct Streams {
 #[derive(Debug)]
 struct Reader {
     outlet: Outlet,
+    requester: Requester,
     stream: ObjectId,
     topics: Option<TopicFilter>,
     /// Every earlier message has been passed to the session, or is not for it.
     next: StreamPosition,
     /// The messages in the session and when they were stored, by their offsets in the shard.
     unacked: BTreeMap<Offset, (StreamOffset, Timestamp)>,
+    /// What its latest read has turned out to be.
+    read_kind: Option<ReadKind>,
+    /// The messages since the start of its latest read, and those of them that the session got.
+    offered: u64,
+    delivered: u64,
     /// The next message was too large for the room that was left.
     needs_empty_queue: bool,
     /// What the persistent session had when the reader last looked. If that has changed, a SUBSCRIBE
@@ -101,6 +111,24 @@ struct Reader {
     /// first, and in a tail.
     behind_at: Option<Timestamp>,
     lag: LagGauge,
+}
+
+/// The read of a single reader.
+#[derive(Debug)]
+struct OwnRead {
+    permit: Permit,
+    sent_at: PreciseTime,
+    from: StreamOffset,
+    /// `None` before the response, and if the read has failed.
+    found: Option<Found>,
+}
+
+/// What remains to be known of a `StreamPart` once its messages have been delivered.
+#[derive(Clone, Copy, Debug)]
+struct Found {
+    examined: u64,
+    missed: u64,
+    is_at_end: bool,
 }
 
 #[derive(Debug)]
@@ -140,6 +168,15 @@ impl Reader {
             session.queued_messages() <= limits.max_queue_messages / 4 * quarters
                 && session.queued_bytes() <= limits.max_queue_bytes / 4 * quarters
         })
+    }
+
+    /// A reader with a filter has to show that it is not scanning.
+    fn expected_read_kind(&self) -> ReadKind {
+        match (self.read_kind, &self.topics) {
+            (Some(kind), _) => kind,
+            (None, Some(_)) => ReadKind::Scan,
+            (None, None) => ReadKind::Replay,
+        }
     }
 
     fn wants_read(&self, sessions: &Sessions) -> bool {
@@ -184,9 +221,10 @@ impl Streams {
         Self {
             readers: BTreeMap::new(),
             due: VecDeque::new(),
+            queue: ReadQueue::new(),
+            in_flight: BTreeMap::new(),
             blocked: BTreeSet::new(),
             tails: BTreeMap::new(),
-            reads_in_flight: 0,
             tail_reads_in_flight: 0,
             last_tail_read: 0,
             needs_tail_read: false,
@@ -209,8 +247,15 @@ impl Streams {
 
     pub(super) fn remove_reader(&mut self, id: OutletId) {
         self.leave_tail(id);
+        self.queue.remove(id);
         self.blocked.remove(&id);
         self.readers.remove(&id);
+    }
+
+    fn is_in_tail(&self, id: OutletId) -> bool {
+        let reader = self.readers.get(&id);
+        let tail = reader.and_then(|reader| self.tails.get(&reader.stream));
+        tail.is_some_and(|tail| tail.readers.contains(&id))
     }
 
     fn leave_tail(&mut self, id: OutletId) {
@@ -258,12 +303,17 @@ impl StreamHandler<'_> {
             (None, Some(_)) => StreamPosition::default(),
             (None, None) => return false,
         };
+        let requester = self.sessions[outlet.session.key].requester(self.shared.config.hash_seed);
         let reader = Reader {
             outlet,
+            requester,
             stream: stream.id,
             topics: stream.topics,
             next,
             unacked: BTreeMap::new(),
+            read_kind: None,
+            offered: 0,
+            delivered: 0,
             needs_empty_queue: false,
             stored,
             is_uncommitted: false,
@@ -278,23 +328,21 @@ impl StreamHandler<'_> {
 
     /// Sends the reads that are due. Call it at the end of each turn.
     pub(crate) fn start_reads(&mut self) {
-        while self.streams.reads_in_flight < MAX_READS
-            && let Some(id) = self.streams.due.pop_front()
-        {
-            let Some(reader) = self.streams.readers.get(&id) else {
-                continue;
-            };
-            if !reader.wants_read(self.sessions) {
-                self.block(id);
-                continue;
+        while let Some(id) = self.streams.due.pop_front() {
+            self.enqueue(id);
+        }
+        let now = self.turn.now();
+        while let Some(permit) = self.streams.queue.pop(now) {
+            if !self.start_own_read(permit) {
+                self.streams.queue.finish(permit);
             }
-            let streams = vec![(reader.stream, reader.next)];
-            self.send(StreamReadId::Reader(id.0), streams, reader.topics.clone());
-            self.streams.reads_in_flight += 1;
+        }
+        if let Some(deadline) = self.streams.queue.take_deadline(now) {
+            self.turn.set_exact_timer(deadline, Timer::Scans);
         }
         let state = &mut *self.streams;
         if state.needs_tail_read
-            && state.tail_reads_in_flight < MAX_READS
+            && state.tail_reads_in_flight < MAX_TAIL_READS
             && !state.tails.is_empty()
         {
             state.needs_tail_read = false;
@@ -308,6 +356,52 @@ impl StreamHandler<'_> {
                 .collect();
             self.send(read, streams, None);
         }
+    }
+
+    /// Must not be called while a tail's part is being delivered, because the tail is then further
+    /// on than its position says.
+    fn enqueue(&mut self, id: OutletId) {
+        self.try_join_tail(id, false);
+        if let Some(reader) = self.streams.readers.get(&id)
+            && !self.streams.is_in_tail(id)
+        {
+            let kind = reader.expected_read_kind();
+            self.streams.queue.push(id, reader.requester, kind);
+        }
+    }
+
+    /// Returns false if the reader has to wait again.
+    fn start_own_read(&mut self, permit: Permit) -> bool {
+        let id = permit.reader;
+        let Some(reader) = self.streams.readers.get_mut(&id) else {
+            return false;
+        };
+        if !reader.wants_read(self.sessions) {
+            self.block(id);
+            return false;
+        }
+        // A client could otherwise scan without a pause, by subscribing again for each read.
+        let is_presumed_replay = permit.kind == ReadKind::Replay && reader.read_kind.is_none();
+        let debts = &self.shared.scan_debts;
+        if is_presumed_replay && debts.is_in_debt(permit.requester.client, self.turn.now()) {
+            self.streams
+                .queue
+                .push(id, permit.requester, ReadKind::Scan);
+            return false;
+        }
+        reader.offered = 0;
+        reader.delivered = 0;
+        let read = OwnRead {
+            permit,
+            sent_at: self.shared.clock.precise_now(),
+            from: reader.next.offset,
+            found: None,
+        };
+        let streams = vec![(reader.stream, reader.next)];
+        let topics = reader.topics.clone();
+        self.streams.in_flight.insert(id, read);
+        self.send(StreamReadId::Reader(id.0), streams, topics);
+        true
     }
 
     fn send(
@@ -340,6 +434,18 @@ impl StreamHandler<'_> {
     /// Returns whether `part` continues where its reader or tail is. If so, pass its messages to
     /// [`Self::deliver`], and then the part to [`Self::finish_part`].
     pub(crate) fn start_part(&mut self, read: StreamReadId, part: &mut StreamPart) -> bool {
+        // The rest of a part can come here again in a later turn.
+        let missed = mem::take(&mut part.missed);
+        if let StreamReadId::Reader(id) = read
+            && let Some(own) = self.streams.in_flight.get_mut(&OutletId(id))
+        {
+            let length = part.next.offset.get().saturating_sub(part.from.get());
+            own.found.get_or_insert(Found {
+                examined: length.saturating_sub(missed),
+                missed,
+                is_at_end: part.is_at_end,
+            });
+        }
         let next = match read {
             StreamReadId::Reader(id) => self
                 .streams
@@ -352,30 +458,24 @@ impl StreamHandler<'_> {
             return false;
         }
         self.streams.clock_offset = outlet::clock_offset(self.shared);
-        let missed = mem::take(&mut part.missed);
-        if missed > 0 {
-            if let StreamReadId::Reader(id) = read
-                && let Some(reader) = self.streams.readers.get(&OutletId(id))
-                && self.sessions.contains(reader.outlet.session)
-            {
-                let session = reader.outlet.session.key;
-                let occurrence = Occurrence::times(missed);
-                self.sessions
-                    .record_incident(session, DeliveryFailure::StreamGap, occurrence);
-            }
-            let total = self
-                .shared
-                .metrics
-                .missed_in_streams
-                .fetch_add(missed, Ordering::Relaxed);
-            if self.shared.stream_gap_warning.should_log(self.turn.now()) {
-                tracing::warn!(
-                    messages = total + missed,
-                    "a stream has removed messages before a reader got to them"
-                );
-            }
+        if matches!(read, StreamReadId::Tails(_)) {
+            self.count_missed(missed);
         }
         true
+    }
+
+    fn count_missed(&self, missed: u64) {
+        if missed == 0 {
+            return;
+        }
+        let counter = &self.shared.metrics.missed_in_streams;
+        let total = counter.fetch_add(missed, Ordering::Relaxed);
+        if self.shared.stream_gap_warning.should_log(self.turn.now()) {
+            tracing::warn!(
+                messages = total + missed,
+                "a stream has removed messages before a reader got to them"
+            );
+        }
     }
 
     /// Moves the reader or tail forwards, once all messages before `next` have been delivered.
@@ -482,6 +582,7 @@ impl StreamHandler<'_> {
             let lease = outlet.new_lease(&self.streams.ledger, position.shard_offset, false);
             let outcome = outlet.send(&mut handler, message, DeliverySource::Stream(lease));
             reader.needs_empty_queue = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
+            reader.delivered += u64::from(!matches!(outcome, DeliveryOutcome::Dropped(_)));
             match outcome {
                 DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => {
                     return false;
@@ -498,6 +599,7 @@ impl StreamHandler<'_> {
                 }
             }
         }
+        reader.offered += 1;
         reader.next = StreamPosition {
             offset: StreamOffset::new(position.offset.get() + 1),
             shard_offset: position.shard_offset.next(),
@@ -566,23 +668,60 @@ impl StreamHandler<'_> {
 
     /// Called after the last part of a response.
     pub(crate) fn finish_read(&mut self, read: StreamReadId) {
-        let streams = &mut *self.streams;
         match read {
-            StreamReadId::Reader(id) => {
-                let id = OutletId(id);
-                streams.reads_in_flight -= 1;
-                let reader = streams.readers.get(&id);
-                let tail = reader.and_then(|reader| streams.tails.get(&reader.stream));
-                if !tail.is_some_and(|tail| tail.readers.contains(&id)) {
-                    streams.due.push_back(id);
-                }
-            }
+            StreamReadId::Reader(id) => self.finish_own_read(OutletId(id)),
             StreamReadId::Tails(number) => {
-                streams.tail_reads_in_flight -= 1;
-                streams.needs_tail_read |= number == streams.last_tail_read;
+                self.streams.tail_reads_in_flight -= 1;
+                self.streams.needs_tail_read |= number == self.streams.last_tail_read;
             }
         }
         self.store_positions();
+    }
+
+    fn finish_own_read(&mut self, id: OutletId) {
+        let Some(read) = self.streams.in_flight.remove(&id) else {
+            panic!("{id:?} has no read in flight");
+        };
+        self.streams.queue.finish(read.permit);
+        if !self.streams.is_in_tail(id) {
+            self.streams.due.push_back(id);
+        }
+        let Some(found) = read.found else {
+            return;
+        };
+        if self.review_read(id, read.from, found) == ReadKind::Scan {
+            let cost = ReadCost {
+                duration: self.shared.clock.precise_now().since(read.sent_at),
+                examined: found.examined,
+                is_at_end: found.is_at_end,
+            };
+            let requester = read.permit.requester;
+            let debts = &self.shared.scan_debts;
+            let queue = &mut self.streams.queue;
+            queue.charge_scan(requester, cost, debts, self.turn.now());
+        }
+    }
+
+    /// Counts the removed messages that the reader has passed, and returns what the read was.
+    fn review_read(&mut self, id: OutletId, from: StreamOffset, found: Found) -> ReadKind {
+        let Some(reader) = self.streams.readers.get_mut(&id) else {
+            return ReadKind::Scan;
+        };
+        let passed = reader.next.offset.get().saturating_sub(from.get());
+        // A reader that has stopped within the part meets the later gaps again.
+        let missed = found.missed.min(passed.saturating_sub(reader.offered));
+        let kind = ReadKind::of(passed - missed, reader.delivered);
+        if passed > missed {
+            reader.read_kind = Some(kind);
+        }
+        let session = reader.outlet.session;
+        if missed > 0 && self.sessions.contains(session) {
+            let occurrence = Occurrence::times(missed);
+            self.sessions
+                .record_incident(session.key, DeliveryFailure::StreamGap, occurrence);
+        }
+        self.count_missed(missed);
+        kind
     }
 
     fn mark_behind(&mut self, id: OutletId, stored_at: Timestamp) {

@@ -1,8 +1,8 @@
 //! What a SUBSCRIBE to a stream or queue adds: the object must exist, and the SUBACK waits for a
 //! *seek*, which finds the reader's position in its stream.
 
-use std::collections::VecDeque;
 use std::fmt::Display;
+use std::time::Duration;
 
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
@@ -17,16 +17,29 @@ use super::pending::Stage;
 use crate::internode::proposals::FilterSlot;
 use crate::messaging::objects::{self, Denial, Resolved};
 use crate::state::mailbox::{ReactorEvent, Seek};
-use crate::state::turn::{Effect, ObjectChange};
+use crate::state::turn::{Effect, ObjectChange, Timer};
 use crate::util::ids::SessionKey;
+use crate::util::{FairQueue, Slots};
 
-const MAX_SEEKS_IN_FLIGHT: usize = 16;
+const SEEK_SLOTS: Slots = Slots {
+    total: 16,
+    per_principal: 16,
+    per_contending_principal: 12,
+    per_client: 8,
+};
+/// A client can seek 500 times a second, after a burst of 10,000. Its principal has no such limit,
+/// because a whole fleet may subscribe at once.
+const SEEK_DEBT: Duration = Duration::from_millis(2);
+const SEEK_CREDIT_MS: u64 = 20_000;
 
 /// The seeks of one reactor. The limit on pending SUBSCRIBEs bounds them.
-#[derive(Debug, Default)]
-pub(super) struct Seeks {
-    waiting: VecDeque<Seek>,
-    in_flight: usize,
+#[derive(Debug)]
+pub(super) struct Seeks(FairQueue<Seek>);
+
+impl Default for Seeks {
+    fn default() -> Self {
+        Self(FairQueue::new(SEEK_SLOTS))
+    }
 }
 
 /// A queue's consumer is granted QoS 1 whatever it asks for, because QoS 0 would lose jobs.
@@ -50,9 +63,11 @@ impl SubscribeHandler<'_> {
             self.explain_refusal(slot, filter, &"a queue needs QoS 1, but mqtt.max_qos is 0");
             return Err(ReasonCode::ImplementationSpecificError);
         }
+        let requester = self.sessions[session].requester(self.shared.config.hash_seed);
         match self.choose_start(session, (filter, qos), slot) {
             Ok(start) => Ok(start.map(|(stream, start)| Seek {
                 slot,
+                requester,
                 stream,
                 start,
             })),
@@ -113,11 +128,38 @@ impl SubscribeHandler<'_> {
 
     /// The caller counts the seek among the filter's pending commands.
     pub(super) fn start_seek(&mut self, seek: Seek) {
-        let seeks = &mut self.subscriptions.seeks;
-        if seeks.in_flight >= MAX_SEEKS_IN_FLIGHT {
-            return seeks.waiting.push_back(seek);
+        let seeks = &mut self.subscriptions.seeks.0;
+        seeks.push(seek.requester, seek);
+        if let Some(next) = seeks.pop(self.turn.now()) {
+            self.send_seek(next);
         }
-        seeks.in_flight += 1;
+        self.arm_seek_timer();
+    }
+
+    pub(crate) fn start_waiting_seeks(&mut self) {
+        while let Some(next) = self.subscriptions.seeks.0.pop(self.turn.now()) {
+            let pending = self.subscriptions.subscribes.get_mut(next.slot.subscribe);
+            if pending.stage == Stage::Answered {
+                self.subscriptions.seeks.0.finish(next.requester);
+                self.finish_command(next.slot);
+            } else {
+                self.send_seek(next);
+            }
+        }
+        self.arm_seek_timer();
+    }
+
+    fn arm_seek_timer(&mut self) {
+        if let Some(deadline) = self.subscriptions.seeks.0.take_deadline(self.turn.now()) {
+            self.turn.set_exact_timer(deadline, Timer::Seeks);
+        }
+    }
+
+    fn send_seek(&mut self, seek: Seek) {
+        let client = seek.requester.client;
+        let debts = &self.shared.seek_debts;
+        let until = debts.charge(client, SEEK_DEBT, SEEK_CREDIT_MS, self.turn.now());
+        self.subscriptions.seeks.0.pause(client, until);
         let request = ObjectRequest::Seek(seek.stream, seek.start);
         let to_event = move |response| ReactorEvent::SeekDone(Box::new((seek, response)));
         self.shared
@@ -127,7 +169,7 @@ impl SubscribeHandler<'_> {
 
     /// `response` is `None` if the request has failed. It is repeated until the SUBSCRIBE times out.
     pub(crate) fn on_seek_done(&mut self, seek: Seek, response: Option<&ObjectResponse>) {
-        self.subscriptions.seeks.in_flight -= 1;
+        self.subscriptions.seeks.0.finish(seek.requester);
         let pending = self.subscriptions.subscribes.get_mut(seek.slot.subscribe);
         let filter = &mut pending.filters[seek.slot.filter];
         match response {
@@ -141,20 +183,9 @@ impl SubscribeHandler<'_> {
                 self.explain_refusal(seek.slot, &filter, error);
                 self.finish_command(seek.slot);
             }
-            _ => self.subscriptions.seeks.waiting.push_back(seek),
+            _ => _ = self.subscriptions.seeks.0.push(seek.requester, seek),
         }
-        while let Some(next) = self.subscriptions.seeks.waiting.pop_front() {
-            if self
-                .subscriptions
-                .subscribes
-                .get_mut(next.slot.subscribe)
-                .stage
-                != Stage::Answered
-            {
-                return self.start_seek(next);
-            }
-            self.finish_command(next.slot);
-        }
+        self.start_waiting_seeks();
     }
 
     pub(super) fn leave_object(&mut self, session: SessionKey, filter: &TopicFilter) {

@@ -28,6 +28,7 @@ use crate::internode::proposals::FilterSlot;
 use crate::internode::proposals::{ProposalResult, ResyncGuard};
 use crate::state::connection::{Connection, Connections, Pool};
 use crate::state::session::{Sessions, Target};
+use crate::util::Requester;
 use crate::util::ids::{ConnectionKey, LeasePeriod, PendingAckId};
 
 #[derive(Debug)]
@@ -172,6 +173,7 @@ pub(crate) enum StreamReadId {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seek {
     pub(crate) slot: FilterSlot,
+    pub(crate) requester: Requester,
     pub(crate) stream: ObjectId,
     pub(crate) start: StreamStart,
 }

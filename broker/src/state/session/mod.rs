@@ -64,8 +64,8 @@ use crate::state::connection::{Connections, Identity, NullOutbox, PauseReason};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::incidents::{IncidentKind, Occurrence, SessionIncidents};
 use crate::telemetry::trace::{TraceKind, Tracer};
-use crate::util::Slab;
 use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
+use crate::util::{Requester, Slab};
 
 /// The furthest ahead that a session's timer is set; `arm_timer` explains why.
 const MAX_TIMER_DELAY_S: u32 = 600;
@@ -139,6 +139,11 @@ impl SessionEntry {
         if let Some(persistent) = &mut self.persistent {
             persistent.checkpoints().invalidate();
         }
+    }
+
+    pub(crate) fn requester(&self, hash_seed: u64) -> Requester {
+        let user = self.access.user().map(|user| user.as_str());
+        Requester::new(hash_seed, user, self.session.client_id().as_str())
     }
 
     /// Returns the epoch, or `None` while the client ID is being claimed again.

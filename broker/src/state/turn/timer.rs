@@ -55,6 +55,10 @@ pub(crate) enum Timer {
     Queues,
     /// Checks whether the readers of streams have room again.
     Streams,
+    /// Ends the pause of a principal's scans of streams.
+    Scans,
+    /// Ends the pause of a client's seeks.
+    Seeks,
     /// Reviews the connections that wait for admission.
     Admission,
     /// Refuses the clients that wait for a CONNACK, if the node is still fenced.

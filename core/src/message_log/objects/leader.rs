@@ -41,6 +41,8 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 const DROP_ALARM_TIME: Duration = Duration::from_secs(600);
 /// A request to the shard takes no more commands once they concern this many rows.
 const ROWS_PER_REQUEST: usize = 4_096;
+/// Acks beyond a queue's cursor share a command if they are at most this many offsets apart.
+const MAX_ACK_DISTANCE: u64 = 16_384;
 const STATUSES_PER_STEP: usize = 1_024;
 const USAGES_PER_STEP: usize = 32;
 
@@ -240,10 +242,22 @@ impl Leader<'_> {
     async fn checkpoint(&self, term: u64) -> Result<(), RetentionError> {
         let core = self.log.peers.core();
         let outcomes = Arc::new(fetch::collect_outcomes(core, self.shard, term).await);
-        if !outcomes.objects.is_empty() {
+        if !outcomes.objects.is_empty() || !outcomes.acked_ahead.is_empty() {
             let snapshot = ObjectSnapshot::of(self.shard)?;
             let collected = Arc::clone(&outcomes);
-            let build = move || snapshot.checkpoints(&collected.objects);
+            let build = move || {
+                let mut commands = snapshot.checkpoints(&collected.objects)?;
+                for (id, acked) in &collected.acked_ahead {
+                    // An eviction visits all messages from its first to its last.
+                    let runs =
+                        acked.chunk_by(|one, next| next.get() - one.get() <= MAX_ACK_DISTANCE);
+                    for run in runs.flat_map(|run| run.chunks(ObjectTables::ROWS_PER_COMMAND)) {
+                        let eviction = Box::new(snapshot.eviction(*id, run)?);
+                        commands.push((*id, ObjectCommand::Evict(eviction)));
+                    }
+                }
+                Ok::<_, IndexError>(commands)
+            };
             self.commit(self.shard.offload(build).await?).await?;
         }
         fetch::on_outcomes_committed(core, self.shard, term, &outcomes).await;

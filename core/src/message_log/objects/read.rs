@@ -47,6 +47,10 @@ pub(in crate::message_log) async fn serve(
             catch_up(core, shard).await?;
             let id = *id;
             let start = in_cluster_time(core, *start);
+            let _permit = match start {
+                StreamStart::Offset(_) | StreamStart::Time(_) => shard.seeks.acquire().await.ok(),
+                StreamStart::Earliest | StreamStart::Latest => None,
+            };
             let found = query(shard, move |_, snapshot| seek(snapshot, id, start));
             found.await.map(ObjectResponse::Seek)
         }

@@ -25,10 +25,14 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
+use super::deferred::Refill;
 use super::progress::Progress;
+use super::schedule::CROWD;
 
 /// The scan pauses for a group that has this many messages queued.
-pub(super) const MAX_QUEUED: usize = 8_192;
+pub(super) const MAX_QUEUED: usize = CROWD;
+/// It goes on while fewer than one in this many are ready, if it can defer the others' publishers.
+const QUEUED_PER_READY: usize = 128;
 /// No message costs more. Limits reported costs, so that their sum cannot overflow.
 const MAX_COST: u64 = delivery_cost_of_size(u32::MAX);
 
@@ -385,6 +389,7 @@ impl GroupDeliveryState {
         publisher_node: NodeId,
         message: &FetchedMessage<'_>,
         has_space: bool,
+        tables: &ObjectTables,
         consumers: &mut Consumers,
     ) -> bool {
         match &self.progress {
@@ -392,7 +397,7 @@ impl GroupDeliveryState {
                 let since = cursor.since;
                 self.offer_to_cursor(since, publisher_node, message, has_space, consumers)
             }
-            Progress::Schedule(_) => self.offer_to_schedule(message, has_space, consumers),
+            Progress::Schedule(_) => self.offer_to_schedule(message, has_space, tables, consumers),
         }
     }
 
@@ -450,6 +455,7 @@ impl GroupDeliveryState {
         &mut self,
         message: &FetchedMessage<'_>,
         has_space: bool,
+        tables: &ObjectTables,
         consumers: &mut Consumers,
     ) -> bool {
         let offset = message.offset;
@@ -462,14 +468,74 @@ impl GroupDeliveryState {
             return false;
         }
         self.next = offset.next();
-        if !self.acked.remove(&offset)
-            && let Progress::Schedule(schedule) = &mut self.progress
-        {
-            schedule.load_scanned(message);
+        let queued = self.queued();
+        let Progress::Schedule(schedule) = &mut self.progress else {
+            return true;
+        };
+        let held = tables.next_held(schedule.id, offset);
+        if held > offset {
+            self.advance(held);
+        } else if !self.acked.remove(&offset) && schedule.on_scanned(message, queued) {
             self.queue_if_ready([offset]);
             self.dispatch(consumers);
         }
         true
+    }
+
+    pub(super) fn may_need_refill(&self) -> bool {
+        matches!(&self.progress, Progress::Schedule(schedule) if schedule.may_need_refill())
+    }
+
+    pub(super) fn start_refill(&mut self) -> Option<Refill> {
+        let queued = self.queued();
+        match &mut self.progress {
+            Progress::Cursor(_) => None,
+            Progress::Schedule(schedule) => schedule.start_refill(queued),
+        }
+    }
+
+    /// Takes any message of the shard. Returns `false` if the refill ends before it.
+    pub(super) fn offer_again(
+        &mut self,
+        refill: &mut Refill,
+        message: &FetchedMessage<'_>,
+        tables: &ObjectTables,
+    ) -> bool {
+        let offset = message.offset;
+        if offset >= self.next {
+            return false;
+        }
+        let queued = self.queued();
+        let mut keys = message.filters.object_keys();
+        if keys.any(|key| key == self.filter.as_str())
+            && let Progress::Schedule(schedule) = &mut self.progress
+            && !schedule.is_gone(tables, offset)
+            && schedule.on_rescanned(refill, message, queued)
+        {
+            self.queue_if_ready([offset]);
+        }
+        !refill.refused.contains(&refill.key)
+    }
+
+    pub(super) fn finish_refill(&mut self, refill: &Refill, end: Offset) {
+        if let Progress::Schedule(schedule) = &mut self.progress {
+            schedule.finish_refill(refill, end, self.next);
+        }
+    }
+
+    /// Whether the group's object has lost the message since it was assigned.
+    pub(super) fn is_gone(&self, tables: &ObjectTables, offset: Offset) -> bool {
+        matches!(&self.progress, Progress::Schedule(schedule) if schedule.is_gone(tables, offset))
+    }
+
+    /// Takes back and forgets a message that is gone.
+    pub(super) fn forget(&mut self, offset: Offset) {
+        self.release(offset);
+        self.queue.remove(&offset);
+        if let Progress::Schedule(schedule) = &mut self.progress {
+            let unblocked = schedule.unload(offset);
+            self.queue_if_ready(unblocked);
+        }
     }
 
     fn queue_if_ready(&mut self, candidates: impl IntoIterator<Item = Offset>) {
@@ -515,33 +581,28 @@ impl GroupDeliveryState {
         let Progress::Schedule(schedule) = &mut self.progress else {
             return;
         };
-        let mut candidates =
-            outcomes.map_or_else(Vec::new, |outcomes| schedule.on_committed(outcomes));
-        candidates.extend(schedule.refresh(tables, now, room));
+        if let Some(outcomes) = outcomes {
+            schedule.on_committed(outcomes);
+        }
+        let candidates = schedule.refresh(tables, now, room);
         if let Some(progress) = tables.progress(schedule.id) {
             self.committed = progress.cursor.offset;
         }
-        let passed = self
-            .queue
-            .range(..self.committed)
-            .map(|(offset, _)| *offset);
-        let removed: Vec<Offset> = passed
-            .filter(|offset| schedule.get(*offset).is_none())
-            .collect();
-        for offset in removed {
-            self.queue.remove(&offset);
-        }
+        self.queue
+            .retain(|offset, _| schedule.get(*offset).is_some());
         self.advance(self.committed);
         self.queue_if_ready(candidates);
     }
 
     fn can_queue(&self, limit: usize, has_space: bool) -> bool {
-        let limit = if has_space {
-            limit
-        } else {
-            self.progress.min_queued()
-        };
-        !self.progress.is_full() && self.queued() < limit
+        if self.progress.is_full() {
+            return false;
+        }
+        if !has_space {
+            return self.queued() < self.progress.min_queued();
+        }
+        let needs_ready = self.progress.can_defer() && self.queue.len() < limit / QUEUED_PER_READY;
+        self.queued() < limit || needs_ready
     }
 
     /// Ends a pause if the queue has drained enough, and returns whether it did.

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,6 +89,8 @@ pub(super) trait Source {
     /// `None` unless this is the object shard, and the object exists and has consumers.
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy>;
 
+    fn cluster_version(&self) -> u16;
+
     fn objects(&self) -> ObjectTables;
 }
 
@@ -102,6 +105,8 @@ pub(super) struct Checkpoint {
 #[derive(Default)]
 pub(crate) struct Outcomes {
     pub(crate) objects: Vec<ObjectOutcomes>,
+    /// The acknowledged messages that a queue's cursor cannot pass yet, in ascending order.
+    pub(crate) acked_ahead: Vec<(ObjectId, Vec<Offset>)>,
     /// The latest report with outcomes of each consumer that this covers.
     reports: Vec<(ConsumerId, u64)>,
 }
@@ -127,9 +132,12 @@ pub(super) struct Dispatcher {
     to_review: BTreeSet<GroupId>,
     /// The groups whose cursor may need to be committed.
     to_checkpoint: BTreeSet<GroupId>,
-    /// Where the periodic review and the checkpoints continue.
+    /// The queues with a deferred publisher that may have room again.
+    to_refill: BTreeSet<GroupId>,
+    /// Where the periodic review, the checkpoints and the refills continue.
     next_review: GroupId,
     next_checkpoint: GroupId,
+    next_refill: GroupId,
 }
 
 impl Dispatcher {
@@ -156,8 +164,10 @@ impl Dispatcher {
             total_queued: 0,
             to_review: BTreeSet::new(),
             to_checkpoint: BTreeSet::new(),
+            to_refill: BTreeSet::new(),
             next_review: 0,
             next_checkpoint: 0,
+            next_refill: 0,
         }
     }
 
@@ -298,7 +308,8 @@ impl Dispatcher {
         let next = stored.map_or(end, |stored| stored.cursor.offset);
         self.last_id += 1;
         let id = self.last_id;
-        let progress = Progress::Schedule(Box::new(Schedule::new(object, policy)));
+        let schedule = Schedule::new(object, policy, source.cluster_version());
+        let progress = Progress::Schedule(Box::new(schedule));
         let mut group =
             GroupDeliveryState::new(id, &object.key(), progress, next, next, self.start_offset);
         let first_held = tables.pending_from(object, Offset::default()).next();
@@ -341,6 +352,7 @@ impl Dispatcher {
             Progress::Schedule(schedule) => {
                 if let Some(policy) = source.policy(schedule.id) {
                     schedule.policy = policy;
+                    schedule.cluster_version = source.cluster_version();
                     return Some(group.committed());
                 }
             }
@@ -385,6 +397,9 @@ impl Dispatcher {
         }
         if group.has_uncommitted_acks() {
             self.to_checkpoint.insert(id);
+        }
+        if group.may_need_refill() {
+            self.to_refill.insert(id);
         }
     }
 
@@ -451,6 +466,8 @@ impl Dispatcher {
         session: u64,
     ) -> Result<Vec<(Offset, GroupId)>, FeedRefusal> {
         let mut outbox = mem::take(&mut self.session(consumer, session)?.outbox);
+        let tables = source.objects();
+        let mut gone = Vec::new();
         let mut taken = Vec::new();
         let mut offsets = BTreeSet::new();
         let mut validated = BTreeSet::new();
@@ -478,6 +495,10 @@ impl Dispatcher {
                 && let Some(cost) = group.unsent_cost(consumer, offset)
             {
                 name_bytes += u64::from(is_first) * group.filter.as_str().len() as u64;
+                if group.is_gone(&tables, offset) {
+                    gone.push((id, offset));
+                    continue;
+                }
                 if offsets.insert(offset) {
                     bytes = bytes.saturating_add(cost);
                 }
@@ -486,6 +507,9 @@ impl Dispatcher {
         }
         skipped.append(&mut outbox);
         self.session(consumer, session)?.outbox = skipped;
+        for (id, offset) in gone {
+            self.update(id, |group| group.forget(offset));
+        }
         taken.sort_unstable();
         Ok(taken)
     }
@@ -523,7 +547,21 @@ impl Dispatcher {
         for position in positions {
             has_progressed |= self.scan(source, position)?;
         }
+        has_progressed |= self.refill_next(source)?;
         Ok(has_progressed || !self.to_review.is_empty())
+    }
+
+    /// Loads some deferred messages of one queue. Returns whether to call again at once.
+    fn refill_next(&mut self, source: &impl Source) -> Result<bool, StoreError> {
+        let later = self.to_refill.range(self.next_refill..).next();
+        let Some(&id) = later.or(self.to_refill.first()) else {
+            return Ok(false);
+        };
+        self.to_refill.remove(&id);
+        self.next_refill = id + 1;
+        let mut result = Ok(true);
+        self.update(id, |group| result = refill(source, group));
+        result
     }
 
     /// Advances the cohort at `from`, and returns whether it moved.
@@ -542,6 +580,7 @@ impl Dispatcher {
             reached = source.skip(from, &filters);
         }
         let start = reached;
+        let tables = source.objects();
         let mut matches = 0;
         let result = source.scan(start..Offset::MAX, &mut |node, message| {
             if matches >= MAX_SCAN_MATCHES {
@@ -551,7 +590,7 @@ impl Dispatcher {
                 let passed = self.cohorts.remove(&position);
                 merge(&mut cohort, passed.unwrap_or_default());
             }
-            matches += self.offer(&mut cohort, node, &message);
+            matches += self.offer(&mut cohort, node, &message, &tables);
             reached = message.offset.next();
             !cohort.is_empty()
         });
@@ -569,6 +608,7 @@ impl Dispatcher {
         cohort: &mut BTreeSet<GroupId>,
         node: NodeId,
         message: &FetchedMessage<'_>,
+        tables: &ObjectTables,
     ) -> usize {
         let mut matching: Vec<GroupId> = Vec::new();
         let mut add = |ids: &BTreeSet<GroupId>| matching.extend(ids.intersection(cohort));
@@ -583,7 +623,7 @@ impl Dispatcher {
             };
             let has_space = self.total_queued < MAX_TOTAL_QUEUED;
             self.total_queued -= group.queued();
-            if !group.offer(node, message, has_space, &mut self.consumers) {
+            if !group.offer(node, message, has_space, tables, &mut self.consumers) {
                 cohort.remove(id);
             }
             self.total_queued += group.queued();
@@ -692,6 +732,10 @@ impl Dispatcher {
                 outcomes
                     .objects
                     .extend(schedule.outcomes(&tables, group.next));
+                let acked = schedule.acked_ahead(group.next);
+                if !acked.is_empty() {
+                    outcomes.acked_ahead.push((schedule.id, acked));
+                }
             }
         }
         for (id, consumer) in &self.consumers {
@@ -766,6 +810,23 @@ fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool
     let has_registered = |node| group.consumers().any(|id| id.origin.node == node);
     let nodes = source.nodes_with_members(&group.filter);
     nodes.into_iter().all(has_registered)
+}
+
+/// Returns `false` if the shard could not be read any further for now.
+fn refill(source: &impl Source, group: &mut GroupDeliveryState) -> Result<bool, StoreError> {
+    let Some(mut refill) = group.start_refill() else {
+        return Ok(true);
+    };
+    let tables = source.objects();
+    let scanned_to = group.next;
+    let mut end = source.skip(refill.start, slice::from_ref(&group.filter));
+    if end < scanned_to {
+        let visit: Visitor<'_> =
+            &mut |_, message| group.offer_again(&mut refill, &message, &tables);
+        (end, _) = source.scan(end..scanned_to, visit)?;
+    }
+    group.finish_refill(&refill, end);
+    Ok(end > refill.start || end >= scanned_to)
 }
 
 /// Takes time in proportion to the smaller set.

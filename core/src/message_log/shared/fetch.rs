@@ -130,6 +130,10 @@ impl Source for ShardSource<'_> {
         policy.filter(|_| self.shard.stores_objects)
     }
 
+    fn cluster_version(&self) -> u16 {
+        self.core.read_local(|state| state.view().cluster_version())
+    }
+
     fn objects(&self) -> ObjectTables {
         self.shard.objects()
     }

@@ -7,10 +7,12 @@
 //! - `progress`: how a group records its acks, which is one of the next two.
 //! - `cursor`: counts the acks of a logged group, and finds the messages that hold it back.
 //! - `schedule`: adds retries, dead letters, order and delays to the group of an object.
+//! - `deferred`: the publishers whose backlog in a queue is passed over for now.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
 mod cursor;
+mod deferred;
 mod delivery_state;
 mod dispatcher;
 pub(crate) mod fetch;

@@ -60,6 +60,11 @@ impl Progress {
         }
     }
 
+    /// Whether the scan can pass over the messages of some publishers.
+    pub(super) fn can_defer(&self) -> bool {
+        matches!(self, Self::Schedule(schedule) if schedule.can_defer())
+    }
+
     /// How many messages the group may queue while all groups together have too many.
     pub(super) const fn min_queued(&self) -> usize {
         match self {

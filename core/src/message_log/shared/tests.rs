@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_model::ids::{Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
-use quorate_model::message_log::objects::{Failure, ObjectRow, ObjectTables, Progress};
+use quorate_model::message_log::objects::{Failure, ObjectRow, ObjectTables, Pending, Progress};
 use quorate_model::message_log::{
-    Addressees, Assignment, ConsumerReport, FailedAttempt, FetchedMessage, GroupReport, LoggedFor,
-    Placement,
+    Addressees, Assignment, Author, ConsumerReport, FailedAttempt, FetchedMessage, GroupReport,
+    LoggedFor, Placement, Record,
 };
 use quorate_model::object::DeliveryPolicy;
+use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
+use quorate_model::stable_hash::{ClientHash, stable_hash};
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_raft_store::StoreError;
@@ -22,6 +24,7 @@ use super::consumers::ConsumerId;
 use super::cursor::FORCED_RECALL_ACKS;
 use super::delivery_state::MAX_QUEUED;
 use super::dispatcher::{Dispatcher, Outcomes, Source, Visitor};
+use super::schedule::CROWD_OF_RETRIES;
 
 const GROUP: &str = "$share/g/#";
 const QUEUE: &str = "$object/1";
@@ -41,6 +44,28 @@ struct Log {
     visited: Cell<usize>,
     logged_for: &'static str,
     objects: ObjectTables,
+    policy: DeliveryPolicy,
+    cluster_version: u16,
+    time: Timestamp,
+}
+
+/// Each topic has a publisher of its own.
+fn publisher(topic: &str) -> u64 {
+    stable_hash(0, topic.as_bytes())
+}
+
+fn record(topic: &str) -> Vec<u8> {
+    let record = Record {
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        publisher: Some(ClientHash(publisher(topic))),
+        expires: None,
+        author: Author::default(),
+        delay: None,
+        properties: &[],
+        payload: &[],
+    };
+    record.to_bytes()
 }
 
 impl Source for Log {
@@ -58,13 +83,18 @@ impl Source for Log {
         while offset < end && offset.get() < range.start.get() + 1_000 {
             let (topic, view_revision) = &self.messages[offset.get() as usize];
             self.visited.set(self.visited.get() + 1);
+            let body = if self.logged_for.is_empty() {
+                Vec::new()
+            } else {
+                record(topic)
+            };
             let message = FetchedMessage {
                 offset,
                 view_revision: *view_revision,
                 time: Timestamp::default(),
                 topic,
                 filters: LoggedFor::new(self.logged_for),
-                body: b"",
+                body: &body,
                 addressees: Addressees::default(),
             };
             if !visit(NodeId::new(2), message) {
@@ -99,11 +129,15 @@ impl Source for Log {
     }
 
     fn entry_time(&self) -> Timestamp {
-        Timestamp::default()
+        self.time
     }
 
     fn policy(&self, id: ObjectId) -> Option<DeliveryPolicy> {
-        self.objects.progress(id).map(|_| DeliveryPolicy::DEFAULT)
+        self.objects.progress(id).map(|_| self.policy)
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.cluster_version
     }
 
     fn objects(&self) -> ObjectTables {
@@ -165,6 +199,9 @@ impl Fixture {
                 visited: Cell::new(0),
                 logged_for: "",
                 objects: ObjectTables::default(),
+                policy: DeliveryPolicy::DEFAULT,
+                cluster_version: 4,
+                time: Timestamp::default(),
             },
             dispatcher: Dispatcher::new(1, Revision::new(2), Offset::default(), now),
             placement: Placement::RoundRobin,
@@ -189,6 +226,17 @@ impl Fixture {
         let row = ObjectRow::Progress(ObjectId::new(1), Some(stored));
         self.log.objects.apply_rows(vec![row]);
         self.log.logged_for = "$object/1\0";
+    }
+
+    /// Makes the first `count` messages pending, as those of the publisher of `topic`.
+    fn store_pending(&mut self, topic: &str, count: u64, due: Timestamp) {
+        self.store_queue(count);
+        let row = Pending::new(Timestamp::default(), 1, publisher(topic), due);
+        let to_row =
+            |offset| ObjectRow::Pending(ObjectId::new(1), Offset::new(offset), Some(row.clone()));
+        self.log
+            .objects
+            .apply_rows((0..count).map(to_row).collect());
     }
 
     fn refresh_objects(&mut self) {
@@ -529,6 +577,89 @@ fn queue_has_one_state_however_its_key_is_spelled() {
     assert_eq!(fixture.receive_offsets(1), [0]);
     fixture.report(2, vec![registration("$object/01", ONE, &[], &[])]);
     assert!(fixture.receive(2).is_empty());
+}
+
+fn failure(offset: u64, number: u32) -> GroupReport {
+    let attempt = FailedAttempt {
+        offset: Offset::new(offset),
+        number,
+        failure: Failure::TimedOut,
+    };
+    GroupReport {
+        failed: vec![attempt],
+        ..progress(QUEUE, UNLIMITED, &[], &[])
+    }
+}
+
+#[test]
+fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
+    const FLOOD: u64 = MAX_QUEUED as u64 + 6_000;
+    let mut fixture = Fixture::new();
+    fixture.log.policy.is_ordered = true;
+    fixture.append("flood", FLOOD as usize);
+    fixture.append("other", 2);
+    fixture.append("flood", 1);
+    fixture.store_queue(0);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0, FLOOD]);
+
+    // Beyond the cursor, a retry waits in memory.
+    fixture.report(1, vec![failure(FLOOD, 1)]);
+    fixture.refresh_objects();
+    assert!(fixture.receive(1).is_empty());
+    fixture.log.time = Timestamp::new(3_600_000);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive(1), [(FLOOD, true)]);
+    fixture.report(1, vec![progress(QUEUE, UNLIMITED, &[FLOOD], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [FLOOD + 1]);
+
+    let outcomes = fixture.dispatcher.outcomes(&fixture.log);
+    let checkpoint = &outcomes.objects[0];
+    assert!(checkpoint.cursor.get() < FLOOD);
+    assert_eq!(checkpoint.unacked.len() as u64, checkpoint.cursor.get());
+    assert_eq!(outcomes.acked_ahead[0].1, offsets(&[FLOOD]));
+
+    let mut previous = 0;
+    for next in (1..FLOOD).chain([FLOOD + 2]) {
+        fixture.report(1, vec![progress(QUEUE, UNLIMITED, &[previous], &[])]);
+        assert_eq!(fixture.receive_offsets(1), [next]);
+        previous = next;
+    }
+    let outcomes = fixture.dispatcher.outcomes(&fixture.log);
+    assert_eq!(outcomes.objects[0].cursor.get(), FLOOD + 1);
+    assert!(outcomes.acked_ahead.is_empty());
+}
+
+#[test]
+fn retries_of_one_publisher_hold_back_only_its_own_jobs() {
+    let mut fixture = Fixture::new();
+    fixture.append("flood", CROWD_OF_RETRIES as usize + 2);
+    fixture.append("other", 1);
+    fixture.store_pending("flood", CROWD_OF_RETRIES, Timestamp::new(1));
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [CROWD_OF_RETRIES + 2]);
+
+    let done = ObjectRow::Pending(ObjectId::new(1), Offset::default(), None);
+    fixture.log.objects.apply_rows(vec![done]);
+    fixture.refresh_objects();
+    let deferred = [CROWD_OF_RETRIES, CROWD_OF_RETRIES + 1];
+    assert_eq!(fixture.receive_offsets(1), deferred);
+}
+
+#[test]
+fn dead_letters_stop_a_queue_only_before_version_4() {
+    let count = ObjectTables::MAX_PENDING;
+    let mut fixture = Fixture::new();
+    fixture.log.cluster_version = 3;
+    fixture.append("t", count as usize + 1);
+    fixture.store_pending("t", count, Timestamp::NEVER);
+    fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
+    assert!(fixture.receive(1).is_empty());
+    fixture.log.cluster_version = 4;
+    fixture.dispatcher.tick(&fixture.log, fixture.now);
+    fixture.receive(1);
+    fixture.refresh_objects();
+    assert_eq!(fixture.receive_offsets(1), [count]);
 }
 
 /// Tries every sequence of three reports from two nodes. The first precedes the scan.

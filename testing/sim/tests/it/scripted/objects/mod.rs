@@ -14,8 +14,8 @@ use quorate_model::access::command::{AccessCommand, Edit};
 use quorate_model::access::{Action, Permission, Rule, RuleTopic};
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
-    ListRequest, Listing, ObjectRequest, ObjectResponse, ObjectStats, PendingAction, Selection,
-    SinkBatch,
+    BulkAction, ListRequest, Listing, MessageFilter, ObjectRequest, ObjectResponse, ObjectStats,
+    PendingAction, Search, Selection, SinkBatch,
 };
 use quorate_model::object::{
     CatalogCommand, ConsumerSettings, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, Options,
@@ -125,6 +125,30 @@ fn request_from(sim: &Script, machine: u64, request: ObjectRequest) -> Option<Ob
 fn read_sink(sim: &Script, sink: ObjectId) -> SinkBatch {
     match request(sim, ObjectRequest::ReadSink(sink, None)) {
         Some(ObjectResponse::ReadSink(batch)) => batch,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Removes one page of a client's messages, and returns their number.
+fn purge_client(sim: &Script, object: ObjectId, client_id: &str) -> u64 {
+    let search = Search {
+        page: ListRequest {
+            object,
+            selection: Selection::Waiting,
+            from: Offset::default(),
+            limit: 1_000,
+        },
+        end: Offset::MAX,
+        filter: MessageFilter {
+            client_id: Some(client_id.to_owned()),
+            ..MessageFilter::default()
+        },
+    };
+    match request(
+        sim,
+        ObjectRequest::Resolve(BulkAction::Purge, Box::new(search)),
+    ) {
+        Some(ObjectResponse::Resolve(resolution)) => resolution.count,
         other => panic!("{other:?}"),
     }
 }

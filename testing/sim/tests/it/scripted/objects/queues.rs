@@ -181,6 +181,55 @@ fn ordered_queue_holds_back_only_the_publisher_of_a_failed_message() {
 }
 
 #[test]
+fn ordered_queue_serves_others_behind_a_backlog_and_remembers_their_acks() {
+    run(cluster(1, 1), |sim| {
+        let policy = DeliveryPolicy {
+            is_ordered: true,
+            ..DeliveryPolicy::DEFAULT
+        };
+        let queue = create_queue(sim, policy);
+        let mut client = worker(sim, 2, "worker");
+        let mut flood = sim.connect(2, "flood");
+        publish_numbers(&mut flood, "q/a", 1);
+        for _ in 1..8_299 {
+            flood.send_publish(&message("q/a", QoS::AtMostOnce, b""));
+        }
+        flood.publish(&qos1("q/a", b""));
+        client.expect_message("q/a", &[0, 1]);
+        publish_numbers(&mut sim.connect(2, "other"), "q/b", 2);
+        client.expect_and_ack("q/b", &[0, 1]);
+        client.expect_and_ack("q/b", &[0, 2]);
+        assert_eq!(stats(sim, queue).held.messages, 8_300);
+
+        sim.restart(&[1, 2]);
+        let mut client = worker(sim, 2, "worker");
+        client.expect_message("q/a", &[0, 1]);
+        sim.connect(2, "other").publish(&qos1("q/b", b"last"));
+        client.expect_and_ack("q/b", b"last");
+    });
+}
+
+#[test]
+fn message_that_is_removed_after_the_cursor_is_not_delivered() {
+    run(cluster(1, 1), |sim| {
+        let queue = create_queue(sim, DeliveryPolicy::DEFAULT);
+        let mut client = serial_worker(sim, 2, "worker");
+        let mut kept = sim.connect(2, "kept");
+        let mut purged = sim.connect(2, "purged");
+        for _ in 0..2 {
+            publish_numbers(&mut kept, "q/a", 2);
+            publish_numbers(&mut purged, "q/b", 2);
+        }
+        assert_eq!(purge_client(sim, queue, "purged"), 4);
+        for number in [1, 2, 1, 2] {
+            client.expect_and_ack("q/a", &[0, number]);
+        }
+        expect_silence(sim, &mut client);
+        assert_eq!(stats(sim, queue).held.messages, 0);
+    });
+}
+
+#[test]
 fn change_of_leader_repeats_no_held_or_acknowledged_message() {
     run(cluster(3, 2), |sim| {
         let queue = create_queue(sim, DeliveryPolicy::DEFAULT);

@@ -1,0 +1,203 @@
+//! Shares the reads of streams between the readers that are behind.
+//!
+//! A read whose messages reach the client is a *replay*, and the client's own speed limits those.
+//! One that passes over most of what it reads is a *scan*, and costs its client nothing. Each kind
+//! has its own slots, and a principal's scans are paced. A core bounds the bytes that one read
+//! scans, so equal turns are equal shares of those.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_mqtt::time::MonotonicTime;
+
+use super::outlet::OutletId;
+use crate::util::{Debts, FairQueue, Requester, Slots, Ticket};
+
+/// One read can fill a client's queue, so a second would be wasted.
+const REPLAY_SLOTS: Slots = Slots {
+    total: 4,
+    per_principal: 4,
+    per_contending_principal: 1,
+    per_client: 1,
+};
+const SCAN_SLOTS: Slots = Slots {
+    total: 2,
+    per_principal: 1,
+    per_contending_principal: 1,
+    per_client: 1,
+};
+/// A scan passes over more than this many messages for each that it delivers.
+const SCAN_RATIO: u64 = 8;
+/// A scan adds this multiple of its duration to its principal's debt on this node.
+const DEBT_FACTOR: u32 = 7;
+/// A read that takes longer has waited for the network or for others.
+const MAX_SCAN_TIME: Duration = Duration::from_millis(25);
+/// The debt that causes no pause: about two seconds of scanning.
+const CREDIT_MS: u64 = 12_000;
+/// A principal with this many scans waiting on a reactor has no credit.
+const MANY_SCANS: usize = 16;
+/// The most messages that a core examines for one read.
+const FULL_READ_MESSAGES: u64 = 8_192;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadKind {
+    Replay,
+    Scan,
+}
+
+/// The right to send one read. It must be passed to [`ReadQueue::finish`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Permit {
+    pub(super) reader: OutletId,
+    pub(super) requester: Requester,
+    pub(super) kind: ReadKind,
+}
+
+/// What a read has cost.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadCost {
+    pub(super) duration: Duration,
+    /// The messages that the core has examined.
+    pub(super) examined: u64,
+    pub(super) is_at_end: bool,
+}
+
+/// Holds each reader at most once.
+#[derive(Debug)]
+pub(super) struct ReadQueue {
+    replays: FairQueue<Permit>,
+    scans: FairQueue<Permit>,
+    waiting: BTreeMap<OutletId, (ReadKind, Ticket)>,
+}
+
+impl ReadKind {
+    /// The kind of a read that has moved its reader by `passed` messages.
+    pub(super) const fn of(passed: u64, delivered: u64) -> Self {
+        if passed > delivered * SCAN_RATIO {
+            Self::Scan
+        } else {
+            Self::Replay
+        }
+    }
+}
+
+impl ReadCost {
+    fn debt(self) -> Duration {
+        let debt = self.duration.min(MAX_SCAN_TIME) * DEBT_FACTOR;
+        if !self.is_at_end {
+            return debt;
+        }
+        // Most of a short read's duration is its round trip.
+        debt * self.examined.min(FULL_READ_MESSAGES) as u32 / FULL_READ_MESSAGES as u32
+    }
+}
+
+impl ReadQueue {
+    pub(super) fn new() -> Self {
+        Self {
+            replays: FairQueue::new(REPLAY_SLOTS),
+            scans: FairQueue::new(SCAN_SLOTS),
+            waiting: BTreeMap::new(),
+        }
+    }
+
+    const fn queue(&mut self, kind: ReadKind) -> &mut FairQueue<Permit> {
+        match kind {
+            ReadKind::Replay => &mut self.replays,
+            ReadKind::Scan => &mut self.scans,
+        }
+    }
+
+    pub(super) fn push(&mut self, reader: OutletId, requester: Requester, kind: ReadKind) {
+        let permit = Permit {
+            reader,
+            requester,
+            kind,
+        };
+        let ticket = self.queue(kind).push(requester, permit);
+        let previous = self.waiting.insert(reader, (kind, ticket));
+        assert!(previous.is_none(), "{reader:?} waits for two reads");
+    }
+
+    pub(super) fn remove(&mut self, reader: OutletId) {
+        if let Some((kind, ticket)) = self.waiting.remove(&reader) {
+            self.queue(kind).remove(ticket);
+        }
+    }
+
+    pub(super) fn pop(&mut self, now: MonotonicTime) -> Option<Permit> {
+        let permit = self.replays.pop(now).or_else(|| self.scans.pop(now))?;
+        self.waiting.remove(&permit.reader);
+        Some(permit)
+    }
+
+    pub(super) fn finish(&mut self, permit: Permit) {
+        self.queue(permit.kind).finish(permit.requester);
+    }
+
+    /// Charges a read that has turned out to be a scan. Each reactor waits for the debt as it was
+    /// after its own scan, so the reactors take turns.
+    pub(super) fn charge_scan(
+        &mut self,
+        requester: Requester,
+        cost: ReadCost,
+        debts: &Debts,
+        now: MonotonicTime,
+    ) {
+        let has_many = self.scans.waiting(requester.principal) >= MANY_SCANS;
+        let credit_ms = if has_many { 0 } else { CREDIT_MS };
+        let until = debts.charge(requester.principal, cost.debt(), credit_ms, now);
+        self.scans.pause(requester.principal, until);
+        debts.charge(requester.client, cost.debt(), 0, now);
+    }
+
+    /// Returns when to call `pop` again, unless an earlier result covers that.
+    pub(super) fn take_deadline(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+        self.scans.take_deadline(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The scans of 1 ms that one login completes in a second. Each reader has its own client ID.
+    fn scans_per_second(reactors: usize, readers_per_reactor: u64) -> usize {
+        let debts = Debts::default();
+        let mut queues: Vec<ReadQueue> = (0..reactors).map(|_| ReadQueue::new()).collect();
+        for queue in &mut queues {
+            for number in 0..readers_per_reactor {
+                let requester = Requester::new(7, Some("fleet"), &number.to_string());
+                queue.push(OutletId(number), requester, ReadKind::Scan);
+            }
+        }
+        let cost = ReadCost {
+            duration: Duration::from_millis(1),
+            examined: FULL_READ_MESSAGES,
+            is_at_end: false,
+        };
+        let mut scans = 0;
+        for now in (0..1_000).map(MonotonicTime::from_millis) {
+            for queue in &mut queues {
+                let Some(permit) = queue.pop(now) else {
+                    continue;
+                };
+                assert!(queue.pop(now).is_none());
+                queue.finish(permit);
+                queue.charge_scan(permit.requester, cost, &debts, now);
+                queue.push(permit.reader, permit.requester, ReadKind::Scan);
+                scans += 1;
+            }
+        }
+        scans
+    }
+
+    #[test]
+    fn many_scans_of_one_login_take_a_seventh_of_the_time_on_any_number_of_reactors() {
+        assert_eq!(scans_per_second(1, 1), 1_000);
+        for reactors in [1, 8] {
+            let scans = scans_per_second(reactors, 100);
+            assert!((140..=152).contains(&scans), "{scans}");
+        }
+    }
+}
