@@ -50,7 +50,7 @@ pub struct ObjectStatus {
     pub needs_publisher: bool,
     /// The keys of the principals and clients for which the object is full, whatever its `fill`, in
     /// ascending order.
-    pub refused_principals: Vec<u64>,
+    pub refused_keys: Vec<u64>,
 }
 
 /// Which messages an object still accepts.
@@ -129,7 +129,7 @@ static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
     is_lagging: false,
     has_dead_letters: false,
     needs_publisher: false,
-    refused_principals: Vec::new(),
+    refused_keys: Vec::new(),
 };
 
 static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
@@ -141,13 +141,13 @@ static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
 impl ObjectStatus {
     /// Whether the object refuses any publisher.
     pub fn is_refusing(&self) -> bool {
-        self.fill != Fill::HasRoom || !self.refused_principals.is_empty()
+        self.fill != Fill::HasRoom || !self.refused_keys.is_empty()
     }
 
     /// Whether the principal or the client with one of these keys is refused by name.
     pub fn refuses_any(&self, keys: [u64; 2]) -> bool {
         keys.iter()
-            .any(|key| self.refused_principals.binary_search(key).is_ok())
+            .any(|key| self.refused_keys.binary_search(key).is_ok())
     }
 }
 
@@ -439,13 +439,13 @@ impl Schema for Statuses {
         hasher.write_u64(u64::from(status.is_lagging));
         hasher.write_u64(u64::from(status.has_dead_letters));
         hasher.write_u64(u64::from(status.needs_publisher));
-        for key in &status.refused_principals {
+        for key in &status.refused_keys {
             hasher.write_u64(*key);
         }
     }
 
     fn row_bytes(_: &ObjectId, status: &ObjectStatus) -> usize {
-        32 + 8 * status.refused_principals.len()
+        32 + 8 * status.refused_keys.len()
     }
 }
 

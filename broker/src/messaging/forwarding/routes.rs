@@ -131,7 +131,7 @@ impl MatchedObject {
         Self {
             id,
             fill,
-            refuses_by_name: !status.refused_principals.is_empty(),
+            refuses_by_name: !status.refused_keys.is_empty(),
             refusal_limit,
         }
     }

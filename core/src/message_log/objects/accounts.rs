@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::ObjectId;
+use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
 use quorate_model::object::{Catalog, Holding, Object, Overflow, Publisher};
@@ -22,7 +22,7 @@ const PAGES_TO_COUNT: u32 = 24;
 const PAGES_TO_EVICT: u32 = 12;
 const REPORTED_HOLDERS: usize = 3;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Accounts {
     ledgers: BTreeMap<(ObjectId, Part), Ledger>,
     /// What the ledgers have been told about. Empty while there are none.
@@ -30,6 +30,13 @@ pub(super) struct Accounts {
     /// Where the previous step has used up its budgets. The next starts after that.
     last_counted: Option<(ObjectId, Part)>,
     last_evicted: Option<(ObjectId, Part)>,
+}
+
+#[derive(Default)]
+pub(super) struct Evictions {
+    pub(super) commands: Vec<(ObjectId, ObjectCommand)>,
+    /// Some object may still exceed its limit afterwards.
+    pub(super) has_more: bool,
 }
 
 /// Each part of an object has the object's size limit for itself.
@@ -79,7 +86,9 @@ impl Accounts {
         }
         for (id, gap) in self.seen.new_gaps(tables) {
             if let Some(ledger) = self.ledgers.get_mut(&(id, Part::Waiting)) {
-                ledger.on_gap(gap.start.offset..gap.end.offset);
+                // A gap that has grown may start in a span that has not changed.
+                let start = self.seen.next_held(id, gap.start.offset);
+                ledger.on_gap(start..gap.end.offset);
             }
         }
     }
@@ -131,24 +140,29 @@ impl Accounts {
         })
     }
 
-    /// Returns commands that remove some of what exceeds the size limits. May wait for the disk.
+    /// Plans to remove some of what exceeds the size limits from the `snapshot` last passed to
+    /// `update`. The ledgers assume that the commands commit, so call this on a copy until they have.
+    /// May wait for the disk.
     pub(super) fn evict(
         &mut self,
         shard: &Shard,
         snapshot: &ObjectSnapshot,
         catalog: &Catalog,
-    ) -> Result<Vec<(ObjectId, ObjectCommand)>, IndexError> {
+    ) -> Result<Evictions, IndexError> {
         let mut budget = PageBudget(PAGES_TO_EVICT);
         let mut commands = Vec::new();
-        for (id, part) in self.in_turn(self.last_evicted) {
-            let Some((object, ledger)) = catalog.get(id).zip(self.ledger(id, part)) else {
+        let tables = &snapshot.tables;
+        for key in self.in_turn(self.last_evicted) {
+            let (id, part) = key;
+            let Some((object, ledger)) = catalog.get(id).zip(self.ledgers.get_mut(&key)) else {
                 continue;
             };
-            let excess = part.excess(object, &snapshot.tables, ledger);
+            let excess = part.excess(object, tables, ledger);
             if excess == 0 {
                 continue;
             }
-            let is_out_of_gaps = snapshot.tables.gap_count(id) >= ObjectTables::MAX_GAPS;
+            let is_out_of_gaps =
+                part == Part::Waiting && tables.gap_count(id) >= ObjectTables::MAX_GAPS;
             let tally = ledger.counted();
             let mut cuts = if tally.is_even(excess) || is_out_of_gaps {
                 Cuts {
@@ -160,26 +174,29 @@ impl Accounts {
             };
             if cuts.oldest > 0 {
                 let removal = match part {
-                    Part::Waiting => limits::oldest_waiting(id, &snapshot.tables, cuts.oldest),
+                    Part::Waiting => limits::oldest_waiting(id, tables, cuts.oldest),
                     Part::DeadLetters => {
                         let weight = |bytes| ledger.weight(bytes);
-                        limits::oldest_dead_letters(id, &snapshot.tables, cuts.oldest, weight)
+                        limits::oldest_dead_letters(id, tables, cuts.oldest, weight)
                     }
                 };
                 let command = removal.command(id, snapshot)?;
                 commands.extend(command.map(|command| (id, command)));
             }
-            for offsets in ledger.find_payments(shard, snapshot, &mut cuts, &mut budget)? {
-                let mut eviction = snapshot.eviction(id, &offsets)?;
-                eviction.is_drop = true;
-                commands.push((id, ObjectCommand::Evict(Box::new(eviction))));
+            let evictions = ledger.take_payments(shard, snapshot, &mut cuts, &mut budget)?;
+            for eviction in evictions {
+                let command = ObjectCommand::Evict(Box::new(eviction));
+                // The ledger has deducted these messages, so their removal is no news to it.
+                self.seen.execute(id, &command, Timestamp::default());
+                commands.push((id, command));
             }
             if budget.is_used_up() {
-                self.last_evicted = Some((id, part));
+                self.last_evicted = Some(key);
                 break;
             }
         }
-        Ok(commands)
+        let has_more = !commands.is_empty() || budget.is_used_up();
+        Ok(Evictions { commands, has_more })
     }
 }
 
@@ -242,7 +259,7 @@ pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>,
 /// `None` for anonymous clients of which none stands out.
 fn name(shard: &Shard, largest: Largest) -> Result<Option<Publisher>, IndexError> {
     let mut publisher = None;
-    shard.read_messages_while(&[largest.count.sample], usize::MAX, |message| {
+    shard.read_messages_while(&[largest.count.last], usize::MAX, |message| {
         publisher = Record::decode(message.body).map(|record| Publisher::of(record.author));
         true
     })?;

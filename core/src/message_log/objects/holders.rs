@@ -43,11 +43,13 @@ pub(super) struct Tally {
 #[derive(Clone, Debug)]
 struct Counters<K>(BTreeMap<K, Count>);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) weight: u64,
-    /// That of a recent message, from which the names can be read.
-    pub(super) sample: Offset,
+    /// No counted message has a lower offset.
+    first: Offset,
+    /// That of the newest message, from which the names can be read.
+    pub(super) last: Offset,
 }
 
 /// The weight that each payer has yet to give up, starting with its oldest messages.
@@ -89,12 +91,34 @@ impl Tally {
         self.total
     }
 
-    pub(super) fn add(&mut self, key: ClientKey, count: Count) {
-        self.total += count.weight;
+    pub(super) fn add(&mut self, key: ClientKey, offset: Offset, weight: u64) {
+        let count = Count {
+            weight,
+            first: offset,
+            last: offset,
+        };
+        self.total += weight;
         self.holders.add(key.holder, count);
         self.clients.add(key, count);
         self.holders.shrink();
         self.clients.shrink();
+    }
+
+    /// The message need not have been counted, if it has become waiting since.
+    pub(super) fn remove(&mut self, key: ClientKey, weight: u64) {
+        let weight = weight.min(self.total);
+        self.total -= weight;
+        self.holders.subtract(key.holder, weight);
+        self.clients.subtract(key, weight);
+    }
+
+    /// Records that the payers have no message before `from`. Returns where their next may be.
+    pub(super) fn next_payment(&mut self, cuts: &Cuts, from: Offset) -> Option<Offset> {
+        let clients = cuts.clients.keys();
+        let clients = clients.filter_map(|key| self.clients.advance(key, from));
+        let holders = cuts.holders.keys();
+        let holders = holders.filter_map(|key| self.holders.advance(key, from));
+        clients.chain(holders).min()
     }
 
     /// Loses nothing, so the result has more counters until it is [shrunk](Self::shrink).
@@ -239,9 +263,25 @@ fn is_even(weights: impl Iterator<Item = u64>, total: u64, floor: u64) -> bool {
 
 impl<K: Ord> Counters<K> {
     fn add(&mut self, key: K, added: Count) {
-        let count = self.0.entry(key).or_default();
+        let none = Count { weight: 0, ..added };
+        let count = self.0.entry(key).or_insert(none);
         count.weight += added.weight;
-        count.sample = count.sample.max(added.sample);
+        count.first = count.first.min(added.first);
+        count.last = count.last.max(added.last);
+    }
+
+    /// A count can be lower than the weight of its messages.
+    fn subtract(&mut self, key: K, weight: u64) {
+        match self.0.get_mut(&key) {
+            Some(count) if count.weight > weight => count.weight -= weight,
+            _ => _ = self.0.remove(&key),
+        }
+    }
+
+    fn advance(&mut self, key: &K, from: Offset) -> Option<Offset> {
+        let count = self.0.get_mut(key)?;
+        count.first = count.first.max(from);
+        (count.first <= count.last).then_some(count.first)
     }
 
     /// Subtracts the same from all, so that a newcomer has the same chance as the others.
@@ -275,9 +315,8 @@ mod tests {
 
     fn tally(messages: impl IntoIterator<Item = (ClientKey, u64)>) -> Tally {
         let mut tally = Tally::default();
-        for (key, weight) in messages {
-            let sample = Offset::new(key.client);
-            tally.add(key, Count { weight, sample });
+        for (offset, (key, weight)) in (0..).zip(messages) {
+            tally.add(key, Offset::new(offset), weight);
         }
         tally
     }
@@ -334,6 +373,22 @@ mod tests {
         assert!(!cuts.take(key(2, 2), 100));
         assert!(cuts.take(key(1, 1), excess));
         assert_eq!(cuts, Cuts::default());
+    }
+
+    #[test]
+    fn search_for_a_payer_starts_at_its_first_message_and_never_goes_back() {
+        let fleet = (0..100).map(|_| (key(2, 2), 1));
+        let mut tally = tally(fleet.chain([(key(1, 1), 500); 3]));
+        let cuts = tally.cuts(1_000);
+        for (from, expected) in [
+            (0, Some(100)),
+            (102, Some(102)),
+            (0, Some(102)),
+            (103, None),
+        ] {
+            let next = tally.next_payment(&cuts, Offset::new(from));
+            assert_eq!(next.map(Offset::get), expected);
+        }
     }
 
     #[test]

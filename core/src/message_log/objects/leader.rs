@@ -22,7 +22,7 @@ use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use tokio::time::Instant;
 
-use super::accounts::{self, Accounts, Part};
+use super::accounts::{self, Accounts, Evictions, Part};
 use super::ledger::Ledger;
 use super::limits::{self, Removal};
 use super::snapshot::ObjectSnapshot;
@@ -144,7 +144,7 @@ impl Settings {
             let counted = || ledger.map(Ledger::counted).unwrap_or_default();
             let refusal = limits::refusal(held_bytes, object.spec.max_bytes, current, counted);
             status.fill = refusal.fill;
-            status.refused_principals = refusal.keys;
+            status.refused_keys = refusal.keys;
         }
         Some(status)
     }
@@ -155,7 +155,7 @@ impl Settings {
         if id == ObjectId::DELAYED {
             let status = limits::delayed_status(tables, &self.quotas, current);
             return status.fill > current.fill
-                || status.refused_principals.len() > current.refused_principals.len();
+                || status.refused_keys.len() > current.refused_keys.len();
         }
         let Some(object) = self.catalog.get(id) else {
             return false;
@@ -299,33 +299,32 @@ impl Leader<'_> {
         let current = current.await?.value;
         let catalog = current.catalog.clone();
         let shard = self.shard.clone();
-        let accounts = Arc::clone(&self.accounts);
+        let mut accounts = self.accounts.lock().clone();
         let build = move || {
             let snapshot = ObjectSnapshot::of(&shard)?;
-            let mut commands = Vec::new();
-            for (id, removal) in current.removals(&snapshot.tables, now) {
-                let command = removal.command(id, &snapshot)?;
-                commands.extend(command.map(|command| (id, command)));
-            }
-            let mut evictions = Vec::new();
+            let mut evictions = Evictions::default();
             if has_excess {
-                let mut accounts = accounts.lock();
                 accounts.update(&current.catalog, &snapshot.tables);
                 evictions = accounts.evict(&shard, &snapshot, &current.catalog)?;
             }
-            let remaining = Remaining::work_if(!evictions.is_empty());
-            commands.extend(evictions);
-            Ok::<_, IndexError>((commands, remaining))
+            for (id, removal) in current.removals(&snapshot.tables, now) {
+                let command = removal.command(id, &snapshot)?;
+                evictions
+                    .commands
+                    .extend(command.map(|command| (id, command)));
+            }
+            Ok::<_, IndexError>((evictions, accounts))
         };
-        let (commands, remaining) = self.shard.offload(build).await?;
-        for (id, command) in &commands {
+        let (evictions, accounts) = self.shard.offload(build).await?;
+        for (id, command) in &evictions.commands {
             let object = catalog.get(*id);
             if object.is_some_and(|object| limits::is_alarming(object, command)) {
                 self.dropped_at.insert(*id, Instant::now());
             }
         }
-        self.commit(commands).await?;
-        Ok(remaining)
+        self.commit(evictions.commands).await?;
+        *self.accounts.lock() = accounts;
+        Ok(Remaining::work_if(evictions.has_more))
     }
 
     /// The objects whose status has `changed` go first.

@@ -6,20 +6,22 @@
 //!           |<- counted ->|
 //! ```
 //!
-//! A span is forgotten when its messages change, and counted again. Decisions use only the spans
+//! The leader deducts what it evicts. After any other change, a span is forgotten and counted again.
+//! Decisions use only the spans
 //! before the first such hole. Whoever is among the largest of a part that exceeds the limit by
 //! itself would also pay for the whole.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{
-    ObjectCursor, ObjectTables, Pending, Selection, message_size,
+    Eviction, ObjectCursor, ObjectTables, Pending, Selection, message_size,
 };
 
-use super::holders::{ClientKey, Count, Cuts, Tally};
+use super::holders::{ClientKey, Cuts, Tally};
 use super::snapshot::ObjectSnapshot;
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
@@ -29,6 +31,7 @@ const SPANS: u64 = 128;
 /// Bounds the work that one change causes. A span takes up to 12 KB of memory.
 const MAX_SPAN_WEIGHT: u64 = 16 << 20;
 
+#[derive(Clone)]
 pub(super) struct Ledger {
     id: ObjectId,
     /// `Waiting` or `DeadLetters`.
@@ -43,9 +46,11 @@ pub(super) struct Ledger {
     version: u64,
 }
 
+#[derive(Clone)]
 struct Span {
     end: Offset,
-    tally: Tally,
+    /// Shared, so that a copy of the ledger costs little.
+    tally: Arc<Tally>,
 }
 
 /// How many more pages of messages a step may read.
@@ -110,6 +115,11 @@ impl Ledger {
             .sum()
     }
 
+    fn counted_end(&self) -> Offset {
+        let last = self.leading_spans().last();
+        last.map_or_else(Offset::default, |(_, span)| span.end)
+    }
+
     fn leading_spans(&self) -> impl Iterator<Item = (Offset, &Span)> {
         let mut next = Offset::default();
         self.spans.iter().map_while(move |(start, span)| {
@@ -171,8 +181,7 @@ impl Ledger {
             }
         };
         let span_weight = (self.limit.max(held) / SPANS).min(MAX_SPAN_WEIGHT);
-        let counted = self.leading_spans().last();
-        let mut from = counted.map_or_else(Offset::default, |(_, span)| span.end);
+        let mut from = self.counted_end();
         while from < end && !budget.is_used_up() {
             let next = self.spans.range(from..).next();
             if let Some((_, span)) = next.filter(|(start, _)| **start == from) {
@@ -194,18 +203,15 @@ impl Ledger {
         for message in messages {
             if tally.total() > 0 && tally.total() + message.weight > span_weight {
                 let end = message.offset;
-                let tally = std::mem::take(&mut tally);
+                let tally = Arc::new(std::mem::take(&mut tally));
                 self.spans.insert(start, Span { end, tally });
                 start = end;
             }
-            let count = Count {
-                weight: message.weight,
-                sample: message.offset,
-            };
-            tally.add(message.key, count);
+            tally.add(message.key, message.offset, message.weight);
             self.version += 1;
         }
         let end = offsets.end;
+        let tally = Arc::new(tally);
         self.spans.insert(start, Span { end, tally });
     }
 
@@ -219,8 +225,9 @@ impl Ledger {
             match joined.last_mut() {
                 Some((_, previous)) if can_take(previous) => {
                     previous.end = span.end;
-                    previous.tally.merge(&span.tally);
-                    previous.tally.shrink();
+                    let tally = Arc::make_mut(&mut previous.tally);
+                    tally.merge(&span.tally);
+                    tally.shrink();
                 }
                 _ => joined.push((start, span)),
             }
@@ -228,34 +235,49 @@ impl Ledger {
         self.spans = joined.into_iter().collect();
     }
 
-    /// Finds the oldest messages of those that pay, and returns their offsets, page by page. May
+    /// Deducts the oldest messages of those that pay, and returns what removes them. May
     /// wait for the disk.
-    pub(super) fn find_payments(
-        &self,
+    pub(super) fn take_payments(
+        &mut self,
         shard: &Shard,
         snapshot: &ObjectSnapshot,
         cuts: &mut Cuts,
         budget: &mut PageBudget,
-    ) -> Result<Vec<Vec<Offset>>, IndexError> {
-        let mut pages = Vec::new();
+    ) -> Result<Vec<Eviction>, IndexError> {
+        let mut evictions = Vec::new();
         let mut from = Offset::default();
-        let end = self
-            .leading_spans()
-            .last()
-            .map_or(from, |(_, span)| span.end);
-        for (start, span) in self.leading_spans() {
-            from = from.max(start);
-            while from < span.end && cuts.has_payer_in(&span.tally) && !budget.is_used_up() {
+        let starts: Vec<Offset> = self.leading_spans().map(|(start, _)| start).collect();
+        let end = self.counted_end();
+        for start in starts {
+            while let Some(span) = self.spans.get_mut(&start)
+                && cuts.has_payer_in(&span.tally)
+                && let Some(first) = Arc::make_mut(&mut span.tally).next_payment(cuts, from)
+                && !budget.is_used_up()
+            {
                 let (mut messages, page_end) =
-                    self.read_page(shard, snapshot, from..end, budget)?;
+                    self.read_page(shard, snapshot, first..end, budget)?;
                 messages.retain(|message| cuts.take(message.key, message.weight));
+                for message in &messages {
+                    self.deduct(message);
+                }
                 if !messages.is_empty() {
-                    pages.push(messages.iter().map(|message| message.offset).collect());
+                    let offsets: Vec<_> = messages.iter().map(|message| message.offset).collect();
+                    evictions.push(Eviction {
+                        is_drop: true,
+                        ..snapshot.eviction(self.id, &offsets)?
+                    });
                 }
                 from = page_end;
             }
         }
-        Ok(pages)
+        Ok(evictions)
+    }
+
+    fn deduct(&mut self, message: &Counted) {
+        if let Some((_, span)) = self.spans.range_mut(..=message.offset).next_back() {
+            Arc::make_mut(&mut span.tally).remove(message.key, message.weight);
+            self.version += 1;
+        }
     }
 
     /// Returns the first messages in `offsets`, and up to where that has covered them.

@@ -16,6 +16,8 @@ const MAX_AGE_SLACK_MS: u64 = 60_000;
 /// The least that a full object keeps for wills and client events. It exceeds what a flood has on
 /// its way when the refusal takes effect.
 const MIN_RESERVE_BYTES: u64 = 64 << 20;
+/// A refusal changes only once a ledger has counted all but this part of its object.
+const MAX_UNCOUNTED_PART: u64 = 32;
 /// Bounds the status of the delayed messages. The smaller principals meet only the ceiling.
 const MAX_REFUSED_PRINCIPALS: usize = 256;
 
@@ -190,51 +192,75 @@ pub(super) struct Refusal {
     pub(super) keys: Vec<u64>,
 }
 
+impl Refusal {
+    const fn of_all(fill: Fill) -> Self {
+        Self {
+            fill,
+            keys: Vec::new(),
+        }
+    }
+}
+
+/// What the publishers that are not refused may add to a full object.
+const fn room_for_others(max_bytes: u64) -> u64 {
+    max_bytes / 4
+}
+
+fn reserve(max_bytes: u64) -> u64 {
+    MIN_RESERVE_BYTES.max(max_bytes / 4)
+}
+
+/// How much must be free again before a refusal ends, so that it does not flap.
+const fn margin(is_refusing: bool, max_bytes: u64) -> u64 {
+    if is_refusing { max_bytes / 10 } else { 0 }
+}
+
 /// The refusal that an object's size alone requires.
 pub(super) fn ceiling(held_bytes: u64, max_bytes: u64) -> Fill {
     let excess = held_bytes.saturating_sub(max_bytes);
-    let reserve = MIN_RESERVE_BYTES.max(max_bytes / 4);
-    if excess >= reserve + max_bytes / 4 {
+    if excess >= reserve(max_bytes) + room_for_others(max_bytes) {
         Fill::Overfull
-    } else if excess >= reserve {
+    } else if excess >= reserve(max_bytes) {
         Fill::Full
     } else {
         Fill::HasRoom
     }
 }
 
-/// From `max_bytes` on, the largest holders are refused, and the others have another quarter of
-/// that. `counted` returns what the object's ledger has counted.
+/// `counted` returns what the object's ledger has counted.
 pub(super) fn refusal(
     held_bytes: u64,
     max_bytes: u64,
     current: &ObjectStatus,
     counted: impl FnOnce() -> Tally,
 ) -> Refusal {
-    // A refusal lasts until a tenth is free, so that it does not flap.
-    let margin = max_bytes / 10;
-    let threshold = max_bytes - if current.is_refusing() { margin } else { 0 };
-    if held_bytes < threshold {
+    if held_bytes < max_bytes - margin(current.is_refusing(), max_bytes) {
         return Refusal::default();
     }
-    let everyone = |fill| Refusal {
-        fill,
-        keys: Vec::new(),
-    };
     let ceiling = ceiling(held_bytes, max_bytes);
     if ceiling != Fill::HasRoom {
-        return everyone(ceiling);
+        return Refusal::of_all(ceiling);
     }
     let tally = counted();
-    if tally.total() < max_bytes - 2 * margin {
-        // A new leader is still counting.
+    // The first refusal cannot wait until the count has caught up with a flood.
+    let expected = if current.is_refusing() {
+        held_bytes
+    } else {
+        max_bytes
+    };
+    if tally.total() < expected - expected / MAX_UNCOUNTED_PART {
         return Refusal {
             fill: current.fill.min(Fill::Full),
-            keys: current.refused_principals.clone(),
+            keys: current.refused_keys.clone(),
         };
     }
-    // The more the object holds, the more of its holders are refused.
-    let cuts = tally.cuts(tally.total().saturating_sub(max_bytes) + max_bytes / 128);
+    refusal_of_largest(&tally, max_bytes, current.fill)
+}
+
+/// The more the object holds, the more of its holders are refused.
+fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
+    let excess = tally.total().max(max_bytes) - size_after_removal(max_bytes);
+    let cuts = tally.cuts(excess);
     let mut holders: Vec<u64> = cuts.holders.keys().copied().collect();
     holders.retain(|holder| !cuts.clients.keys().any(|key| key.holder == *holder));
     let of_clients = cuts.clients.keys().map(|key| tally.weight_of_client(*key));
@@ -242,25 +268,21 @@ pub(super) fn refusal(
     let refused_bytes = of_clients.chain(of_holders).sum::<u64>().min(tally.total());
     // What a flood had on its way when it was refused does not take the others' room.
     let occupied = tally.total() - refused_bytes + refused_bytes.min(max_bytes);
-    let room = max_bytes / 4
-        - if current.fill == Fill::HasRoom {
-            0
-        } else {
-            margin
-        };
-    if refused_bytes == 0 || occupied >= max_bytes + room {
-        return everyone(Fill::Full);
+    let used_room = occupied.saturating_sub(max_bytes);
+    let room = room_for_others(max_bytes);
+    if refused_bytes == 0 || used_room >= room - margin(current != Fill::HasRoom, max_bytes) {
+        return Refusal::of_all(Fill::Full);
     }
     // A device can evade the refusal of its client ID by taking another.
-    let is_nearly_full = occupied >= max_bytes + max_bytes / 16 * 3
-        || held_bytes >= max_bytes + MIN_RESERVE_BYTES.max(max_bytes / 4) / 4 * 3;
+    let is_mostly_used = |used: u64, available: u64| used >= available - available / 4;
+    let used_reserve = tally.total().saturating_sub(max_bytes);
+    let refuses_whole_holders =
+        is_mostly_used(used_room, room) || is_mostly_used(used_reserve, reserve(max_bytes));
     let mut keys = holders;
-    for key in cuts.clients.keys() {
-        keys.push(if is_nearly_full {
-            key.holder
-        } else {
-            key.client
-        });
+    if refuses_whole_holders {
+        keys.extend(cuts.clients.keys().map(|key| key.holder));
+    } else {
+        keys.extend(cuts.clients.keys().map(|key| key.client));
     }
     keys.sort_unstable();
     keys.dedup();
@@ -270,15 +292,10 @@ pub(super) fn refusal(
     }
 }
 
-/// A refusal lasts until a tenth is free, so that it does not flap.
+/// For a limit that refuses all publishers alike.
 pub(super) fn fill(held_bytes: u64, max_bytes: u64, current: Fill) -> Fill {
-    let reserve = MIN_RESERVE_BYTES.max(max_bytes / 4);
-    let margin = if current == Fill::HasRoom {
-        0
-    } else {
-        max_bytes / 10
-    };
-    if held_bytes >= max_bytes.saturating_add(reserve) {
+    let margin = margin(current != Fill::HasRoom, max_bytes);
+    if held_bytes >= max_bytes.saturating_add(reserve(max_bytes)) {
         Fill::Overfull
     } else if held_bytes >= max_bytes - margin {
         Fill::Full
@@ -297,13 +314,13 @@ pub(super) fn delayed_status(
     // What a burst has taken beyond its principal's share must not get the others refused.
     let largest = tables.delayed_usage().next().map_or(0, |(own, _)| own);
     let total = ObjectTables::delayed_charge(held) - largest.saturating_sub(share);
-    let mut refused_principals = Vec::new();
+    let mut refused_keys = Vec::new();
     let mut refused_clients = Vec::new();
     for (own, key) in tables.delayed_usage().take(MAX_REFUSED_PRINCIPALS) {
         let growth = quotas.check_growth(Resource::DelayedBytes, total, own);
         let is_refused = own > share || growth.is_err();
         if is_refused {
-            refused_principals.push(key);
+            refused_keys.push(key);
         }
         if own > quotas.delayed_client_limit() {
             let room = MAX_REFUSED_PRINCIPALS - refused_clients.len();
@@ -312,12 +329,12 @@ pub(super) fn delayed_status(
             break;
         }
     }
-    refused_principals.append(&mut refused_clients);
-    refused_principals.sort_unstable();
+    refused_keys.append(&mut refused_clients);
+    refused_keys.sort_unstable();
     ObjectStatus {
         fill: fill(total, quotas.delayed_bytes, current.fill),
         needs_publisher: held.messages > 0,
-        refused_principals,
+        refused_keys,
         ..ObjectStatus::default()
     }
 }
@@ -334,7 +351,7 @@ fn largest_delayed_clients(tables: &ObjectTables, principal: u64) -> impl Iterat
 
 #[cfg(test)]
 mod tests {
-    use super::super::holders::{ClientKey, Count};
+    use super::super::holders::ClientKey;
     use super::*;
 
     const MAX_BYTES: u64 = 1_000_000;
@@ -343,8 +360,7 @@ mod tests {
     fn refusal_of(held: &[(u64, u64, u64)], current: &ObjectStatus) -> Refusal {
         let mut tally = Tally::default();
         for &(holder, client, weight) in held {
-            let sample = Offset::default();
-            tally.add(ClientKey { holder, client }, Count { weight, sample });
+            tally.add(ClientKey { holder, client }, Offset::default(), weight);
         }
         refusal(tally.total(), MAX_BYTES, current, || tally)
     }
@@ -385,7 +401,7 @@ mod tests {
     #[test]
     fn refusal_outlasts_a_new_leader_and_ends_when_a_tenth_is_free() {
         let current = ObjectStatus {
-            refused_principals: vec![10],
+            refused_keys: vec![10],
             ..ObjectStatus::default()
         };
         let uncounted = refusal(MAX_BYTES, MAX_BYTES, &current, Tally::default);

@@ -64,7 +64,9 @@ pub(super) async fn resolve(
             BulkAction::Count => None,
             BulkAction::Retry => Some(ObjectCommand::Retry(offsets)),
             BulkAction::Purge => {
-                let eviction = snapshot.eviction(id, &offsets)?;
+                let mut eviction = snapshot.eviction(id, &offsets)?;
+                // A checkpoint that commits first can make any of them pending.
+                eviction.pending = offsets;
                 Some(ObjectCommand::Evict(Box::new(eviction)))
             }
         };

@@ -182,8 +182,21 @@ impl ObjectSnapshot {
     /// postings.
     fn last_gap_before(&self, id: ObjectId, target: SeekTarget) -> Option<Gap> {
         let last_where = |is_before: &dyn Fn(Amount) -> bool| {
-            let gaps = self.tables.gaps_after(id, Offset::default());
-            gaps.take_while(|gap| is_before(gap.start.passed)).last()
+            // Bisects the offsets, because there can be millions of gaps.
+            let mut low = 0;
+            let mut high = self.index.end().get();
+            let mut found = None;
+            while low < high {
+                let middle = low + (high - low) / 2;
+                let gap = self.tables.last_gap_up_to(id, Offset::new(middle));
+                if gap.is_none_or(|gap| is_before(gap.start.passed)) {
+                    found = gap;
+                    low = middle + 1;
+                } else {
+                    high = middle;
+                }
+            }
+            found
         };
         match target {
             SeekTarget::Offset(offset) => self.tables.last_gap_up_to(id, offset),

@@ -361,7 +361,7 @@ impl ObjectTables {
     }
 
     /// For [`ObjectCommand::Resolve`], returns the number of messages and where to continue.
-    pub(in crate::message_log) fn execute(
+    pub fn execute(
         &mut self,
         id: ObjectId,
         command: &ObjectCommand,

@@ -236,7 +236,7 @@ fn delayed_alarm(status: &ObjectStatus) -> Option<Alarm> {
             Critical,
             "Delayed publishes are refused: their quota is used up",
         )
-    } else if status.refused_principals.is_empty() {
+    } else if status.refused_keys.is_empty() {
         return None;
     } else {
         (
@@ -480,7 +480,7 @@ mod tests {
              messages are from user \"noisy\""
         );
         let refusing = ObjectStatus {
-            refused_principals: vec![1],
+            refused_keys: vec![1],
             ..ObjectStatus::default()
         };
         let full = flood_alarms(&refusing, Publishers::Named);
