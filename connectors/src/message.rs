@@ -6,10 +6,10 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{Author, FetchedMessage, Record};
 use quorate_model::retained::QoS;
-use quorate_model::session::event::event_publisher;
 use quorate_model::session::event::{
     CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
 };
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
@@ -140,7 +140,7 @@ impl<'a> Message<'a> {
     /// Only the broker publishes under `$SYS/` without a client ID, or with an event's hash.
     fn is_client_event(&self) -> bool {
         let record = &self.record;
-        let has_event_hash = |client_id| record.publisher == Some(event_publisher(client_id));
+        let has_event_hash = |client_id| record.publisher == Some(ClientHash::of_events(client_id));
         self.topic.starts_with("$SYS/brokers/")
             && record.author.client_id.is_none_or(has_event_hash)
     }

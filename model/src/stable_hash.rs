@@ -21,6 +21,12 @@ impl ClientHash {
     pub fn from_client(client: &ClientId) -> Self {
         Self(stable_hash(0, client.as_str().as_bytes()))
     }
+
+    /// Keeps a client's events together. It differs from the hash of the client's own messages,
+    /// which would hide the events from its No Local subscriptions, and let it forge them.
+    pub fn of_events(client_id: &str) -> Self {
+        Self(stable_hash(1, client_id.as_bytes()))
+    }
 }
 
 #[cfg(test)]

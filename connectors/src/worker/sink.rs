@@ -141,7 +141,7 @@ impl<'a> SinkWorker<'a> {
         if read.is_blocked {
             let limit = ObjectTables::MAX_PENDING;
             return Err(Unavailable::new(format!(
-                "the sink has {limit} dead letters; retry or purge them"
+                "the sink has at least {limit} dead letters; retry or purge them"
             )));
         }
         if read.has_more {

@@ -4,8 +4,6 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::message_log::Author;
-
 /// Longer names are cut, because every view holds them.
 const MAX_NAME_BYTES: usize = 256;
 
@@ -39,7 +37,7 @@ pub struct ObjectUsage {
 }
 
 impl Publisher {
-    pub fn of(author: Author<'_>) -> Self {
+    pub fn new(principal: Option<&str>, client_id: Option<&str>) -> Self {
         let shorten = |name: &str| {
             let mut end = name.len().min(MAX_NAME_BYTES);
             while !name.is_char_boundary(end) {
@@ -48,8 +46,8 @@ impl Publisher {
             name[..end].to_owned()
         };
         Self {
-            principal: author.principal.map(shorten),
-            client_id: author.client_id.map(shorten),
+            principal: principal.map(shorten),
+            client_id: client_id.map(shorten),
         }
     }
 }

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::retained::{Message, QoS};
 use crate::session::will::{Will, WillKind};
-use crate::stable_hash::{ClientHash, stable_hash};
 use crate::text::is_discouraged;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -134,12 +133,6 @@ impl EventSubject {
     pub fn of(payload: &[u8]) -> Option<Self> {
         serde_json::from_slice(payload).ok()
     }
-}
-
-/// Keeps a client's events together. It differs from the hash of the client's own messages, which
-/// would hide the events from its No Local subscriptions, and let it forge them.
-pub fn event_publisher(client_id: &str) -> ClientHash {
-    ClientHash(stable_hash(1, client_id.as_bytes()))
 }
 
 impl ClientEvent<'_> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::event::event_publisher;
 use quorate_model::session::will::{Will as StoredWill, WillId, WillKind};
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::reply::Reply;
@@ -117,7 +116,7 @@ impl DueWill {
         let publisher = if id.kind == WillKind::Client {
             ClientHash::from_client(&id.client)
         } else {
-            event_publisher(id.client.as_str())
+            ClientHash::of_events(id.client.as_str())
         };
         Self {
             epoch: id.epoch,

@@ -260,7 +260,8 @@ pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>,
 fn name(shard: &Shard, largest: Largest) -> Result<Option<Publisher>, IndexError> {
     let mut publisher = None;
     shard.read_messages_while(&[largest.count.last], usize::MAX, |message| {
-        publisher = Record::decode(message.body).map(|record| Publisher::of(record.author));
+        let author = Record::decode(message.body).map(|record| record.author);
+        publisher = author.map(|author| Publisher::new(author.principal, author.client_id));
         true
     })?;
     if largest.is_one_client {

@@ -348,11 +348,15 @@ impl Leader<'_> {
             let status = catalog.status(id);
             let full_in_secs = self.reporter.seconds_left(object, status, &tables, now);
             let is_urgent = changed.contains(&id);
-            let [waiting, dead_letters] = [Part::Waiting, Part::DeadLetters].map(|part| {
+            let [mut waiting, dead_letters] = [Part::Waiting, Part::DeadLetters].map(|part| {
                 let accounts = self.accounts.lock();
                 self.reporter
                     .holders((id, part), &accounts, &tables, is_urgent)
             });
+            if status.is_dropping && matches!(waiting, Holders::None) {
+                // The alarm outlasts the backlog, and must still name its cause.
+                waiting = Holders::Unchanged;
+            }
             let new = ObjectUsage {
                 full_in_secs,
                 largest: self.name(waiting, &old.largest).await?,
