@@ -342,15 +342,18 @@ fn world_readable_secret_files_cause_warnings() {
 #[test]
 fn every_key_can_be_set_by_variable_and_flag() {
     // "extra" is the listener name to use in listener keys.
+    let mut env = fixture();
+    let mut flags = fixture();
     for (path, key) in all_keys("extra") {
         let default = key.default.unwrap_or("{}");
-        let env = fixture().env(&variable_name(&path), default);
-        let flag = fixture().set(&format!("{path}={default}"));
-        for fixture in [env, flag] {
-            if let Err(error) = fixture.load() {
-                for phrase in ["unknown key", "unknown section", "unknown environment"] {
-                    assert!(!error.to_string().contains(phrase), "{error}");
-                }
+        env = env.env(&variable_name(&path), default);
+        flags = flags.set(&format!("{path}={default}"));
+    }
+    // A load reports all its problems.
+    for fixture in [env, flags] {
+        if let Err(error) = fixture.load() {
+            for phrase in ["unknown key", "unknown section", "unknown environment"] {
+                assert!(!error.to_string().contains(phrase), "{error}");
             }
         }
     }

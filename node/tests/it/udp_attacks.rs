@@ -139,6 +139,7 @@ impl AttackFixture {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_random_datagrams() {
     reserve_cpu();
     let fixture = AttackFixture::start();
@@ -196,6 +197,7 @@ fn withstands_certificate_from_foreign_ca() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_wrong_protocols() {
     reserve_cpu_if_full();
     let fixture = AttackFixture::start();

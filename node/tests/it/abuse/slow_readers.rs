@@ -146,6 +146,7 @@ fn qos_1_subscribers_that_never_read_use_bounded_memory() {
 /// With a topic alias, an 8-byte PUBLISH stands for a 64 KB topic, so the node's output is far
 /// larger than its input.
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn topic_alias_amplification_uses_bounded_memory() {
     let mut target =
         TargetNode::start_cpu_heavy(&["mqtt.max_topic_levels=65535", "broker.threads=4"]);

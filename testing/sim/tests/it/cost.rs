@@ -38,6 +38,7 @@ fn assert_cost_is_independent_of_replicants(replicants: u64) {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full cost"]
 fn work_per_message_is_the_same_with_4_and_16_replicants() {
     assert_cost_is_independent_of_replicants(16);
 }

@@ -24,6 +24,7 @@ const MIN_COVERAGE: &[(&str, u64)] = &[
 ];
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn raft_seeds_hold_invariants_and_cover_faults() {
     let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(1, 60), Plan::new);
     for outcome in outcomes.chunks(1) {
@@ -50,6 +51,7 @@ fn corpus_plans_pass() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn same_seed_produces_same_trace() {
     for seed in 1..=scale::rounds(1, 5) {
         let plan = Plan::new(seed);

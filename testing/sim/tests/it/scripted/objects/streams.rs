@@ -125,6 +125,7 @@ fn reader_passes_gaps_and_joins_the_tail() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn replay_does_not_wait_for_the_scans_of_another_client() {
     run(cluster(1, 1), |sim| {
         create_stream(sim);
