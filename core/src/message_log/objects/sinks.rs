@@ -198,7 +198,8 @@ fn verify_outcomes(
     let is_held = |offset: Offset| tables.holds_any(id, offset, offset);
     let rows = reported.unacked.iter().cloned();
     let mut rows: BTreeMap<Offset, Pending> = rows.filter(|(offset, _)| is_held(*offset)).collect();
-    let offsets: Vec<Offset> = rows.keys().copied().collect();
+    let stored = rows.range(..shard.end_offset());
+    let offsets: Vec<Offset> = stored.map(|(offset, _)| *offset).collect();
     let key = id.key();
     let mut unacked = Vec::with_capacity(offsets.len());
     shard.read_messages_while(&offsets, MAX_VERIFIED_BYTES, |message| {
