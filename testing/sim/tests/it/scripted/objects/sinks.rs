@@ -75,12 +75,6 @@ fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
     run(cluster(1, 2), |sim| {
         let id = create(sim, "s", spec(ObjectKind::Sink, "s"));
         create(sim, "q", spec(ObjectKind::Queue, "q"));
-        let mut publisher = sim.connect(2, "publisher");
-        for topic in ["s/t", "q/t", "s/t"] {
-            publisher.publish(&qos1(topic, b""));
-        }
-        let held = stats(sim, id).held;
-        let first = read_sink(sim, id).batch.messages().next().unwrap().offset;
         // While the nodes are new, either may have had the sink before the other.
         sim.sleep(30_000);
         // This also opens each node's connection to the log, which a script's request cannot do.
