@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
 use quorate_conf::AuthConfig;
 use quorate_model::ids::{Revision, Timestamp};
@@ -29,7 +29,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::statistics::Statistics;
 use crate::telemetry::trace::Tracer;
 use crate::telemetry::traffic::TopicWatches;
-use crate::util::{Clock, Debts, LogThrottle};
+use crate::util::{Clock, Contention, Debts, LogThrottle};
 
 pub(crate) struct Shared {
     /// As of startup. See `limits`, `auth` and `listeners` for the keys that can change.
@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     /// Pace the scans of streams, and the seeks in them.
     pub(crate) scan_debts: Debts,
     pub(crate) seek_debts: Debts,
+    /// Between the principals that replay or scan streams, on all reactors.
+    pub(crate) read_contention: Mutex<Contention>,
 }
 
 impl Shared {
@@ -148,6 +150,7 @@ impl Shared {
             stream_gap_warning: LogThrottle::default(),
             scan_debts: Debts::default(),
             seek_debts: Debts::default(),
+            read_contention: Mutex::default(),
         }
     }
 

@@ -7,8 +7,8 @@ use std::ops::Bound;
 use quorate_model::stable_hash::stable_hash;
 use quorate_mqtt::time::MonotonicTime;
 
-/// The queue counts as contended for this long after the turn has passed to another principal. A
-/// principal with one request at a time has none here between two of them.
+/// Contention lasts this long after the turn has passed to another principal. A principal with one
+/// request at a time has none waiting between two of them.
 const CONTENTION_MS: u64 = 250;
 
 /// The keys of a client and of its principal. No key stands for both.
@@ -34,16 +34,22 @@ pub(crate) struct Ticket {
     number: u64,
 }
 
+/// Tracks whether more than one principal has had a turn recently.
+#[derive(Debug, Default)]
+pub(crate) struct Contention {
+    last_principal: u64,
+    until: MonotonicTime,
+}
+
 /// The caller bounds the number of requests.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
     slots: Slots,
     /// Only those with waiting requests.
     principals: BTreeMap<u64, Principal<T>>,
-    last_principal: u64,
     last_number: u64,
     in_flight: Vec<Requester>,
-    contended_until: MonotonicTime,
+    contention: Contention,
     /// The principals and clients whose requests must wait, and until when.
     paused: BTreeMap<u64, MonotonicTime>,
     /// The latest result of `take_deadline`.
@@ -68,15 +74,27 @@ impl Requester {
     }
 }
 
+impl Contention {
+    pub(crate) fn record_turn(&mut self, principal: u64, now: MonotonicTime) {
+        if principal != self.last_principal {
+            self.last_principal = principal;
+            self.until = now.plus_millis(CONTENTION_MS);
+        }
+    }
+
+    pub(crate) fn is_active(&self, now: MonotonicTime) -> bool {
+        now < self.until
+    }
+}
+
 impl<T> FairQueue<T> {
     pub(crate) fn new(slots: Slots) -> Self {
         Self {
             slots,
             principals: BTreeMap::new(),
-            last_principal: 0,
             last_number: 0,
             in_flight: Vec::new(),
-            contended_until: MonotonicTime::default(),
+            contention: Contention::default(),
             paused: BTreeMap::new(),
             deadline: MonotonicTime::default(),
         }
@@ -86,6 +104,13 @@ impl<T> FairQueue<T> {
     pub(crate) fn waiting(&self, principal: u64) -> usize {
         let state = self.principals.get(&principal);
         state.map_or(0, |state| state.waiting)
+    }
+
+    /// The number of the client's waiting requests.
+    pub(crate) fn waiting_of_client(&self, requester: Requester) -> usize {
+        let state = self.principals.get(&requester.principal);
+        let requests = state.and_then(|state| state.clients.get(&requester.client));
+        requests.map_or(0, BTreeMap::len)
     }
 
     pub(crate) fn push(&mut self, requester: Requester, request: T) -> Ticket {
@@ -126,10 +151,7 @@ impl<T> FairQueue<T> {
         }
         let ticket = self.next_ticket(now)?;
         let requester = ticket.requester;
-        if requester.principal != self.last_principal {
-            self.contended_until = now.plus_millis(CONTENTION_MS);
-        }
-        self.last_principal = requester.principal;
+        self.contention.record_turn(requester.principal, now);
         self.principals.get_mut(&requester.principal)?.last_client = requester.client;
         self.in_flight.push(requester);
         self.remove(ticket)
@@ -137,12 +159,12 @@ impl<T> FairQueue<T> {
 
     /// Passes over only those that are paused or have requests in flight.
     fn next_ticket(&self, now: MonotonicTime) -> Option<Ticket> {
-        let per_principal = if now < self.contended_until {
+        let per_principal = if self.contention.is_active(now) {
             self.slots.per_contending_principal
         } else {
             self.slots.per_principal
         };
-        for (principal, state) in in_turn(&self.principals, self.last_principal) {
+        for (principal, state) in in_turn(&self.principals, self.contention.last_principal) {
             if !self.may_start(principal, per_principal) {
                 continue;
             }

@@ -20,7 +20,7 @@ mod window;
 
 pub(crate) use clock::{Clock, PreciseTime};
 pub(crate) use debts::Debts;
-pub(crate) use fair_queue::{FairQueue, Requester, Slots, Ticket};
+pub(crate) use fair_queue::{Contention, FairQueue, Requester, Slots, Ticket};
 pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};

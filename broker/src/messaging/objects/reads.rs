@@ -30,9 +30,12 @@ const SCAN_SLOTS: Slots = Slots {
 const SCAN_RATIO: u64 = 8;
 /// A scan adds this multiple of its duration to its principal's debt on this node.
 const DEBT_FACTOR: u32 = 7;
+/// The same while no other principal reads, unless the client has `MANY_SCANS`. The pauses that
+/// remain leave the core time for publishers.
+const UNCONTENDED_DEBT_FACTOR: u32 = 2;
 /// A read that takes longer has waited for the network or for others.
 const MAX_SCAN_TIME: Duration = Duration::from_millis(25);
-/// The debt that causes no pause: about two seconds of scanning.
+/// The debt that causes no pause: two seconds of scanning, or twelve without contention.
 const CREDIT_MS: u64 = 12_000;
 /// A principal with this many scans waiting on a reactor has no credit.
 const MANY_SCANS: usize = 16;
@@ -60,6 +63,8 @@ pub(super) struct ReadCost {
     /// The messages that the core has examined.
     pub(super) examined: u64,
     pub(super) is_at_end: bool,
+    /// Another principal has recently read a stream on this node.
+    pub(super) is_contended: bool,
 }
 
 /// Holds each reader at most once.
@@ -82,8 +87,8 @@ impl ReadKind {
 }
 
 impl ReadCost {
-    fn debt(self) -> Duration {
-        let debt = self.duration.min(MAX_SCAN_TIME) * DEBT_FACTOR;
+    fn debt(self, factor: u32) -> Duration {
+        let debt = self.duration.min(MAX_SCAN_TIME) * factor;
         if !self.is_at_end {
             return debt;
         }
@@ -144,11 +149,18 @@ impl ReadQueue {
         debts: &Debts,
         now: MonotonicTime,
     ) {
-        let has_many = self.scans.waiting(requester.principal) >= MANY_SCANS;
-        let credit_ms = if has_many { 0 } else { CREDIT_MS };
-        let until = debts.charge(requester.principal, cost.debt(), credit_ms, now);
+        let client_has_many = self.scans.waiting_of_client(requester) >= MANY_SCANS;
+        let factor = if cost.is_contended || client_has_many {
+            DEBT_FACTOR
+        } else {
+            UNCONTENDED_DEBT_FACTOR
+        };
+        let debt = cost.debt(factor);
+        let principal_has_many = self.scans.waiting(requester.principal) >= MANY_SCANS;
+        let credit_ms = if principal_has_many { 0 } else { CREDIT_MS };
+        let until = debts.charge(requester.principal, debt, credit_ms, now);
         self.scans.pause(requester.principal, until);
-        debts.charge(requester.client, cost.debt(), 0, now);
+        debts.charge(requester.client, debt, 0, now);
     }
 
     /// Returns when to call `pop` again, unless an earlier result covers that.
@@ -161,13 +173,15 @@ impl ReadQueue {
 mod tests {
     use super::*;
 
-    /// The scans of 1 ms that one login completes in a second. Each reader has its own client ID.
-    fn scans_per_second(reactors: usize, readers_per_reactor: u64) -> usize {
+    /// The scans of 1 ms that one login completes in a second. Each reactor has `readers`, which
+    /// are spread over `clients`.
+    fn scans_per_second(reactors: usize, readers: u64, clients: u64, is_contended: bool) -> usize {
         let debts = Debts::default();
         let mut queues: Vec<ReadQueue> = (0..reactors).map(|_| ReadQueue::new()).collect();
         for queue in &mut queues {
-            for number in 0..readers_per_reactor {
-                let requester = Requester::new(7, Some("fleet"), &number.to_string());
+            for number in 0..readers {
+                let client_id = (number % clients).to_string();
+                let requester = Requester::new(7, Some("fleet"), &client_id);
                 queue.push(OutletId(number), requester, ReadKind::Scan);
             }
         }
@@ -175,6 +189,7 @@ mod tests {
             duration: Duration::from_millis(1),
             examined: FULL_READ_MESSAGES,
             is_at_end: false,
+            is_contended,
         };
         let mut scans = 0;
         for now in (0..1_000).map(MonotonicTime::from_millis) {
@@ -194,10 +209,35 @@ mod tests {
 
     #[test]
     fn many_scans_of_one_login_take_a_seventh_of_the_time_on_any_number_of_reactors() {
-        assert_eq!(scans_per_second(1, 1), 1_000);
+        assert_eq!(scans_per_second(1, 1, 1, true), 1_000);
         for reactors in [1, 8] {
-            let scans = scans_per_second(reactors, 100);
+            let scans = scans_per_second(reactors, 100, 100, true);
             assert!((140..=152).contains(&scans), "{scans}");
         }
+    }
+
+    #[test]
+    fn fleet_scans_half_of_the_time_while_no_other_login_reads() {
+        for reactors in [1, 8] {
+            let scans = scans_per_second(reactors, 100, 100, false);
+            assert!((495..=512).contains(&scans), "{scans}");
+        }
+        let scans_of_one_client = scans_per_second(1, 100, 1, false);
+        assert!((140..=152).contains(&scans_of_one_client));
+    }
+
+    #[test]
+    fn replay_starts_while_scans_fill_their_slots() {
+        let now = MonotonicTime::from_millis(1_000);
+        let mut queue = ReadQueue::new();
+        for number in 0..10 {
+            let scanner = Requester::new(7, None, &number.to_string());
+            queue.push(OutletId(number), scanner, ReadKind::Scan);
+        }
+        let started = std::iter::from_fn(|| queue.pop(now)).count();
+        assert_eq!(started, SCAN_SLOTS.total);
+        let backend = Requester::new(7, Some("backend"), "backend");
+        queue.push(OutletId(10), backend, ReadKind::Replay);
+        assert_eq!(queue.pop(now).unwrap().reader, OutletId(10));
     }
 }

@@ -389,6 +389,10 @@ impl StreamHandler<'_> {
                 .push(id, permit.requester, ReadKind::Scan);
             return false;
         }
+        self.shared
+            .read_contention
+            .lock()
+            .record_turn(permit.requester.principal, self.turn.now());
         reader.offered = 0;
         reader.delivered = 0;
         let read = OwnRead {
@@ -690,15 +694,18 @@ impl StreamHandler<'_> {
             return;
         };
         if self.review_read(id, read.from, found) == ReadKind::Scan {
+            let now = self.turn.now();
+            let is_contended = self.shared.read_contention.lock().is_active(now);
             let cost = ReadCost {
                 duration: self.shared.clock.precise_now().since(read.sent_at),
                 examined: found.examined,
                 is_at_end: found.is_at_end,
+                is_contended,
             };
             let requester = read.permit.requester;
             let debts = &self.shared.scan_debts;
             let queue = &mut self.streams.queue;
-            queue.charge_scan(requester, cost, debts, self.turn.now());
+            queue.charge_scan(requester, cost, debts, now);
         }
     }
 
