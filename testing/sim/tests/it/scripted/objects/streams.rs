@@ -125,6 +125,40 @@ fn reader_passes_gaps_and_joins_the_tail() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
+fn paced_scanner_blocks_no_other_reader_and_resumes_by_itself() {
+    run(cluster(1, 1), |sim| {
+        create_stream(sim);
+        let mut publisher = sim.connect(2, "publisher");
+        for _ in 0..12 {
+            publisher.publish(&qos1("s/a", &vec![0; 200_000]));
+        }
+        publisher.publish(&qos1("s/a", b"small"));
+        let filters: Vec<String> = (0..40)
+            .map(|number| format!("$stream/s@earliest/none/{number}"))
+            .collect();
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        let requests: Vec<_> = filters.iter().map(|filter| (&**filter, options)).collect();
+        let mut scanner = sim.connect(2, "scanner");
+        let mut backend = sim.connect(2, "backend");
+        assert!(
+            scanner
+                .subscribe(&requests)
+                .iter()
+                .all(|code| !code.is_error())
+        );
+        sim.within(250, || {
+            backend.subscribe_to("$stream/s@12", QoS::AtLeastOnce);
+            expect_offsets(&mut backend, 12..13);
+        });
+        // Each pause ends by itself.
+        publisher.publish(&qos1("s/a", b""));
+        scanner.subscribe_to("$stream/s@13/s/a", QoS::AtLeastOnce);
+        expect_offsets(&mut scanner, 13..14);
+    });
+}
+
+#[test]
 fn persistent_reader_resumes_at_its_first_unacknowledged_message() {
     run(cluster(1, 2), |sim| {
         create_stream(sim);
