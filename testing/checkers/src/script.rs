@@ -367,8 +367,12 @@ impl Script {
 
     /// Heals the most recently injected fault, and finds `node` ready a second later.
     pub(crate) fn recover(self, node: &str) -> Self {
+        self.heal().wait(1_000_000).find_ready(node)
+    }
+
+    pub(crate) fn find_ready(self, node: &str) -> Self {
         let node = node.to_owned();
-        self.heal().wait(1_000_000).record(Event::Ready { node })
+        self.record(Event::Ready { node })
     }
 
     /// Like `wait`, on a machine that has no CPU to spare.

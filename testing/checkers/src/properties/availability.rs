@@ -420,6 +420,26 @@ mod tests {
     }
 
     #[test]
+    fn lost_majority_ends_when_the_fenced_nodes_are_ready_but_not_much_later() {
+        let violations = |fenced_ms: Micros| {
+            cluster(&[])
+                .inject_fault("killed", &["core1", "core2"], Crash)
+                .wait(5_000_000)
+                .recover("core1")
+                .find_ready("core2")
+                .wait(10_000)
+                .connect_unanswered(3, "new", "rep1")
+                .wait(fenced_ms * 1_000)
+                .find_ready("rep1")
+                .answer()
+                .finish()
+                .violations(check)
+        };
+        assert_eq!(violations(1_000), 0);
+        assert_eq!(violations(2_000), 1);
+    }
+
+    #[test]
     fn number_of_clients_excuses_no_delay() {
         let script = (3..10_000).fold(cluster(&[]), |script, id| {
             script.connect(id, &format!("device{id}"), "rep2")

@@ -19,6 +19,8 @@ const MAX_RECOVERY: Micros = 6 * SECOND;
 /// A probe counts only this long after a fault has healed. Until then, the node may not have learnt
 /// that it was suspended or deposed.
 const MIN_RECOVERY: Micros = SECOND / 2;
+/// A fenced node finds the returned cores with its next dial, within a second, and renews its lease.
+const MAX_UNFENCING: Micros = 3 * SECOND / 2;
 /// A shard of the message log has three replicas by default, however many cores there are.
 const SHARD_MAJORITY: usize = 2;
 
@@ -103,7 +105,10 @@ impl Tolerance {
             let voters = cores.len().saturating_sub(still_to_join);
             voters.div_ceil(2).max(1)
         };
-        let periods = periods_with_cores_down(&outages, cores, fatal_count);
+        let mut periods = periods_with_cores_down(&outages, cores, fatal_count);
+        for period in &mut periods {
+            period.end = unfenced_at(history, &serving, period.end, &noise);
+        }
         let mut losses = vec![(periods, Row::MajorityLost, "majority of cores down")];
         if SHARD_MAJORITY < fatal_count(Micros::MAX) {
             let periods = periods_with_cores_down(&outages, cores, |_| SHARD_MAJORITY);
@@ -296,6 +301,23 @@ fn recovered_at(history: &IndexedHistory, fault: &Fault, noise: &Noise) -> Micro
         fault.nodes.iter().map(ready_at).max()
     };
     last.unwrap_or(latest)
+}
+
+/// When the last of the `serving` nodes was seen ready, after the cores had a majority again `at`.
+/// A node that is not seen ready in time extends nothing.
+fn unfenced_at(
+    history: &IndexedHistory,
+    serving: &BTreeSet<&String>,
+    at: Micros,
+    noise: &Noise,
+) -> Micros {
+    let latest = noise.after(at, MAX_UNFENCING);
+    let ready_at = serving.iter().filter_map(|node| {
+        let times = history.ready_at.get(*node)?;
+        let next = times.get(times.partition_point(|time| *time < at))?;
+        Some(*next).filter(|next| *next <= latest)
+    });
+    ready_at.max().unwrap_or(at)
 }
 
 /// A node that stops during another fault may be unable to tell the cluster, like a killed one.
