@@ -49,7 +49,7 @@ pub struct ObjectStatus {
     /// Only for the delayed messages: some are stored, so one node must wait for them.
     pub needs_publisher: bool,
     /// The keys of the principals and clients for which the object is full, whatever its `fill`, in
-    /// ascending order.
+    /// ascending order. It is overfull for those whose [reserve key](Self::reserve_key) is here too.
     pub refused_keys: Vec<u64>,
 }
 
@@ -142,6 +142,22 @@ impl ObjectStatus {
     /// Whether the object refuses any publisher.
     pub fn is_refusing(&self) -> bool {
         self.fill != Fill::HasRoom || !self.refused_keys.is_empty()
+    }
+
+    /// The key that also refuses the wills and client events of the principal or client with `key`.
+    pub const fn reserve_key(key: u64) -> u64 {
+        !key
+    }
+
+    /// Which messages the object accepts from the principal and the client with these keys.
+    pub fn fill_for(&self, keys: [u64; 2]) -> Fill {
+        if self.refuses_any(keys.map(Self::reserve_key)) {
+            Fill::Overfull
+        } else if self.refuses_any(keys) {
+            self.fill.max(Fill::Full)
+        } else {
+            self.fill
+        }
     }
 
     /// Whether the principal or the client with one of these keys is refused by name.

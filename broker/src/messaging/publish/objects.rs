@@ -131,13 +131,8 @@ impl PublishHandler<'_> {
                 } else {
                     author.holder_key()
                 };
-                if view
-                    .catalog()
-                    .status(object.id)
-                    .refuses_any([holder, client])
-                {
-                    object.fill = object.fill.max(Fill::Full);
-                }
+                let status = view.catalog().status(object.id);
+                object.fill = object.fill.max(status.fill_for([holder, client]));
             }
         });
     }

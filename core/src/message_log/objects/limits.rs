@@ -276,14 +276,23 @@ fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
     // A device can evade the refusal of its client ID by taking another.
     let is_mostly_used = |used: u64, available: u64| used >= available - available / 4;
     let used_reserve = tally.total().saturating_sub(max_bytes);
-    let refuses_whole_holders =
-        is_mostly_used(used_room, room) || is_mostly_used(used_reserve, reserve(max_bytes));
+    let is_reserve_mostly_used = is_mostly_used(used_reserve, reserve(max_bytes));
+    let refuses_whole_holders = is_mostly_used(used_room, room) || is_reserve_mostly_used;
     let mut keys = holders;
     if refuses_whole_holders {
         keys.extend(cuts.clients.keys().map(|key| key.holder));
     } else {
         keys.extend(cuts.clients.keys().map(|key| key.client));
     }
+    // Otherwise the wills of a refused device would use up the reserve, and get everyone refused.
+    let mut without_reserve = Vec::new();
+    if used_reserve >= reserve(max_bytes) / 2 {
+        without_reserve.extend(cuts.clients.keys().map(|key| key.client));
+        if is_reserve_mostly_used {
+            without_reserve.extend(&keys);
+        }
+    }
+    keys.extend(without_reserve.into_iter().map(ObjectStatus::reserve_key));
     keys.sort_unstable();
     keys.dedup();
     Refusal {
@@ -382,6 +391,23 @@ mod tests {
     #[test]
     fn overshoot_of_a_flood_leaves_the_others_their_room() {
         assert_eq!(refused(&[(1, 10, 30 * MAX_BYTES), (2, 20, 100_000)]), [10]);
+    }
+
+    #[test]
+    fn wills_of_a_refused_publisher_cannot_use_up_the_reserve() {
+        let fills = |flood_bytes: u64| {
+            let held = [(1, 10, flood_bytes), (1, 11, 1_000), (2, 20, 1_000)];
+            let status = ObjectStatus {
+                refused_keys: refused(&held),
+                ..ObjectStatus::default()
+            };
+            held.map(|(holder, client, _)| status.fill_for([holder, client]))
+        };
+        let eighth = MIN_RESERVE_BYTES / 8;
+        let [spared, full, overfull] = [Fill::HasRoom, Fill::Full, Fill::Overfull];
+        assert_eq!(fills(3 * eighth), [full, spared, spared]);
+        assert_eq!(fills(5 * eighth), [overfull, spared, spared]);
+        assert_eq!(fills(7 * eighth), [overfull, overfull, spared]);
     }
 
     #[test]
