@@ -141,12 +141,13 @@ impl Accounts {
     }
 
     /// Plans to remove some of what exceeds the size limits from the `snapshot` last passed to
-    /// `update`. The ledgers assume that the commands commit, so call this on a copy until they have.
-    /// May wait for the disk.
+    /// `update`. `unexpired` is what the age limits leave of it. The ledgers assume that the commands
+    /// commit, so call this on a copy until they have. May wait for the disk.
     pub(super) fn evict(
         &mut self,
         shard: &Shard,
         snapshot: &ObjectSnapshot,
+        unexpired: &ObjectTables,
         catalog: &Catalog,
     ) -> Result<Evictions, IndexError> {
         let mut budget = PageBudget(PAGES_TO_EVICT);
@@ -157,7 +158,7 @@ impl Accounts {
             let Some((object, ledger)) = catalog.get(id).zip(self.ledgers.get_mut(&key)) else {
                 continue;
             };
-            let excess = part.excess(object, tables, ledger);
+            let excess = part.excess(object, unexpired, ledger);
             if excess == 0 {
                 continue;
             }

@@ -302,17 +302,20 @@ impl Leader<'_> {
         let mut accounts = self.accounts.lock().clone();
         let build = move || {
             let snapshot = ObjectSnapshot::of(&shard)?;
+            let mut expiries = Vec::new();
+            let mut unexpired = snapshot.tables.clone();
+            for (id, removal) in current.removals(&snapshot.tables, now) {
+                if let Some(command) = removal.command(id, &snapshot)? {
+                    unexpired.execute(id, &command, now);
+                    expiries.push((id, command));
+                }
+            }
             let mut evictions = Evictions::default();
             if has_excess {
                 accounts.update(&current.catalog, &snapshot.tables);
-                evictions = accounts.evict(&shard, &snapshot, &current.catalog)?;
+                evictions = accounts.evict(&shard, &snapshot, &unexpired, &current.catalog)?;
             }
-            for (id, removal) in current.removals(&snapshot.tables, now) {
-                let command = removal.command(id, &snapshot)?;
-                evictions
-                    .commands
-                    .extend(command.map(|command| (id, command)));
-            }
+            evictions.commands.append(&mut expiries);
             Ok::<_, IndexError>((evictions, accounts))
         };
         let (evictions, accounts) = self.shard.offload(build).await?;

@@ -120,7 +120,10 @@ pub(super) async fn skip(
     if shard.objects().gap_count(sink) >= ObjectTables::MAX_GAPS {
         return Ok(());
     }
-    let mut eviction = query(shard, move |_, snapshot| snapshot.eviction(sink, &offsets)).await?;
+    let mut eviction = query(shard, move |_, snapshot| {
+        snapshot.eviction(sink, of_one_batch(snapshot, sink, &offsets)?)
+    })
+    .await?;
     eviction.pending.clear();
     if eviction.gaps.is_empty() {
         return Ok(());
@@ -129,6 +132,32 @@ pub(super) async fn skip(
     let commands = vec![ShardCommand::Object(sink, Box::new(command))];
     let written = log.write(shard.number, commands, Urgency::Immediate).await;
     written.map(drop).map_err(FeedRefusal::unavailable)
+}
+
+/// Leaves out the `offsets` that no read can have returned together with the first, because an
+/// eviction visits all messages between them.
+fn of_one_batch<'a>(
+    snapshot: &ObjectSnapshot,
+    sink: ObjectId,
+    offsets: &'a [Offset],
+) -> Result<&'a [Offset], IndexError> {
+    let Some((first, last)) = offsets.first().zip(offsets.last()) else {
+        return Ok(offsets);
+    };
+    let mut end = snapshot.progress(sink).cursor.offset.max(*first);
+    let mut rest = Amount {
+        bytes: u64::MAX,
+        ..MAX_BATCH
+    };
+    while rest.messages > 0 && end <= *last {
+        let held = snapshot.offsets_from(sink, end, rest)?;
+        let Some(newest) = held.last() else {
+            break;
+        };
+        end = newest.next();
+        rest.messages -= held.len() as u64;
+    }
+    Ok(&offsets[..offsets.partition_point(|offset| *offset < end)])
 }
 
 pub(super) async fn commit(

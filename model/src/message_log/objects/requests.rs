@@ -184,7 +184,7 @@ pub struct Listing {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Search {
-    /// With `Selection::Waiting`, the object may also be a stream.
+    /// The object, and where to start. All messages of a stream count as `Selection::Waiting`.
     pub page: ListRequest,
     /// Messages from this offset on are left out.
     pub end: Offset,
