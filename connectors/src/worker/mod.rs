@@ -11,6 +11,8 @@
 //! - `retry`: a worker's status and backoff.
 //! - `host`: what the node provides.
 
+#[cfg(test)]
+mod fixture;
 mod host;
 mod lookahead;
 mod retry;

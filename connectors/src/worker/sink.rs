@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_model::cluster::clock::ClockOffset;
-use quorate_model::ids::{ObjectId, Offset, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
     Failure, ObjectOutcomes, ObjectTables, Pending, SinkBatch, message_size,
 };
@@ -46,6 +46,8 @@ pub(super) struct SinkWorker<'a> {
     cursor: Option<Offset>,
     /// Was read from `cursor`.
     prefetched: Option<SinkBatch>,
+    /// The `end` of the read in progress. A replica that has reached it knows the whole batch.
+    end: StreamOffset,
 }
 
 /// Where the messages of a batch are in the sink.
@@ -96,6 +98,7 @@ impl<'a> SinkWorker<'a> {
             connection: None,
             cursor: None,
             prefetched: None,
+            end: StreamOffset::default(),
         })
     }
 
@@ -132,6 +135,7 @@ impl<'a> SinkWorker<'a> {
             Some(read) => read,
             None => log.read(id, self.cursor).await?,
         };
+        self.end = read.end;
         if read.has_retries {
             let retries = log.read_retries(id).await?;
             if !retries.is_empty() {
@@ -325,7 +329,7 @@ impl<'a> SinkWorker<'a> {
         while !unsettled.is_empty() && !self.is_stopping() {
             if let Err(error) = self.attempt(batch, &mut unsettled).await {
                 self.retrier.on_failure(error).await;
-                let check = is_outdated(self.log, self.id, batch);
+                let check = is_outdated(self.log, self.id, self.end, batch);
                 if stop.run_until_cancelled(check).await == Some(true) {
                     return Ending::Outdated;
                 }
@@ -450,7 +454,7 @@ impl<'a> SinkWorker<'a> {
 
 /// Whether a limit, an operator or another worker has taken any of the batch's unsettled messages.
 /// False if that cannot be found out.
-async fn is_outdated(log: &SinkLog, sink: ObjectId, batch: &Batch<'_>) -> bool {
+async fn is_outdated(log: &SinkLog, sink: ObjectId, end: StreamOffset, batch: &Batch<'_>) -> bool {
     let mut unsettled = Vec::new();
     for (stored, delivery) in batch.stored.iter().zip(batch.deliveries) {
         if !delivery.is_settled() {
@@ -461,7 +465,10 @@ async fn is_outdated(log: &SinkLog, sink: ObjectId, batch: &Batch<'_>) -> bool {
         return false;
     };
     let current = match batch.origin {
-        Origin::AfterCursor => log.read(sink, Some(first)).await.map(|read| read.batch),
+        Origin::AfterCursor => log
+            .read(sink, Some(first))
+            .await
+            .map(|read| extend_to_end(read, end)),
         Origin::Pending => log.read_retries(sink).await,
     };
     let Ok(current) = current else {
@@ -470,6 +477,17 @@ async fn is_outdated(log: &SinkLog, sink: ObjectId, batch: &Batch<'_>) -> bool {
     let held: Vec<Offset> = current.messages().map(|message| message.offset).collect();
     let is_gone = |offset: &Offset| *offset < current.next && held.binary_search(offset).is_err();
     unsettled.iter().any(is_gone)
+}
+
+/// A read's `next` follows its last message, which hides the removal of any later ones. If the
+/// replica has reached `end` and holds nothing more, the returned batch covers those offsets too.
+fn extend_to_end(read: SinkBatch, end: StreamOffset) -> MessageBatch {
+    let is_complete = !read.has_more && !read.is_blocked && read.end >= end;
+    let mut batch = read.batch;
+    if is_complete {
+        batch.next = Offset::MAX;
+    }
+    batch
 }
 
 /// Whether the sink may forget the message.

@@ -1,29 +1,19 @@
 //! A sink's worker with a rule, which the simulator's sinks lack, against an in-memory shard.
 
-use std::collections::BTreeMap;
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_model::cluster::{Cluster, ClusterName};
-use quorate_model::ids::{ClusterId, ObjectId, Offset, Revision, Timestamp};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse, SinkBatch};
-use quorate_model::message_log::{
-    Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
-};
-use quorate_model::object::{ConnectorSpec, ConnectorState, Options};
-use quorate_model::retained::QoS;
+use quorate_model::ids::{ClusterId, ObjectId, Timestamp};
+use quorate_model::object::{ConnectorSpec, Options};
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
-use quorate_mqtt::packet::Publication;
-use quorate_mqtt::reason::ReasonCode;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::host::Host;
-use super::retry::{Retrier, Status};
+use super::fixture::{BATCH_MESSAGES, MemoryHost, Shard};
+use super::retry::{Retrier, State, Status};
 use super::sink::SinkWorker;
 use super::sink_log::SinkLog;
 use crate::contract::{
@@ -37,132 +27,6 @@ const EXCLUDED: &str = r#"{"n":0}"#;
 const UNPARSABLE: &str = "?";
 /// The target fails every request that has it.
 const STUCK: &str = r#"{"n":2}"#;
-const BATCH_MESSAGES: usize = 100;
-
-#[derive(Default)]
-struct Shard {
-    /// The payloads after the cursor.
-    held: BTreeMap<Offset, &'static str>,
-    end: Offset,
-    dead_letters: usize,
-    checkpoints: usize,
-    messages_read: usize,
-}
-
-impl Shard {
-    fn append(&mut self, payload: &'static str, count: usize) {
-        for _ in 0..count {
-            self.held.insert(self.end, payload);
-            self.end = self.end.next();
-        }
-    }
-
-    fn read(&mut self, from: Offset) -> SinkBatch {
-        let mut batch = MessageBatchWriter::default();
-        let mut next = from;
-        for (offset, payload) in self.held.range(from..).take(BATCH_MESSAGES) {
-            let record = Record {
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                publisher: None,
-                expires: None,
-                author: Author::default(),
-                delay: None,
-                properties: &[],
-                payload: payload.as_bytes(),
-            };
-            batch.add(&FetchedMessage {
-                offset: *offset,
-                view_revision: Revision::default(),
-                time: Timestamp::default(),
-                topic: "t",
-                filters: LoggedFor::default(),
-                addressees: Addressees::default(),
-                body: &record.to_bytes(),
-            });
-            next = offset.next();
-        }
-        self.messages_read += batch.count();
-        SinkBatch {
-            batch: batch.finish(next),
-            has_more: self.held.range(next..).next().is_some(),
-            ..SinkBatch::default()
-        }
-    }
-
-    fn serve(&mut self, request: ObjectRequest) -> ObjectResponse {
-        match request {
-            ObjectRequest::ReadSink(_, from) => {
-                ObjectResponse::ReadSink(self.read(from.unwrap_or_default()))
-            }
-            ObjectRequest::Skip(_, offsets) => {
-                self.held.retain(|offset, _| !offsets.contains(offset));
-                ObjectResponse::Skip
-            }
-            ObjectRequest::CommitSinks(outcomes) => {
-                for sink in outcomes {
-                    self.held = self.held.split_off(&sink.cursor);
-                    assert!(sink.unacked.iter().all(|(_, row)| row.is_dead_letter()));
-                    self.dead_letters += sink.unacked.len();
-                    self.checkpoints += 1;
-                }
-                ObjectResponse::CommitSinks
-            }
-            other => unreachable!("{other:?} is not expected"),
-        }
-    }
-}
-
-struct MemoryHost {
-    shard: Mutex<Shard>,
-    view: ClusterView,
-}
-
-impl Host for MemoryHost {
-    fn spawn(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        tokio::spawn(task)
-    }
-
-    fn random(&self) -> u64 {
-        0
-    }
-
-    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
-        read(&self.view);
-    }
-
-    fn node_name(&self) -> &str {
-        "node"
-    }
-
-    fn has_lease(&self) -> bool {
-        true
-    }
-
-    fn cluster_time(&self) -> Timestamp {
-        Timestamp::default()
-    }
-
-    fn request_objects(&self, request: ObjectRequest) -> Attempt<'_, ObjectResponse> {
-        Box::pin(ready(Ok(self.shard.lock().serve(request))))
-    }
-
-    fn load_state(&self, _: ObjectId, _: u32) -> Attempt<'_, ConnectorState> {
-        unreachable!("only the supervisor loads the state")
-    }
-
-    fn save_position(&self, _: ObjectId, _: String) -> Attempt<'_, ()> {
-        unreachable!("only sources have a position")
-    }
-
-    fn publish<'a>(
-        &'a self,
-        _: &'a str,
-        _: &'a [Publication<'a>],
-    ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
-        unreachable!("only sources publish")
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
@@ -234,8 +98,11 @@ impl Run {
             version: self.cluster_version,
             awaited_cores: 0,
         }));
-        let shard = Mutex::new(shard);
-        let host = Arc::new(MemoryHost { shard, view });
+        let host = Arc::new(MemoryHost {
+            view: Some(view),
+            shard: Mutex::new(shard),
+            ..MemoryHost::default()
+        });
         let mut spec = ConnectorSpec {
             url: String::from("memory://server"),
             sql: Some(r#"SELECT * FROM "t" WHERE payload.n > 0"#.into()),
@@ -339,6 +206,16 @@ async fn removed_message_is_not_retried_and_nothing_is_repeated() {
     };
     let (shard, status) = Run::against(Target::Healthy).execute(shard, remove).await;
     assert_eq!((shard.held.len(), status.delivered), (0, 209));
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_message_at_the_end_of_the_sink_is_not_retried() {
+    let mut shard = Shard::default();
+    shard.append(WANTED, 10);
+    shard.append(STUCK, 1);
+    let remove = |shard: &mut Shard| shard.held.retain(|_, payload| *payload != STUCK);
+    let (_, status) = Run::against(Target::Healthy).execute(shard, remove).await;
+    assert_eq!((status.state, status.delivered), (State::Running, 10));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,23 +1,17 @@
 //! How a source's worker handles refusals, which the simulator's brokers rarely produce.
 
-use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_model::ids::{ObjectId, Timestamp};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
-use quorate_model::object::{ConnectorSpec, ConnectorState, Options};
+use quorate_model::ids::ObjectId;
+use quorate_model::object::{ConnectorSpec, Options};
 use quorate_model::retained::QoS;
-use quorate_model::state::view::ClusterView;
-use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::host::Host;
+use super::fixture::MemoryHost;
 use super::retry::Retrier;
 use super::source::SourceWorker;
 use crate::contract::{
@@ -28,66 +22,6 @@ use crate::sockets::Sockets;
 
 /// The server has one message on each.
 const TOPICS: [&str; 3] = ["a", "b", "c"];
-
-struct MemoryHost {
-    /// The responses to the first attempts to publish to `b`.
-    refusals: Mutex<VecDeque<ReasonCode>>,
-    published: Mutex<Vec<String>>,
-    position: Mutex<String>,
-}
-
-impl Host for MemoryHost {
-    fn spawn(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
-        tokio::spawn(task)
-    }
-
-    fn random(&self) -> u64 {
-        0
-    }
-
-    fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
-
-    fn node_name(&self) -> &str {
-        "node"
-    }
-
-    fn has_lease(&self) -> bool {
-        true
-    }
-
-    fn cluster_time(&self) -> Timestamp {
-        Timestamp::default()
-    }
-
-    fn request_objects(&self, _: ObjectRequest) -> Attempt<'_, ObjectResponse> {
-        unreachable!("only sinks use the object shard")
-    }
-
-    fn load_state(&self, _: ObjectId, _: u32) -> Attempt<'_, ConnectorState> {
-        unreachable!("only the supervisor loads the state")
-    }
-
-    fn save_position(&self, _: ObjectId, position: String) -> Attempt<'_, ()> {
-        *self.position.lock() = position;
-        Box::pin(ready(Ok(())))
-    }
-
-    fn publish<'a>(
-        &'a self,
-        _: &'a str,
-        messages: &'a [Publication<'a>],
-    ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
-        for (index, message) in messages.iter().enumerate() {
-            if message.topic == "b"
-                && let Some(reason) = self.refusals.lock().pop_front()
-            {
-                return Box::pin(ready(Err((index, reason))));
-            }
-            self.published.lock().push(message.topic.to_owned());
-        }
-        Box::pin(ready(Ok(())))
-    }
-}
 
 struct Server;
 
@@ -139,8 +73,7 @@ impl Source for Connection {
 async fn run_source(refusals: &[ReasonCode], skips_rejected: bool) -> Arc<MemoryHost> {
     let host = Arc::new(MemoryHost {
         refusals: Mutex::new(refusals.iter().copied().collect()),
-        published: Mutex::default(),
-        position: Mutex::default(),
+        ..MemoryHost::default()
     });
     let mut spec = ConnectorSpec {
         url: String::from("memory://server"),
