@@ -69,7 +69,8 @@ pub struct ObjectSpec {
     /// The object captures each message that matches any of these, once. A source captures none:
     /// these are its subscriptions on the other broker, and its limits are unused.
     pub topics: Vec<TopicFilter>,
-    /// Limits the topics and records of its messages, including dead letters.
+    /// Limits the topics and records of its messages. From cluster version 4 on, its dead letters
+    /// may take as much again.
     pub max_bytes: u64,
     pub max_age_ms: Option<u64>,
     pub overflow: Overflow,

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_admin::api::{BulkQuery, BulkResult, Problem};
+use quorate_admin::api::{BulkQuery, BulkResult, MessageSelector, Problem};
 use quorate_model::ids::Offset;
 use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
 use quorate_model::object::{Object, ObjectKind};
@@ -43,10 +43,7 @@ pub(super) async fn run(
         client_id: query.client,
         reason: query.reason,
     };
-    if filter == MessageFilter::default() {
-        return Err(Problem::usage("no messages are selected")
-            .with_hint("give a `user`, a `client` or a `reason`"));
-    }
+    check_filter(&filter)?;
     let range = query.from.as_deref().map(parse_range).transpose()?;
     let object = catalog::find(&catalog::current(node).await?, kind, name)?;
     let target = format!("{name}: {}", operation.describe(&filter));
@@ -76,6 +73,29 @@ pub(super) async fn run(
         count,
         next: (!remaining.is_empty()).then_some(next),
     })
+}
+
+/// Guards the paths for all dead letters. The listing on such a path accepts a selector, so a caller
+/// may expect a retry or a purge to honour it too.
+pub(super) fn check_selects_all(selector: &MessageSelector) -> Result<(), Problem> {
+    if selector.is_empty() {
+        return Ok(());
+    }
+    Err(Problem::usage("this request affects all dead letters")
+        .with_hint("to select some, use the path `dead-letters/matching`"))
+}
+
+fn check_filter(filter: &MessageFilter) -> Result<(), Problem> {
+    if *filter == MessageFilter::default() {
+        return Err(Problem::usage("no messages are selected")
+            .with_hint("give a `user`, a `client` or a `reason`"));
+    }
+    // A script's unset variable must not select everything.
+    if filter.reason.as_deref() == Some("") {
+        return Err(Problem::usage("an empty `reason` matches every failure")
+            .with_hint("give a part of the reason's text"));
+    }
+    Ok(())
 }
 
 /// What a purge would discard.
@@ -153,5 +173,27 @@ impl Operation {
             }
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selection_is_never_widened_to_all_dead_letters() {
+        let with_reason = |reason: &str| MessageFilter {
+            reason: Some(reason.to_owned()),
+            ..MessageFilter::default()
+        };
+        assert!(check_filter(&with_reason("422")).is_ok());
+        assert!(check_filter(&with_reason("")).is_err());
+        assert!(check_filter(&MessageFilter::default()).is_err());
+        let one_user = MessageSelector {
+            user: Some(String::from("noisy")),
+            ..MessageSelector::default()
+        };
+        assert!(check_selects_all(&one_user).is_err());
+        assert!(check_selects_all(&MessageSelector::default()).is_ok());
     }
 }

@@ -69,8 +69,8 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
     let old = &object.spec;
     let lowers_size = kept_bytes(new) < kept_bytes(old);
     // From version 4 on, `max_bytes` also limits the dead letters of an object that refuses.
-    let lowers_dead_letter_size =
-        new.max_bytes < old.max_bytes && node.view(|view| view.cluster_version() >= 4)?;
+    let has_dead_letter_budget = node.view(|view| view.cluster_version() >= 4)?;
+    let lowers_dead_letter_size = has_dead_letter_budget && new.max_bytes < old.max_bytes;
     let lower_age_ms = new
         .max_age_ms
         .filter(|age| *age < old.max_age_ms.unwrap_or(u64::MAX));
@@ -82,10 +82,15 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
     let stats = stats(node, object.id).await?;
     let held = stats.held;
     let mut removed = 0;
-    if lowers_size {
-        removed = beyond(held, new.max_bytes);
-    } else if lowers_dead_letter_size {
-        removed = beyond(held, new.max_bytes).min(stats.dead_letters);
+    if lowers_size || lowers_dead_letter_size {
+        let dead_letters = local_dead_letters(node, object.id, &stats);
+        removed = match dead_letters {
+            Some(dead_letters) if has_dead_letter_budget => {
+                beyond_separate_budgets(held, dead_letters, new)
+            }
+            _ if lowers_size => beyond(held, new.max_bytes),
+            _ => beyond(held, new.max_bytes).min(stats.dead_letters),
+        };
     }
     if let Some(age_ms) = lower_age_ms {
         removed = older_than(node, object.id, &stats, age_ms)
@@ -105,8 +110,22 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
     Ok(loss)
 }
 
-/// Estimates how many messages exceed `max_bytes`. The statistics do not tell the size of the dead
-/// letters, which have a budget of their own, so the estimate is too high if there are any.
+/// The statistics do not tell the size of the dead letters, but a replica of the object shard does.
+/// `None` if this node has none, or if it disagrees with `stats`.
+fn local_dead_letters(node: &LocalNode, id: ObjectId, stats: &ObjectStats) -> Option<Amount> {
+    let tables = node.core().ok()?.object_tables()?;
+    let dead_letters = tables.dead_letters(id);
+    let agrees =
+        dead_letters.messages == stats.dead_letters && dead_letters.bytes <= stats.held.bytes;
+    agrees.then_some(dead_letters)
+}
+
+/// `held` includes `dead_letters`.
+fn beyond_separate_budgets(held: Amount, dead_letters: Amount, spec: &ObjectSpec) -> u64 {
+    beyond(held - dead_letters, kept_bytes(spec)) + beyond(dead_letters, spec.max_bytes)
+}
+
+/// Estimates how many messages exceed `max_bytes`.
 fn beyond(held: Amount, max_bytes: u64) -> u64 {
     if held.bytes <= max_bytes {
         return 0;
@@ -261,4 +280,29 @@ async fn read(node: &LocalNode, request: ObjectRequest) -> Result<ObjectResponse
 
 fn label(object: &Object) -> String {
     format!("{} `{}`", object.spec.kind(), object.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_letters_and_waiting_messages_each_count_against_their_own_budget() {
+        let amount = |messages| Amount {
+            messages,
+            bytes: messages * 10,
+        };
+        for (overflow, max_bytes, expected) in [
+            (Overflow::DropOldest, 1_000, 0),
+            (Overflow::DropOldest, 500, 100),
+            (Overflow::Refuse, 1_000, 0),
+            (Overflow::Refuse, 500, 50),
+        ] {
+            let mut spec = ObjectSpec::new(ObjectKind::Queue, Vec::new());
+            spec.overflow = overflow;
+            spec.max_bytes = max_bytes;
+            let removed = beyond_separate_budgets(amount(200), amount(100), &spec);
+            assert_eq!(removed, expected, "{overflow:?} at {max_bytes}");
+        }
+    }
 }

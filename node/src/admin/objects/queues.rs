@@ -161,7 +161,9 @@ async fn retry_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
     let count = catalog::resolve(&node, &caller, Queue, &name, RetryDeadLetters, None).await?;
     Ok(Json(count))
 }
@@ -194,7 +196,9 @@ async fn purge_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
     let count = catalog::resolve(&node, &caller, Queue, &name, PurgeDeadLetters, None).await?;
     Ok(Json(count))
 }

@@ -186,7 +186,9 @@ async fn retry_sink_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
     let count = catalog::resolve(&node, &caller, Sink, &name, RetryDeadLetters, None).await?;
     Ok(Json(count))
 }
@@ -219,7 +221,9 @@ async fn purge_sink_dead_letters(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
     let count = catalog::resolve(&node, &caller, Sink, &name, PurgeDeadLetters, None).await?;
     Ok(Json(count))
 }
