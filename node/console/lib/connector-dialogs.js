@@ -37,7 +37,7 @@ const SELECTIONS = [
 ];
 
 const PAUSE_EFFECTS = {
-  sink: 'It keeps capturing messages, up to its limits, and delivers them when it is resumed.',
+  sink: 'It keeps capturing messages up to its limits, even those that its rule will exclude.',
   source: 'Its messages wait on the other server, for as long as that keeps them.',
 };
 

@@ -50,7 +50,8 @@ export const DEFAULTS = {
     max_backoff: '1m',
     alarm_age: '15m',
   },
-  sink: { max_bytes: '1GB', max_age: 'off', overflow: 'drop-oldest', alarm_age: '15m' },
+  // The node chooses `overflow`, because its default depends on the cluster version.
+  sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m' },
   source: {},
 };
 
@@ -226,10 +227,13 @@ export function limitFields(kind, values) {
    */
   const setting = (name, label, spec) =>
     field(name, label, { required: true, value: values[name], ...spec });
+  const policies = Object.entries(OVERFLOW_LABELS);
+  const hasPolicy = Boolean(values.overflow);
+  if (!hasPolicy) policies.unshift(['', 'Default']);
   return [
     fieldRow(
       setting('max_bytes', 'Size limit'),
-      setting('overflow', 'When full', { options: Object.entries(OVERFLOW_LABELS) }),
+      setting('overflow', 'When full', { options: policies, required: hasPolicy }),
       setting('max_age', 'Age limit'),
       kind === 'sink' && setting('alarm_age', 'Alarm age'),
     ),
@@ -245,6 +249,12 @@ export function limitFields(kind, values) {
         setting('prefetch', 'Prefetch', { type: 'number', min: 1 }),
       ),
     ],
+    !hasPolicy &&
+      h(
+        'p.hint',
+        'By default, a full sink drops its oldest messages. Until an upgrade from 0.3 is ',
+        'finalized, the default is to refuse new ones.',
+      ),
     h('p.hint', prose('Write durations like `30s`, `15m` or `7d`. An age can be `off`.')),
   ];
 }
