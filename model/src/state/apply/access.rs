@@ -20,6 +20,9 @@ use crate::state::change::Change;
 use crate::state::reply::Reply;
 use crate::table::Table;
 
+/// A name that is revoked again and again keeps only its latest passwords.
+const MAX_REVOKED_PASSWORDS: usize = 8;
+
 pub(super) fn execute(
     tx: &mut Transaction<'_>,
     command: &AccessCommand,
@@ -212,9 +215,13 @@ fn revoke(
         return Err(AccessRejection::TooManyRevocations);
     }
     let mut passwords: Vec<PasswordHash> = policy.passwords(name).cloned().collect();
-    if let Some(previous) = previous.filter(|_| passwords.is_empty()) {
-        // The user has been removed meanwhile, and an import could bring its hashes back.
-        passwords.clone_from(&previous.passwords);
+    if let Some(previous) = previous {
+        // An import or an outdated access file could bring the earlier hashes back.
+        for hash in &previous.passwords {
+            if passwords.len() < MAX_REVOKED_PASSWORDS && !passwords.contains(hash) {
+                passwords.push(hash.clone());
+            }
+        }
     }
     let revoked = RevokedUser {
         revision: tx.revision,

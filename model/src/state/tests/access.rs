@@ -331,6 +331,20 @@ fn new_credentials_revive_nothing_of_a_revoked_user() {
 }
 
 #[test]
+fn second_revocation_keeps_the_passwords_of_the_first() {
+    let mut cluster = TestCluster::formed();
+    for password in ["a", "b"] {
+        cluster.accepts(edit(set_user("ann", password, true)));
+        cluster.accepts(edit(Edit::RevokeUser { name: name("ann") }));
+    }
+    for (password, is_revoked) in [("a", true), ("b", true), ("c", false)] {
+        cluster.accepts(edit(set_user("ann", password, true)));
+        let policy = cluster.policy();
+        assert_eq!(policy.has_revoked_password(&name("ann")), is_revoked);
+    }
+}
+
+#[test]
 fn users_are_added_changed_and_removed() {
     let mut cluster = TestCluster::formed();
     for missing in [promote("ann"), remove_user("ann")] {
