@@ -12,7 +12,7 @@ use quorate_model::protocol::feed::{
     FeedRefusal, FeedReport, FeedRequest, FeedResponse, FeedStart, FeedUpdate, ResyncReason,
 };
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Request;
+use quorate_model::state::command::{Command, Request};
 use quorate_model::state::permissions::may_replicant_propose;
 use quorate_transport::{KnownPeer, RefusalLog, ServedSubscription};
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use super::transfers::Transfers;
 use crate::health::Health;
 use crate::metrics::Role;
 use crate::peers::cluster_time::ClusterTime;
+use crate::state::connectors::foreign_connectors;
 use crate::state::core::Core;
 
 /// How often a core that lags or may be cut off says so, so that the replicant can switch soon.
@@ -185,10 +186,35 @@ impl FeedServer {
             let detail = String::from("only cores may propose this command");
             return Err(FeedRefusal::NotAllowed { detail });
         }
+        self.check_source_positions(from, &request.commands).await?;
         self.core
             .replica()
             .relay(request, bytes, Urgency::Immediate)
             .await
+    }
+
+    /// The refusal is permanent, because retries would hold up the node's other proposals.
+    async fn check_source_positions(
+        &self,
+        from: NodeId,
+        commands: &[Command],
+    ) -> Result<(), FeedRefusal> {
+        let mut sources = Vec::new();
+        for command in commands {
+            if let Command::SaveSourcePosition { source, .. } = command {
+                sources.push(*source);
+            }
+        }
+        if sources.is_empty() {
+            return Ok(());
+        }
+        let foreign = foreign_connectors(&self.core, from, &sources).await?;
+        if foreign.is_empty() {
+            Ok(())
+        } else {
+            let detail = String::from("the source is assigned to another node");
+            Err(FeedRefusal::NotAllowed { detail })
+        }
     }
 }
 

@@ -1,26 +1,18 @@
 //! Limits what a replicant may change in the message log. It may read any message.
 //!
-//! Only a sink's own node may pass over its messages. Workers are not fenced, so that includes a
-//! node that has just lost the sink, and still has its last checkpoint to commit.
+//! Only a sink's own node may pass over its messages (see `state::connectors`).
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::time::Duration;
 
-use quorate_model::cluster::event::EventKind;
-use quorate_model::ids::{NodeId, ObjectId, Timestamp};
+use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{BulkAction, ObjectOutcomes, ObjectRequest};
 use quorate_model::message_log::{ShardCommand, check_replicant_write};
-use quorate_model::object::{Catalog, MAX_OBJECTS, placement_weight};
+use quorate_model::object::MAX_OBJECTS;
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_model::state::ClusterState;
 
 use crate::message_log::shards::object_shard;
+use crate::state::connectors::foreign_connectors;
 use crate::state::core::Core;
-
-/// How long after a node has begun to serve the previous nodes of its sinks may still commit.
-const HANDOVER_MS: u64 = 30_000;
-const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn check_write(
     core: &Core,
@@ -57,7 +49,7 @@ pub(super) async fn restrict_request(
             Err(FeedRefusal::NotAllowed { detail })
         }
         ObjectRequest::Skip(sink, _) => {
-            if foreign_sinks(core, node, &[*sink]).await?.is_empty() {
+            if foreign_connectors(core, node, &[*sink]).await?.is_empty() {
                 Ok(())
             } else {
                 Err(not_assigned())
@@ -85,7 +77,7 @@ async fn own_outcomes(
         return Err(FeedRefusal::malformed("too many outcomes in a request"));
     }
     let sinks: Vec<ObjectId> = outcomes.iter().map(|sink| sink.id).collect();
-    let foreign = foreign_sinks(core, node, &sinks).await?;
+    let foreign = foreign_connectors(core, node, &sinks).await?;
     if foreign.is_empty() {
         return Ok(None);
     }
@@ -100,60 +92,7 @@ async fn own_outcomes(
     Ok(Some(own))
 }
 
-/// Those of `sinks` that `node` may not work on.
-async fn foreign_sinks(
-    core: &Core,
-    node: NodeId,
-    sinks: &[ObjectId],
-) -> Result<BTreeSet<ObjectId>, FeedRefusal> {
-    let now = core.entry_time();
-    let local = core.read_local(|state| Placement::of(state, now));
-    if sinks.iter().all(|sink| local.allows(node, *sink)) {
-        return Ok(BTreeSet::new());
-    }
-    // The node's view may be ahead of this core's.
-    let current = core.read_with_timeout(METADATA_TIMEOUT, |state| Placement::of(state, now));
-    let current = current.await.map_err(FeedRefusal::unavailable)?.value;
-    let sinks = sinks.iter().copied();
-    Ok(sinks.filter(|sink| !current.allows(node, *sink)).collect())
-}
-
 /// The sink may come back to the node, so the request may be tried again.
 fn not_assigned() -> FeedRefusal {
     FeedRefusal::unavailable("the sink is assigned to another node")
-}
-
-struct Placement {
-    catalog: Catalog,
-    /// The nodes that have been serving for at least `HANDOVER_MS`.
-    established: BTreeSet<NodeId>,
-}
-
-impl Placement {
-    fn of(state: &ClusterState, now: Timestamp) -> Self {
-        let view = state.view();
-        let serving = view.members().filter(|member| member.is_serving());
-        let mut established: BTreeSet<NodeId> = serving.map(|member| member.id).collect();
-        for (_, event) in state.events() {
-            if let EventKind::Up { node, .. } | EventKind::Resumed { node, .. } = &event.kind
-                && now.millis_since(event.time) < HANDOVER_MS
-            {
-                established.remove(node);
-            }
-        }
-        Self {
-            catalog: view.catalog().clone(),
-            established,
-        }
-    }
-
-    fn allows(&self, node: NodeId, sink: ObjectId) -> bool {
-        let Some(object) = self.catalog.get(sink) else {
-            // The request has no effect on a deleted sink.
-            return self.catalog.is_deleted(sink);
-        };
-        let weight = |node| placement_weight(node, object.name.as_str());
-        let mut others = self.established.iter();
-        others.all(|other| weight(*other) <= weight(node))
-    }
 }

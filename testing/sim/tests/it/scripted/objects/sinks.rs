@@ -124,6 +124,18 @@ fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
         }
         let stats = stats(sim, id);
         assert_eq!((stats.held, stats.dead_letters), (held, 1));
+
+        // The same check guards the position of any connector.
+        let may_save_position = |machine: u64| {
+            let node = sim.node(machine);
+            let save = Command::SaveSourcePosition {
+                source: id,
+                position: String::new(),
+            };
+            let call = async move { node.propose(vec![save]).await.is_ok() };
+            sim.block_on(machine, call)
+        };
+        assert_eq!([own, other].map(may_save_position), [true, false]);
     });
 }
 
