@@ -30,7 +30,8 @@ pub struct ObjectUsage {
     /// unless it is growing, and near enough to that limit for an alarm.
     pub full_in_secs: Option<u64>,
     /// Up to three, the largest first. Empty while the object is less than half full, and if no
-    /// publisher stands out from thousands of others.
+    /// publisher stands out from thousands of others. The delayed messages have only their largest,
+    /// and only while any are refused.
     pub largest: Vec<Holding>,
     /// The same for the dead letters, however few they are.
     pub largest_in_dead_letters: Vec<Holding>,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_model::ids::{ObjectId, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
 use quorate_model::object::{Catalog, Holding, Object, Overflow, Publisher};
@@ -259,12 +259,7 @@ pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>,
 
 /// `None` for anonymous clients of which none stands out.
 fn name(shard: &Shard, largest: Largest) -> Result<Option<Publisher>, IndexError> {
-    let mut publisher = None;
-    shard.read_messages_while(&[largest.count.last], usize::MAX, |message| {
-        let author = Record::decode(message.body).map(|record| record.author);
-        publisher = author.map(|author| Publisher::new(author.principal, author.client_id));
-        true
-    })?;
+    let publisher = read_publisher(shard, largest.count.last)?;
     if largest.is_one_client {
         return Ok(publisher);
     }
@@ -273,4 +268,33 @@ fn name(shard: &Shard, largest: Largest) -> Result<Option<Publisher>, IndexError
         principal: Some(principal),
         client_id: None,
     }))
+}
+
+/// Reads the name of the largest holder of delayed messages. May wait for the disk.
+pub(super) fn name_largest_delayed(shard: &Shard) -> Result<Vec<Holding>, IndexError> {
+    let tables = shard.objects();
+    let Some(holder) = tables.largest_delayed_holder() else {
+        return Ok(Vec::new());
+    };
+    let Some(mut publisher) = read_publisher(shard, holder.offset)? else {
+        return Ok(Vec::new());
+    };
+    // For this quota, each anonymous client is a principal of its own.
+    if !holder.is_one_client && publisher.principal.is_some() {
+        publisher.client_id = None;
+    }
+    let total = ObjectTables::delayed_charge(tables.stats(ObjectId::DELAYED).held);
+    let percent = (holder.charge * 100).div_ceil(total).min(100) as u8;
+    Ok(vec![Holding { publisher, percent }])
+}
+
+/// `None` if the message has been removed.
+fn read_publisher(shard: &Shard, offset: Offset) -> Result<Option<Publisher>, IndexError> {
+    let mut publisher = None;
+    shard.read_messages_while(&[offset], usize::MAX, |message| {
+        let author = Record::decode(message.body).map(|record| record.author);
+        publisher = author.map(|author| Publisher::new(author.principal, author.client_id));
+        true
+    })?;
+    Ok(publisher)
 }

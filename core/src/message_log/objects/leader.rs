@@ -338,13 +338,14 @@ impl Leader<'_> {
             return Ok(());
         }
         let catalog = &settings.catalog;
+        let delayed = self.delayed_usage_change(catalog, changed).await?;
         let tables = self.shard.objects();
         let now = Instant::now();
         let urgent = changed.iter().filter_map(|id| catalog.get(*id));
         let others = catalog
             .iter()
             .filter(|object| !changed.contains(&object.id));
-        let mut commands = Vec::new();
+        let mut commands = Vec::from_iter(delayed);
         for object in urgent.chain(others) {
             let id = object.id;
             let old = catalog.usage(id);
@@ -367,13 +368,7 @@ impl Leader<'_> {
                     .name(dead_letters, &old.largest_in_dead_letters)
                     .await?,
             };
-            if usage::is_material(old, &new) {
-                let usage = Box::new(new);
-                commands.push(Command::Catalog(Box::new(CatalogCommand::SetUsage {
-                    id,
-                    usage,
-                })));
-            }
+            commands.extend(usage_change(id, old, new));
             if commands.len() >= USAGES_PER_STEP {
                 break;
             }
@@ -385,6 +380,22 @@ impl Leader<'_> {
         Ok(())
     }
 
+    async fn delayed_usage_change(
+        &mut self,
+        catalog: &Catalog,
+        changed: &BTreeSet<ObjectId>,
+    ) -> Result<Option<Command>, IndexError> {
+        let id = ObjectId::DELAYED;
+        let old = catalog.usage(id);
+        let is_urgent = changed.contains(&id);
+        let holders = self.reporter.delayed_holders(catalog.status(id), is_urgent);
+        let new = ObjectUsage {
+            largest: self.name(holders, &old.largest).await?,
+            ..ObjectUsage::default()
+        };
+        Ok(usage_change(id, old, new))
+    }
+
     async fn name(&self, holders: Holders, old: &[Holding]) -> Result<Vec<Holding>, IndexError> {
         match holders {
             Holders::Unchanged => Ok(old.to_vec()),
@@ -392,6 +403,11 @@ impl Leader<'_> {
             Holders::LargestOf(tally) => {
                 let shard = self.shard.clone();
                 let name = move || accounts::name_largest(&shard, &tally);
+                self.shard.offload(name).await
+            }
+            Holders::LargestOfDelayed => {
+                let shard = self.shard.clone();
+                let name = move || accounts::name_largest_delayed(&shard);
                 self.shard.offload(name).await
             }
         }
@@ -494,6 +510,16 @@ impl Leader<'_> {
         }
         Ok(())
     }
+}
+
+/// `None` unless the change is material.
+fn usage_change(id: ObjectId, old: &ObjectUsage, new: ObjectUsage) -> Option<Command> {
+    if !usage::is_material(old, &new) {
+        return None;
+    }
+    let usage = Box::new(new);
+    let command = CatalogCommand::SetUsage { id, usage };
+    Some(Command::Catalog(Box::new(command)))
 }
 
 fn log_change(object: &Object, old: &ObjectStatus, new: &ObjectStatus) {

@@ -21,6 +21,8 @@ pub(super) struct Reporter {
     forecasts: BTreeMap<ObjectId, Forecast>,
     /// The version of each ledger from which the holders were last named, and when that was.
     named: BTreeMap<(ObjectId, Part), (u64, Instant)>,
+    /// The delayed messages have no ledger.
+    delayed_named_at: Option<Instant>,
 }
 
 /// What is to become of the holders in a report.
@@ -28,6 +30,7 @@ pub(super) enum Holders {
     Unchanged,
     None,
     LargestOf(Tally),
+    LargestOfDelayed,
 }
 
 impl Reporter {
@@ -84,6 +87,19 @@ impl Reporter {
         }
         self.named.insert(key, (ledger.version(), Instant::now()));
         Holders::LargestOf(ledger.counted())
+    }
+
+    /// Like [`Self::holders`], for the delayed messages, whose status is `status`.
+    pub(super) fn delayed_holders(&mut self, status: &ObjectStatus, is_urgent: bool) -> Holders {
+        if !status.is_refusing() {
+            return Holders::None;
+        }
+        let named_at = self.delayed_named_at;
+        if !is_urgent && named_at.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return Holders::Unchanged;
+        }
+        self.delayed_named_at = Some(Instant::now());
+        Holders::LargestOfDelayed
     }
 }
 

@@ -17,6 +17,16 @@ pub(super) struct DelayedClients {
     by_principal: OrdSet<(u64, u64, u64)>,
 }
 
+/// A principal with delayed messages, or the client that has at least half of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DelayedHolder {
+    /// That of one of its messages, from which the names can be read.
+    pub offset: Offset,
+    /// What its messages count towards the quota.
+    pub charge: u64,
+    pub is_one_client: bool,
+}
+
 impl DelayedClients {
     pub(super) fn add(&mut self, offset: Offset, principal: u64, client: u64, charge: u64) {
         self.by_offset.insert(offset, client);
@@ -35,6 +45,13 @@ impl DelayedClients {
         let range = (principal, 0, 0)..=(principal, u64::MAX, u64::MAX);
         let clients = self.by_principal.range(range).rev();
         clients.map(|(_, usage, client)| (*usage, *client))
+    }
+
+    /// May visit all messages.
+    pub(super) fn first_offset(&self, client: u64) -> Option<Offset> {
+        let mut messages = self.by_offset.iter();
+        let (offset, _) = messages.find(|(_, key)| **key == client)?;
+        Some(*offset)
     }
 
     fn update(&mut self, principal: u64, client: u64, update: impl FnOnce(u64) -> u64) {
@@ -64,5 +81,6 @@ mod tests {
             clients.remove(Offset::new(offset), 1, charge);
         }
         assert!(clients.of(1).eq([(5, 10)]));
+        assert_eq!(clients.first_offset(10), Some(Offset::new(3)));
     }
 }

@@ -24,6 +24,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
+pub use delayed_clients::DelayedHolder;
 pub use gaps::{Gap, Place};
 pub use requests::{
     BulkAction, ListRequest, Listing, MessageFilter, ObjectOutcomes, ObjectRequest, ObjectResponse,

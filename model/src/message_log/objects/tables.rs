@@ -10,7 +10,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::delayed_clients::DelayedClients;
+use super::delayed_clients::{DelayedClients, DelayedHolder};
 use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
@@ -30,6 +30,8 @@ const MAX_MESSAGES_PER_MS: u64 = 1_000;
 /// The least that a restore adds to a stream's offsets, in case the clock is behind.
 const MIN_RESTORE_JUMP: u64 = 1_000_000_000;
 
+type DueIndex = OrdSet<(ObjectId, Timestamp, Offset)>;
+
 /// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectTables {
@@ -39,7 +41,9 @@ pub struct ObjectTables {
     gaps: Gaps,
     /// Each is before its object's cursor. The remaining fields are derived from these rows.
     pending: Table<PendingRows>,
-    by_due: OrdSet<(ObjectId, Timestamp, Offset)>,
+    /// Each row is in one of these two. The second has the delayed messages that await a retry.
+    by_due: DueIndex,
+    delayed_retries: DueIndex,
     /// A queue's pending messages, except for the dead letters.
     retriable: OrdSet<(ObjectId, Offset)>,
     totals: OrdMap<ObjectId, PendingTotals>,
@@ -171,11 +175,14 @@ impl ObjectTables {
         keys.map(|(_, _, offset)| *offset)
     }
 
-    /// The pending messages that may be attempted at `now`, the longest due first.
+    /// The pending messages that may be attempted at `now`, the longest due first. The retries of
+    /// delayed messages come last, because one principal can have any number held back.
     pub fn due(&self, id: ObjectId, now: Timestamp) -> impl Iterator<Item = Offset> {
         let first = (id, Timestamp::default(), Offset::default());
-        let keys = self.by_due.range(first..=(id, now, Offset::MAX));
-        keys.map(|(_, _, offset)| *offset)
+        let last = (id, now, Offset::MAX);
+        let keys = self.by_due.range(first..=last);
+        let retries = self.delayed_retries.range(first..=last);
+        keys.chain(retries).map(|(_, _, offset)| *offset)
     }
 
     pub fn pending_count(&self, id: ObjectId) -> u64 {
@@ -315,6 +322,27 @@ impl ObjectTables {
     /// The same for the clients of one principal, as far as this replica knows them.
     pub fn delayed_usage_within(&self, principal: u64) -> impl Iterator<Item = (u64, u64)> {
         self.delayed_clients.of(principal)
+    }
+
+    /// The largest holder of delayed messages. May visit all their rows.
+    pub fn largest_delayed_holder(&self) -> Option<DelayedHolder> {
+        let (charge, principal) = self.delayed_usage().next()?;
+        if let Some((usage, client)) = self.delayed_clients.of(principal).next()
+            && 2 * usage >= charge
+        {
+            return Some(DelayedHolder {
+                offset: self.delayed_clients.first_offset(client)?,
+                charge: usage,
+                is_one_client: true,
+            });
+        }
+        let mut rows = self.pending_from(ObjectId::DELAYED, Offset::default());
+        let (offset, _) = rows.find(|(_, row)| row.key == principal)?;
+        Some(DelayedHolder {
+            offset,
+            charge,
+            is_one_client: false,
+        })
     }
 
     /// Adds a message to the objects that it is logged for. Must be followed by `finish_append`.
@@ -529,7 +557,7 @@ impl ObjectTables {
         let mut totals = self.totals(id);
         if let Some(old) = &old {
             let amount = Amount::one(old.bytes);
-            self.by_due.remove(&(id, old.due, offset));
+            self.due_index(id, old).remove(&(id, old.due, offset));
             totals.all = totals.all - amount;
             if old.is_dead_letter() {
                 totals.dead_letters = totals.dead_letters - amount;
@@ -546,7 +574,7 @@ impl ObjectTables {
         }
         if let Some(new) = new {
             let amount = Amount::one(new.bytes);
-            self.by_due.insert((id, new.due, offset));
+            self.due_index(id, &new).insert((id, new.due, offset));
             totals.all = totals.all + amount;
             if new.is_dead_letter() {
                 totals.dead_letters = totals.dead_letters + amount;
@@ -563,6 +591,14 @@ impl ObjectTables {
             self.totals.insert(id, totals);
         }
         old
+    }
+
+    fn due_index(&mut self, id: ObjectId, row: &Pending) -> &mut DueIndex {
+        if id == ObjectId::DELAYED && row.failed_attempts > 0 && !row.is_dead_letter() {
+            &mut self.delayed_retries
+        } else {
+            &mut self.by_due
+        }
     }
 
     fn update_usage(&mut self, key: u64, update: impl FnOnce(u64) -> u64) {
@@ -657,7 +693,8 @@ impl ObjectTables {
                 previous = gap.end;
             }
         }
-        assert_eq!(self.by_due.len(), self.pending.len());
+        let indexed = self.by_due.len() + self.delayed_retries.len();
+        assert_eq!(indexed, self.pending.len());
         for ((id, offset), _) in self.pending.iter() {
             let cursor = self.progress(*id).map(|progress| progress.cursor.offset);
             assert!(

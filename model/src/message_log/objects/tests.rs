@@ -229,3 +229,24 @@ fn gaps_that_contradict_the_stored_ones_are_ignored() {
         assert_eq!(held(&tables), [0, 1, 3, 4, 5, 6, 7]);
     }
 }
+
+#[test]
+fn delayed_message_is_attempted_before_the_retries_that_were_due_earlier() {
+    let held_back = Pending {
+        due: Timestamp::new(1),
+        failed_attempts: 1,
+        ..UNTRIED
+    };
+    let row = |offset, row| ObjectRow::Pending(ObjectId::DELAYED, Offset::new(offset), row);
+    let due = |tables: &ObjectTables| -> Vec<u64> {
+        let offsets = tables.due(ObjectId::DELAYED, NOW);
+        offsets.map(Offset::get).collect()
+    };
+    let mut tables = ObjectTables::default();
+    tables.apply_rows(vec![row(0, Some(UNTRIED)), row(1, Some(UNTRIED))]);
+    assert_eq!(due(&tables), [0, 1]);
+    tables.apply_rows(vec![row(0, Some(held_back))]);
+    assert_eq!(due(&tables), [1, 0]);
+    tables.apply_rows(vec![row(0, None)]);
+    assert_eq!(due(&tables), [1]);
+}

@@ -18,7 +18,9 @@ use quorate_model::object::{
 use super::alarm::alarm;
 use super::scrape::Scrape;
 use crate::admin::local_node::LocalNode;
-use crate::admin::objects::publishers::{dead_letter_share, full_in_secs, message_share};
+use crate::admin::objects::publishers::{
+    dead_letter_share, delayed_share, full_in_secs, message_share,
+};
 use crate::terminal::rough_duration;
 
 /// For each condition, one more alarm counts the objects beyond this number.
@@ -167,7 +169,11 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
              the limits of the largest in `quorate stream list` and `quorate queue list`.",
         ));
     }
-    alarms.extend(delayed_alarm(catalog.status(ObjectId::DELAYED)));
+    alarms.extend(delayed_alarm(
+        catalog.status(ObjectId::DELAYED),
+        catalog.usage(ObjectId::DELAYED),
+        publishers,
+    ));
     let mut ids: BTreeSet<ObjectId> = catalog.statuses().map(|(id, _)| id).collect();
     ids.extend(catalog.usages().map(|(id, _)| id));
     let objects = ids.into_iter().filter_map(|id| catalog.get(id));
@@ -230,7 +236,11 @@ impl Condition {
     }
 }
 
-fn delayed_alarm(status: &ObjectStatus) -> Option<Alarm> {
+fn delayed_alarm(
+    status: &ObjectStatus,
+    usage: &ObjectUsage,
+    publishers: Publishers,
+) -> Option<Alarm> {
     let (severity, summary) = if status.fill != Fill::HasRoom {
         (
             Critical,
@@ -244,13 +254,24 @@ fn delayed_alarm(status: &ObjectStatus) -> Option<Alarm> {
             "Delayed publishes are refused for the largest users of their quota",
         )
     };
-    Some(alarm(
-        "delayed_quota_full",
-        severity,
-        summary,
+    let mut summary = summary.to_owned();
+    let mut action = String::from(
         "Run `quorate delayed list` and `quorate delayed cancel`, or raise \
          `quotas.max_delayed_bytes` on the cores.",
-    ))
+    );
+    if publishers == Publishers::Named
+        && let Some(holding) = usage.largest.first()
+    {
+        let share = delayed_share(holding);
+        summary = format!(
+            "{summary}; {}% of the delayed messages are from {}",
+            share.percent, share.description
+        );
+        if let Some(remedy) = share.remedy {
+            action = format!("{action} {remedy}");
+        }
+    }
+    Some(alarm("delayed_quota_full", severity, summary, action))
 }
 
 /// The source of one object's series.
@@ -424,8 +445,7 @@ mod tests {
         }
     }
 
-    /// The alarms of a queue that the user `noisy` fills.
-    fn flood_alarms(status: &ObjectStatus, publishers: Publishers) -> Vec<Alarm> {
+    fn flood_usage() -> ObjectUsage {
         let holding = Holding {
             publisher: Publisher {
                 principal: Some("noisy".to_owned()),
@@ -433,11 +453,16 @@ mod tests {
             },
             percent: 93,
         };
-        let usage = ObjectUsage {
+        ObjectUsage {
             full_in_secs: Some(600),
             largest: vec![holding],
             ..ObjectUsage::default()
-        };
+        }
+    }
+
+    /// The alarms of a queue that the user `noisy` fills.
+    fn flood_alarms(status: &ObjectStatus, publishers: Publishers) -> Vec<Alarm> {
+        let usage = flood_usage();
         let object = queue();
         let state = State {
             object: &object,
@@ -493,6 +518,20 @@ mod tests {
                     .contains("`quorate user revoke noisy --purge`")
             );
         }
+    }
+
+    #[test]
+    fn delayed_alarm_names_the_largest_publisher_and_its_remedy() {
+        let status = ObjectStatus {
+            refused_keys: vec![1],
+            ..ObjectStatus::default()
+        };
+        let named = delayed_alarm(&status, &flood_usage(), Publishers::Named).unwrap();
+        let cause = "93% of the delayed messages are from user \"noisy\"";
+        assert!(named.summary.ends_with(cause));
+        assert!(named.action.contains("`quorate user revoke noisy --purge`"));
+        let withheld = delayed_alarm(&status, &flood_usage(), Publishers::Withheld).unwrap();
+        assert!(!format!("{withheld:?}").contains("noisy"));
     }
 
     #[test]

@@ -18,7 +18,17 @@ pub(in crate::admin) fn full_in_secs(status: &ObjectStatus, usage: &ObjectUsage)
 
 /// A share of the object's messages.
 pub(in crate::admin) fn message_share(object: &Object, holding: &Holding) -> PublisherShare {
-    share(holding, stop_remedy(object, &holding.publisher))
+    let remedy = selecting_options(&holding.publisher).map(|options| {
+        let purge = object_command(object, "purge", &options);
+        stop_remedy(&holding.publisher, &purge)
+    });
+    share(holding, remedy)
+}
+
+/// A share of the delayed messages.
+pub(in crate::admin) fn delayed_share(holding: &Holding) -> PublisherShare {
+    let remedy = stop_remedy(&holding.publisher, "quorate delayed cancel ID");
+    share(holding, Some(remedy).filter(|remedy| !remedy.is_empty()))
 }
 
 /// A share of the object's dead letters.
@@ -42,16 +52,14 @@ fn share(holding: &Holding, remedy: Option<String>) -> PublisherShare {
 }
 
 /// The usage does not tell whether other clients share a client's login, so both cases are covered.
-fn stop_remedy(object: &Object, publisher: &Publisher) -> Option<String> {
+/// `purge` is the command that removes its messages. Empty if no command can name the publisher.
+fn stop_remedy(publisher: &Publisher, purge: &str) -> String {
     let user = whole_name(publisher.principal.as_deref());
     let client = whole_name(publisher.client_id.as_deref());
-    let purge = object_command(object, "purge", &selecting_options(publisher)?);
     let source = user.and_then(|user| user.strip_prefix("source:"));
     if let Some(source) = source.filter(|source| ObjectName::new(*source).is_ok()) {
         let pause = with_name("quorate source pause", source, "");
-        return Some(format!(
-            "If that source misbehaves, run `{pause}` and `{purge}`."
-        ));
+        return format!("If that source misbehaves, run `{pause}` and `{purge}`.");
     }
 
     let mut sentences = Vec::new();
@@ -69,7 +77,7 @@ fn stop_remedy(object: &Object, publisher: &Publisher) -> Option<String> {
             format!("If that user misbehaves, run `{revoke}`.")
         });
     }
-    Some(sentences.join(" "))
+    sentences.join(" ")
 }
 
 /// `None` if no options select the publisher's messages.

@@ -320,7 +320,10 @@ def stolen_login(trial):
     for user in TECHNICIANS:
         add_user(user, stolen)
     trial.administer("config", "set", "quotas.max_delayed_bytes", str(quota))
-    with Archive(trial) as archive, trial.harm(alarm=alarm, side_alarms=nearly_full):
+    with (
+        Archive(trial) as archive,
+        trial.harm(alarm=alarm, culprit=revoked, side_alarms=nearly_full),
+    ):
         archive.withstand(steal_and_revoke)
         trial.expect("the purge clears the alarm", alarm not in trial.alarms())
         trial.administer("delayed", "cancel", "--all", "--yes")

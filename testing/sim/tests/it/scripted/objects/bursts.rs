@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use quorate_model::message_log::Record;
+use quorate_model::object::Holding;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 use quorate_test_support::client::to_packet_id;
@@ -71,6 +72,11 @@ fn delayed_burst_stays_close_to_its_share_and_gets_no_other_principal_refused() 
         flood(sim, "$delayed/600/");
         let held = stats(sim, ObjectId::DELAYED).held.bytes;
         assert!(held <= LIMIT / 4 * 3 + MAX_EXCESS, "{held}");
+        sim.sleep(SETTLE_MS);
+        let mut largest: Vec<Holding> = Vec::new();
+        sim.node(1)
+            .view(|view| largest.clone_from(&view.catalog().usage(ObjectId::DELAYED).largest));
+        assert_eq!(largest[0].publisher.client_id.as_deref(), Some("flooder"));
     });
 }
 
