@@ -75,6 +75,14 @@ impl QuicHost for BrokerQuicHost {
             QuicRefusal::Handshake(error) => {
                 Refusal::before_connect(RefusalCause::TlsHandshake, error)
             }
+            QuicRefusal::Shed => {
+                let detail = &"closed before its first QUIC stream, to make room for another";
+                Refusal::before_connect(RefusalCause::ConnectionLimit, detail)
+            }
+            QuicRefusal::Flood => {
+                let detail = &"closed for a flood of QUIC datagrams without stream data";
+                Refusal::before_connect(RefusalCause::ProtocolError, detail)
+            }
         };
         let refusals = &self.shared.metrics.refusals;
         refusals.record(peer.ip(), refusal, self.now());

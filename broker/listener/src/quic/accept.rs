@@ -2,11 +2,14 @@
 //! end of a Unix socket pair to a reactor. The bridge then runs in the connection's task.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use quorate_mqtt::time::MonotonicTime;
 use rustls_pki_types::CertificateDer;
@@ -14,6 +17,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::bridge::{self, BridgeLimits};
+use super::flood::close_on_flood;
+use super::handshakes::{HandshakeId, Handshakes};
 use super::host::{QuicHost, QuicRefusal};
 use super::listener::ListenerCommand;
 use crate::socket::Socket;
@@ -22,6 +27,8 @@ use crate::tls::ClientNames;
 /// With this many handshakes in progress, new clients must first validate their address by
 /// answering a QUIC Retry packet.
 const RETRY_THRESHOLD: usize = 64;
+/// Bounds the memory of connections without a stream, which use no file descriptor.
+const MAX_HANDSHAKES: usize = 16_384;
 /// The two ends of a connection's socket pair.
 const DESCRIPTORS_PER_CONNECTION: usize = 2;
 /// How often, and for how long each time, a connection waits for others to be shed.
@@ -31,15 +38,21 @@ const SHED_WAIT: Duration = Duration::from_millis(10);
 /// State shared by the connection tasks of one QUIC listener.
 pub(super) struct AcceptState {
     pub(super) host: Box<dyn QuicHost>,
-    /// Connections that have not yet opened their first stream.
-    pub(super) handshakes: AtomicUsize,
+    /// The permit of each connection that has not opened its first stream. Dropping the sender
+    /// beside it closes the connection.
+    handshakes: Mutex<Handshakes<(ConnectionPermit, oneshot::Sender<()>)>>,
 }
 
 /// Counts a connection against the listener's connection limit until dropped.
-pub(super) struct ConnectionPermit(Arc<AcceptState>);
+struct ConnectionPermit(Arc<AcceptState>);
 
-/// Decrements `AcceptState::handshakes` when dropped.
-struct HandshakeGuard(Arc<AcceptState>);
+/// An entry of `AcceptState::handshakes`, which is removed when this is dropped.
+pub(super) struct Handshake {
+    state: Arc<AcceptState>,
+    id: HandshakeId,
+    /// Resolves when the connection is shed.
+    shed: oneshot::Receiver<()>,
+}
 
 /// Counts a connection's file descriptors until dropped.
 struct DescriptorPermit<'a>(&'a dyn QuicHost);
@@ -67,7 +80,7 @@ impl Drop for DescriptorPermit<'_> {
 
 impl ConnectionPermit {
     /// Returns `None` if the listener is at its connection limit.
-    pub(super) fn try_acquire(state: &Arc<AcceptState>) -> Option<Self> {
+    fn try_acquire(state: &Arc<AcceptState>) -> Option<Self> {
         state
             .host
             .listener()
@@ -82,18 +95,57 @@ impl Drop for ConnectionPermit {
     }
 }
 
-impl Drop for HandshakeGuard {
+impl Handshake {
+    /// Returns `None` if there is no room for a connection from `address`, and none can be shed.
+    pub(super) fn admit(state: &Arc<AcceptState>, address: IpAddr) -> Option<Self> {
+        let now = state.host.now();
+        let mut handshakes = state.handshakes.lock();
+        let free_permit = if handshakes.count() < MAX_HANDSHAKES {
+            ConnectionPermit::try_acquire(state)
+        } else {
+            None
+        };
+        let permit = match free_permit {
+            Some(permit) => permit,
+            // The permit changes hands directly, so that the flood cannot take it back.
+            None => handshakes.shed_for(address, now)?.0,
+        };
+        let (sender, shed) = oneshot::channel();
+        let id = handshakes.insert(address, now, (permit, sender));
+        Some(Self {
+            state: Arc::clone(state),
+            id,
+            shed,
+        })
+    }
+
+    /// Returns `None` if the connection has been shed.
+    fn finish(self) -> Option<ConnectionPermit> {
+        let (permit, _) = self.state.handshakes.lock().remove(self.id)?;
+        Some(permit)
+    }
+}
+
+impl Drop for Handshake {
     fn drop(&mut self) {
-        self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
+        self.state.handshakes.lock().remove(self.id);
     }
 }
 
 impl AcceptState {
+    pub(super) fn new(host: Box<dyn QuicHost>) -> Self {
+        Self {
+            host,
+            handshakes: Mutex::default(),
+        }
+    }
+
     /// Whether the client must retry with an address validation token. Under load, this stops
-    /// spoofed addresses from causing handshake work or reflected traffic.
+    /// spoofed addresses from causing handshake work, reflected traffic or shedding.
     pub(super) fn requires_retry(&self, incoming: &Incoming) -> bool {
-        let handshakes = self.handshakes.load(Ordering::Relaxed);
-        handshakes >= RETRY_THRESHOLD && !incoming.remote_address_validated()
+        let handshakes = self.handshakes.lock().count();
+        let is_under_load = handshakes >= RETRY_THRESHOLD || self.host.listener().is_full();
+        is_under_load && !incoming.remote_address_validated()
     }
 
     /// Hands `reactor_socket` to the host. CONNECT must arrive by `deadline`. The returned receiver
@@ -119,29 +171,32 @@ impl AcceptState {
 
 /// Serves a connection from its first packet until it closes.
 pub(super) async fn serve(
-    permit: ConnectionPermit,
+    mut handshake: Handshake,
     incoming: Incoming,
     mut commands: watch::Receiver<ListenerCommand>,
 ) {
-    let state = Arc::clone(&permit.0);
+    let state = Arc::clone(&handshake.state);
     let peer = incoming.remote_address();
     let listener = state.host.listener();
     let first_packet_timeout = listener.config().common.first_packet_timeout.get();
     let now = state.host.now();
     let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
-    state.handshakes.fetch_add(1, Ordering::Relaxed);
-    let handshake_guard = HandshakeGuard(Arc::clone(&state));
     let result = tokio::select! {
-        result = timeout(first_packet_timeout, establish(incoming)) => result,
+        result = timeout(first_packet_timeout, establish(incoming, &*state.host)) => result,
+        _ = &mut handshake.shed => return state.host.on_refused(peer, &QuicRefusal::Shed),
         // Abandon the handshake if the listener stops accepting connections.
         _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return,
     };
-    drop(handshake_guard);
+    let Some(_permit) = handshake.finish() else {
+        return state.host.on_refused(peer, &QuicRefusal::Shed);
+    };
     let (connection, streams) = match result {
         Ok(Ok(established)) => established,
         Ok(Err(error @ (ConnectionError::ApplicationClosed(_) | ConnectionError::TimedOut))) => {
             return tracing::debug!(%peer, %error, "QUIC client left before its first stream");
         }
+        // `close_on_flood` has reported it.
+        Ok(Err(ConnectionError::LocallyClosed)) => return,
         Ok(Err(error)) => return state.host.on_refused(peer, &QuicRefusal::Handshake(error)),
         Err(_) => return state.host.on_refused(peer, &QuicRefusal::Timeout),
     };
@@ -164,15 +219,35 @@ pub(super) async fn serve(
         max_packet_bytes: state.host.max_packet_bytes(),
         hash_seed: state.host.hash_seed(),
     };
-    bridge::run(connection, streams, bridge_socket, reactor_released, limits).await;
+    let bytes_read = Arc::new(AtomicU64::new(0));
+    let mut relay = pin!(bridge::run(
+        connection.clone(),
+        streams,
+        bridge_socket,
+        reactor_released,
+        limits,
+        Arc::clone(&bytes_read),
+    ));
+    tokio::select! {
+        () = &mut relay => {}
+        // The permits are held until the reactor has noticed the close.
+        () = close_on_flood(&connection, &*state.host, &bytes_read) => relay.await,
+    }
 }
 
 /// Completes the handshake and waits for the client to open its first stream, the control stream.
 async fn establish(
     incoming: Incoming,
+    host: &dyn QuicHost,
 ) -> Result<(Connection, (SendStream, RecvStream)), ConnectionError> {
     let connection = incoming.accept()?.await?;
-    let control = connection.accept_bi().await?;
+    let bytes_read = AtomicU64::new(0);
+    let control = tokio::select! {
+        control = connection.accept_bi() => control?,
+        () = close_on_flood(&connection, host, &bytes_read) => {
+            return Err(ConnectionError::LocallyClosed);
+        }
+    };
     Ok((connection, control))
 }
 

@@ -2,6 +2,7 @@
 //! holds the state that they share.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ pub(super) struct Bridge {
     /// A stream must hold this single permit while it buffers a large, incomplete packet. That
     /// bounds the memory that a client can occupy by opening many streams.
     pub(super) large_packet_permit: Semaphore,
+    /// The total of all streams, against which `flood` judges the datagrams.
+    bytes_read: Arc<AtomicU64>,
 }
 
 #[derive(Clone, Copy)]
@@ -74,6 +77,7 @@ pub(super) async fn run(
     socket: UnixStream,
     reactor_released: oneshot::Receiver<()>,
     limits: BridgeLimits,
+    bytes_read: Arc<AtomicU64>,
 ) {
     let (from_reactor, to_reactor) = socket.into_split();
     let (stage, _) = watch::channel(Stage::Connecting);
@@ -87,6 +91,7 @@ pub(super) async fn run(
         version: OnceLock::new(),
         stage,
         large_packet_permit: Semaphore::new(1),
+        bytes_read,
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(uplink::run_control(Arc::clone(&bridge), from_client));
@@ -164,6 +169,10 @@ impl Bridge {
             }
             is_behind
         });
+    }
+
+    pub(super) fn count_read(&self, bytes: usize) {
+        self.bytes_read.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     pub(super) fn has_reached(&self, stage: Stage) -> bool {

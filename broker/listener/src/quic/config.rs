@@ -14,7 +14,7 @@ use quinn::{
 const MAX_STREAMS: u32 = 64;
 /// Receive windows: how many unread bytes a client may send per stream, and per connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Limit on bytes sent to a client and not yet acknowledged.
 const SEND_WINDOW_BYTES: u64 = 512 * 1024;
 /// An unresponsive client is dropped after this time, whatever its MQTT keep-alive. Idle clients

@@ -8,17 +8,21 @@ use quorate_mqtt::time::MonotonicTime;
 use crate::listener::Listener;
 use crate::socket::Socket;
 
-/// Why a QUIC connection was refused before it reached the host.
+/// Why a QUIC connection was refused, or closed by the listener itself.
 #[derive(Debug)]
 pub enum QuicRefusal {
     ConnectionLimit,
     DescriptorLimit,
     Timeout,
     Handshake(ConnectionError),
+    /// It had opened no stream, and its room went to a new connection.
+    Shed,
+    /// It sent far more datagrams than its streams explain.
+    Flood,
 }
 
-/// The broker's side of one QUIC listener. It is called from the listener's threads, only while a
-/// connection is being set up or released, and must not block.
+/// The broker's side of one QUIC listener. It is called from the listener's threads, never for a
+/// packet, and must not block.
 pub trait QuicHost: Send + Sync {
     /// The listener's settings, certificates and connection count.
     fn listener(&self) -> &Listener;

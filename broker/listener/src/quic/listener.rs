@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::accept::{AcceptState, ConnectionPermit, serve};
+use super::accept::{AcceptState, Handshake, serve};
 use super::bridge::propagate_panic;
 use super::config::{endpoint_config, server_config};
 use super::host::{QuicHost, QuicRefusal};
@@ -66,11 +65,7 @@ impl QuicListener {
             Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?
         };
         let (commands, receiver) = watch::channel(ListenerCommand::Serve);
-        let state = Arc::new(AcceptState {
-            host,
-            // Counts connections that have not yet opened their first stream.
-            handshakes: AtomicUsize::new(0),
-        });
+        let state = Arc::new(AcceptState::new(host));
         if let Some(tls) = state.host.listener().tls() {
             let config = server_config(&tls.current()).map_err(io::Error::other)?;
             endpoint.set_server_config(Some(config));
@@ -183,8 +178,6 @@ impl Acceptor {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         let peer = incoming.remote_address();
-        // When many handshakes are in progress, make the client prove its address with a QUIC Retry
-        // first, so that spoofed addresses cause no handshake work.
         if self.state.requires_retry(&incoming) {
             if let Err(error) = incoming.retry() {
                 error.into_incoming().ignore();
@@ -195,10 +188,9 @@ impl Acceptor {
             // `next_incoming` has waited for this token.
             connect_limiter.take(1);
         }
-        // The permit counts the connection towards the listener's connection limit.
-        match ConnectionPermit::try_acquire(&self.state) {
-            Some(permit) => {
-                let task = serve(permit, incoming, self.commands.clone());
+        match Handshake::admit(&self.state, peer.ip()) {
+            Some(handshake) => {
+                let task = serve(handshake, incoming, self.commands.clone());
                 self.connections.spawn_on(task, &self.runtimes[0]);
                 self.runtimes.rotate_left(1);
             }

@@ -17,7 +17,8 @@
 //!
 //! - `listener`, `accept`, `config`: accepting connections, on behalf of a `host`.
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
-//! - `pacer`: slowing down a client that would saturate its thread.
+//! - `handshakes`: shedding connections that open no stream.
+//! - `pacer`, `flood`: slowing down or closing a client that would saturate its thread.
 //! - `demux`, `subscriptions`: routing packets to streams.
 //! - `boundary`, `split`, `packet_head`: minimal MQTT parsing.
 
@@ -28,6 +29,8 @@ mod config;
 mod data_stream;
 mod demux;
 mod downlink;
+mod flood;
+mod handshakes;
 mod host;
 mod listener;
 mod pacer;

@@ -138,6 +138,7 @@ async fn relay_raw(
             return Ok(None);
         };
         let bytes = chunk.bytes;
+        bridge.count_read(bytes.len());
         // Learn the MQTT version from the first bytes of the CONNECT.
         if bridge.version.get().is_none() && connect_prefix.len() < VERSION_PREFIX_BYTES {
             let missing = VERSION_PREFIX_BYTES - connect_prefix.len();
@@ -197,5 +198,6 @@ pub(super) async fn relay_packets(
             return Ok(());
         };
         input = chunk.bytes;
+        bridge.count_read(input.len());
     }
 }
