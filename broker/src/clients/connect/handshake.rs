@@ -265,7 +265,8 @@ impl HandshakeHandler<'_> {
         pending: &mut PendingConnect,
         bytes: usize,
     ) -> bool {
-        pending.charge = self.handshakes.budget.charge(bytes);
+        let address = pending.identity.address;
+        pending.charge = self.handshakes.budget.charge(address, bytes);
         if pending.charge.is_none() {
             return false;
         }
@@ -386,6 +387,13 @@ impl HandshakeHandler<'_> {
     }
 
     fn start_claim(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>) {
+        // A banned user must not displace another's connection before its claim is refused.
+        let user = pending.identity.user();
+        let address = pending.identity.address;
+        if user.is_some() && is_banned(self.shared, &pending.params.client_id, user, address) {
+            let applicant = Applicant::new(key, &pending);
+            return self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
+        }
         let holder = pending.identity.holder();
         let displaced = match self.connections.log_in(key, holder, self.turn.reactor()) {
             Ok(displaced) => displaced,
@@ -397,7 +405,6 @@ impl HandshakeHandler<'_> {
         }
         let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
         let of_listener = listener.config().common.max_inflight;
-        let user = pending.identity.user();
         let limits = &self.shared.limits;
         let max_inflight = limits.key(|mqtt| mqtt.max_inflight_for(user, of_listener));
         pending.params.negotiated.max_inflight = max_inflight;

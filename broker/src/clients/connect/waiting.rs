@@ -80,7 +80,8 @@ impl AdmissionHandler<'_> {
             return false;
         };
         let will_bytes = pending.stored_will().map_or(0, |will| will.bytes());
-        pending.charge = self.waiting.budget.charge(will_bytes);
+        let address = pending.identity.address;
+        pending.charge = self.waiting.budget.charge(address, will_bytes);
         let is_queued = pending.charge.is_some() && admission.queue_claim(key, self.turn.now());
         self.connections.set_phase(key, Phase::Claiming(pending));
         if is_queued {

@@ -372,8 +372,9 @@ mod tests {
         }
         assert_eq!(log_in(1, occupant(6, 0, 1)), Err(Pool::Listener(0)));
         assert_eq!(log_in(1, occupant(6, 1, 1)), Err(Pool::Descriptors));
-        // A full listener needs room of its own, and a QUIC connection two descriptors.
+        // Listener 0 is full, so the newest on that listener is displaced, not the newest of all.
         assert_eq!(log_in(2, occupant(6, 0, 1)), Ok(vec![3]));
+        // A QUIC connection takes two descriptors, and so displaces two TCP connections.
         assert_eq!(log_in(3, occupant(7, 2, 2)), Ok(vec![5, 4]));
         assert_eq!(log_in(4, occupant(8, 2, 2)), Err(Pool::Descriptors));
         assert_eq!(log_in(2, occupant(8, 1, 1)), Ok(vec![2]));

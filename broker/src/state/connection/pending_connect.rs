@@ -2,12 +2,15 @@
 //! this node *claims* its client ID: it asks the cluster to record this node as the ID's owner, in
 //! place of any node that served the client before.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use quorate_auth::Ticket;
 use quorate_auth::scram::Exchange;
+use quorate_listener::network;
 use quorate_model::ids::Epoch;
 use quorate_model::session::will::Will;
 use quorate_mqtt::session::ConnectParams;
@@ -19,32 +22,70 @@ use crate::util::PreciseTime;
 /// A CONNECT up to this size is never charged, so large ones cannot lock out ordinary clients.
 const FREE_CONNECT_BYTES: usize = 4 * 1024;
 const LOGIN_BUDGET_BYTES: usize = 64 << 20;
+/// This part of the budget is left to addresses that hold at most `SMALL_ADDRESS_BYTES`.
+const RESERVE_BYTES: usize = LOGIN_BUDGET_BYTES / 4;
+/// Enough for a will with the largest payload.
+const SMALL_ADDRESS_BYTES: usize = 64 * 1024;
 
 /// Bounds the memory that one reactor holds for the wills and authentication data of clients that
-/// are not authenticated yet.
+/// wait to be authenticated or admitted.
 #[derive(Debug, Default)]
-pub(crate) struct LoginBudget(Arc<AtomicUsize>);
+pub(crate) struct LoginBudget(Arc<Mutex<Charged>>);
+
+/// The bytes that count against a budget.
+#[derive(Debug, Default)]
+struct Charged {
+    total: usize,
+    /// The parts of `total` that are not zero.
+    by_address: BTreeMap<IpAddr, usize>,
+}
 
 /// Returns its bytes to the budget when dropped.
 pub(crate) struct Charge {
-    used: Arc<AtomicUsize>,
+    charged: Arc<Mutex<Charged>>,
+    address: IpAddr,
     bytes: usize,
 }
 
 impl LoginBudget {
-    /// Returns `None` if the budget is exhausted.
-    pub(crate) fn charge(&self, bytes: usize) -> Option<Charge> {
+    /// Returns `None` if the budget has no room for this address.
+    pub(crate) fn charge(&self, address: IpAddr, bytes: usize) -> Option<Charge> {
+        let address = network(address);
         let bytes = bytes.saturating_sub(FREE_CONNECT_BYTES);
-        let total = self.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let used = Arc::clone(&self.0);
-        let charge = Charge { used, bytes };
-        (total <= LOGIN_BUDGET_BYTES).then_some(charge)
+        if bytes > 0 {
+            let mut charged = self.0.lock();
+            let own = charged.by_address.get(&address).copied().unwrap_or(0) + bytes;
+            let limit = if own <= SMALL_ADDRESS_BYTES {
+                LOGIN_BUDGET_BYTES
+            } else {
+                LOGIN_BUDGET_BYTES - RESERVE_BYTES
+            };
+            if charged.total + bytes > limit {
+                return None;
+            }
+            charged.total += bytes;
+            charged.by_address.insert(address, own);
+        }
+        Some(Charge {
+            charged: Arc::clone(&self.0),
+            address,
+            bytes,
+        })
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        if self.bytes == 0 {
+            return;
+        }
+        let mut charged = self.charged.lock();
+        charged.total -= self.bytes;
+        let own = charged.by_address.entry(self.address).or_default();
+        *own -= self.bytes;
+        if *own == 0 {
+            charged.by_address.remove(&self.address);
+        }
     }
 }
 
@@ -139,13 +180,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exhausted_budget_refuses_only_large_connects() {
+    fn large_wills_of_one_address_leave_the_login_budget_to_others() {
         let budget = LoginBudget::default();
-        let all = budget.charge(FREE_CONNECT_BYTES + LOGIN_BUDGET_BYTES);
-        assert!(all.is_some());
-        assert!(budget.charge(FREE_CONNECT_BYTES + 1).is_none());
-        assert!(budget.charge(FREE_CONNECT_BYTES).is_some());
-        drop(all);
-        assert!(budget.charge(LOGIN_BUDGET_BYTES).is_some());
+        let charge = |host: u32, bytes: usize| {
+            budget.charge(IpAddr::from(host.to_be_bytes()), FREE_CONNECT_BYTES + bytes)
+        };
+        let flood = charge(0, LOGIN_BUDGET_BYTES - RESERVE_BYTES);
+        assert!(flood.is_some());
+        assert!(charge(0, 1).is_none());
+        assert!(charge(1, SMALL_ADDRESS_BYTES + 1).is_none());
+        let others = (1..300).filter_map(|host| charge(host, SMALL_ADDRESS_BYTES));
+        let others: Vec<Charge> = others.collect();
+        assert_eq!(others.len(), RESERVE_BYTES / SMALL_ADDRESS_BYTES);
+        // An exhausted budget refuses only large CONNECTs.
+        assert!(charge(300, 1).is_none());
+        assert!(charge(0, 0).is_some());
+        drop((flood, others));
+        let charged = budget.0.lock();
+        assert!(charged.total == 0 && charged.by_address.is_empty());
     }
 }
