@@ -80,7 +80,7 @@ pub struct ShardSurvey {
 }
 
 /// What the log is charged to: a principal with all its sessions and groups, or else an anonymous
-/// session or group by itself.
+/// session or group by itself. Against principals, the accountant adds up the anonymous ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum Holder {
     Principal(UserName),

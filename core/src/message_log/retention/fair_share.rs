@@ -2,7 +2,8 @@
 //!
 //! The largest holders are cut down to a common *level*, which is as high as frees enough space.
 //! Within a principal, its largest consumers are cut down in the same way. Whatever is below the
-//! level is not affected.
+//! level is not affected. Anonymous consumers, which a survey lists one by one, count together as
+//! one principal, because their number costs an attacker nothing.
 //!
 //! A survey lists only the largest holders and consumers. They pay only their part of what is to be
 //! freed. The others pay theirs in later rounds, as they become the largest.
@@ -100,8 +101,12 @@ fn scale(bytes: u64, part: u64, whole: u64) -> u64 {
 pub(super) fn cuts(holders: &[HolderUsage], total_bytes: u64, excess: u64) -> Vec<Cut<'_>> {
     let mut cuts = Vec::new();
     let excess = scale(excess, holders_share(holders), total_bytes);
-    let holder_level = level(&holders.iter().map(|holder| holder.usage), excess);
+    let (principal_level, anonymous_level) = holder_levels(holders, excess);
     for holder in holders {
+        let holder_level = match holder.holder {
+            Holder::Principal(_) => principal_level,
+            Holder::Anonymous(_) => anonymous_level,
+        };
         let to_free = freed(holder.usage, holder_level);
         if to_free == 0 {
             continue;
@@ -121,6 +126,30 @@ pub(super) fn cuts(holders: &[HolderUsage], total_bytes: u64, excess: u64) -> Ve
         }
     }
     cuts
+}
+
+/// The levels that free `excess` bytes: that of the principals, and that of the anonymous consumers.
+fn holder_levels(holders: &[HolderUsage], excess: u64) -> (u64, u64) {
+    let mut principals = Vec::new();
+    let mut anonymous = Vec::new();
+    for holder in holders {
+        match holder.holder {
+            Holder::Principal(_) => principals.push(holder.usage),
+            Holder::Anonymous(_) => anonymous.push(holder.usage),
+        }
+    }
+    // The sum of their sizes would count a broadcast once for each consumer.
+    let share: u64 = anonymous.iter().map(|usage| usage.share).sum();
+    let sizes = anonymous.iter().map(|usage| usage.size.stored_bytes);
+    let size = BacklogSize {
+        stored_bytes: sizes.fold(share, u64::max),
+        ..BacklogSize::default()
+    };
+    let together = Usage { size, share };
+    principals.push(together);
+    let principal_level = level(&principals.iter().copied(), excess);
+    let anonymous_level = level(&anonymous.iter().copied(), freed(together, principal_level));
+    (principal_level, anonymous_level)
 }
 
 fn fraction_above(usage: Usage, level: u64) -> f64 {
@@ -257,6 +286,30 @@ mod tests {
                 .iter()
                 .all(|(name, cut)| name.starts_with('a') && *cut == 10)
         );
+    }
+
+    #[test]
+    fn anonymous_sessions_pay_together_but_once_for_a_broadcast() {
+        let beside_anonymous = |share: u64| {
+            let mut holders = vec![principal("user", &[5_000])];
+            for number in 0..10 {
+                let mut holder = principal(&format!("anonymous{number}"), &[1_000]);
+                holder.holder = Holder::Anonymous(holder.consumers[0].0.clone());
+                holder.usage.share = share;
+                holder.consumers[0].1.share = share;
+                holders.push(holder);
+            }
+            holders
+        };
+        let distinct = beside_anonymous(1_000);
+        let cuts = payers(&distinct, 1_000);
+        assert_eq!(cuts.len(), 10);
+        assert!(
+            cuts.iter()
+                .all(|(name, cut)| *name != "user0" && *cut == 10)
+        );
+        let broadcast = beside_anonymous(100);
+        assert_eq!(payers(&broadcast, 1_000), [("user0", 20)]);
     }
 
     #[test]

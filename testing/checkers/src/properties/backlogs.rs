@@ -1,9 +1,9 @@
 //! Decides which messages the limit of the message log may have dropped.
 //!
 //! A *consumer* is a persistent session or a group. A *holder* is a principal with all of its
-//! consumers, or an anonymous consumer by itself. When the log is nearly full, the cluster cuts the
-//! largest holders down to a common *level*, oldest messages first, until the log holds its target
-//! size. Within a holder, it does the same to the largest consumers.
+//! consumers, or all anonymous consumers together. When the log is nearly full, the cluster cuts
+//! the largest holders down to a common *level*, oldest messages first, until the log holds its
+//! target size. Within a holder, it does the same to the largest consumers.
 //!
 //! Clients see neither the level nor the backlogs, so this module bounds both. Take any set of
 //! holders: they keep at most all messages that the run ever sent to them, and each of the `n`
@@ -40,7 +40,10 @@ impl Consumer<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holder<'a> {
     Principal(&'a str),
-    Anonymous(Consumer<'a>),
+    Anonymous,
+    /// Without principals, the anonymous consumers compete only with each other, which gives a
+    /// tighter bound.
+    Consumer(Consumer<'a>),
 }
 
 /// Messages by sequence number.
@@ -158,13 +161,18 @@ fn holders(history: &IndexedHistory) -> BTreeMap<Holder<'_>, BTreeMap<Consumer<'
             filters.insert(&requested.filter);
         }
     }
+    let has_principals = consumers.values().any(|(user, _)| user.is_some());
     let by_topic = MessagesByTopic::new(history.messages.values());
     let mut holders = BTreeMap::<Holder<'_>, BTreeMap<_, _>>::new();
     for (consumer, (user, filters)) in consumers {
         let topics = filters.iter().flat_map(|filter| by_topic.matching(filter));
         let messages = topics.flat_map(|(_, messages)| messages);
         let messages: Messages<'_> = messages.map(|&sent| (sent.sequence, sent)).collect();
-        let holder = user.map_or(Holder::Anonymous(consumer), Holder::Principal);
+        let holder = match user {
+            Some(user) => Holder::Principal(user),
+            None if has_principals => Holder::Anonymous,
+            None => Holder::Consumer(consumer),
+        };
         holders
             .entry(holder)
             .or_default()
