@@ -14,6 +14,7 @@ use crate::text::is_discouraged;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
+pub(crate) const TOPIC_PREFIX: &str = "$SYS/brokers/";
 pub const CONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/connected";
 pub const DISCONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/disconnected";
 /// A longer client ID is cut in the topic, so that the topic is valid however it is escaped.
@@ -139,7 +140,7 @@ impl ClientEvent<'_> {
     /// The client ID is one topic level, with `/`, `+`, `#` and `%` percent-encoded. So are control
     /// characters and non-characters, because some consumers disconnect when they receive one.
     pub fn topic(&self) -> TopicName {
-        let mut topic = format!("$SYS/brokers/{}/clients/", self.node);
+        let mut topic = format!("{TOPIC_PREFIX}{}/clients/", self.node);
         for character in self.clientid.chars().take(MAX_TOPIC_ID_CHARS) {
             if "/+#%".contains(character) || is_discouraged(character) {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {

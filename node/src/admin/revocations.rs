@@ -235,6 +235,8 @@ async fn resolve_stored(
 ) -> Result<Purged, Problem> {
     let filter = MessageFilter {
         principal: Some(name.to_string()),
+        // A sink's target must learn that the clients have been disconnected.
+        omits_events: true,
         ..MessageFilter::default()
     };
     let resolve = |object, selection| resolve_matching(node, object, selection, action, &filter);

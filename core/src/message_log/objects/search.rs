@@ -95,7 +95,8 @@ fn visit_matches(
     let end = snapshot.visit_page(shard, id, selection, offsets, |message| {
         let author = Record::decode(message.body).map(|record| record.author);
         let row = snapshot.tables.pending(id, message.offset);
-        !search.filter.matches(author.unwrap_or_default(), row) || visitor(message)
+        let author = author.unwrap_or_default();
+        !search.filter.matches(message.topic, author, row) || visitor(message)
     })?;
     let following = snapshot.first_selected(id, selection, end)?;
     Ok(following.filter(|offset| *offset < search.end))

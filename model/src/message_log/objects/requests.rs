@@ -8,6 +8,7 @@ use super::rows::{Amount, Pending};
 use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use crate::message_log::Author;
 use crate::object::StreamStart;
+use crate::session::event;
 use crate::stored_message::MessageBatch;
 use crate::topic::filter::TopicFilter;
 
@@ -198,6 +199,8 @@ pub struct MessageFilter {
     pub client_id: Option<String>,
     /// A part of the text of its last failure.
     pub reason: Option<String>,
+    /// Leaves out the broker's events about a client, which otherwise count as its messages.
+    pub omits_events: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -218,12 +221,35 @@ pub struct Resolution {
 }
 
 impl MessageFilter {
-    pub fn matches(&self, author: Author<'_>, row: Option<&Pending>) -> bool {
+    pub fn matches(&self, topic: &str, author: Author<'_>, row: Option<&Pending>) -> bool {
         let equals = |wanted: &Option<String>, name| wanted.is_none() || wanted.as_deref() == name;
         let failure = row.and_then(|row| row.last_failure.as_ref());
         let has_reason = |part: &str| failure.is_some_and(|text| text.to_string().contains(part));
         equals(&self.principal, author.principal)
             && equals(&self.client_id, author.client_id)
             && self.reason.as_deref().is_none_or(has_reason)
+            && !(self.omits_events && topic.starts_with(event::TOPIC_PREFIX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_about_a_user_are_its_messages_unless_they_are_omitted() {
+        let author = Author {
+            client_id: Some("meter"),
+            principal: Some("thief"),
+        };
+        let mut filter = MessageFilter {
+            principal: Some("thief".to_owned()),
+            ..MessageFilter::default()
+        };
+        let event = "$SYS/brokers/node/clients/meter/disconnected";
+        assert!(filter.matches(event, author, None));
+        filter.omits_events = true;
+        assert!(!filter.matches(event, author, None));
+        assert!(filter.matches("readings", author, None));
     }
 }

@@ -42,6 +42,7 @@ pub(super) async fn run(
         principal: query.user,
         client_id: query.client,
         reason: query.reason,
+        omits_events: false,
     };
     check_filter(&filter)?;
     let range = query.from.as_deref().map(parse_range).transpose()?;

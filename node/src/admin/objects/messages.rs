@@ -164,6 +164,7 @@ pub(super) fn filter_of(selector: MessageSelector) -> MessageFilter {
         principal: selector.user,
         client_id: selector.client,
         reason: selector.reason,
+        omits_events: false,
     }
 }
 
