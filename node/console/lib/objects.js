@@ -69,7 +69,7 @@ const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([
   ['full', 'It refuses publishes until it has room, those of its largest publishers first.'],
-  ['dropping', 'It is losing messages to its limits. Raise them to keep more.'],
+  ['dropping', 'It has lost messages to its limits in the last 10 minutes. Raise them to keep more.'],
   ['lagging', 'A waiting message has reached the alarm age. Start or add consumers.'],
   ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
 ]);

@@ -9,7 +9,7 @@
 //! not depend on their number. A count is never too high, and too low by less than 1/64 of the total.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use quorate_model::ids::Offset;
@@ -62,12 +62,18 @@ pub(super) struct Cuts {
     pub(super) oldest: u64,
 }
 
-/// A holder that stands out.
+/// Whole holders, and single clients.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Payers {
+    pub(super) holders: BTreeSet<u64>,
+    pub(super) clients: BTreeSet<ClientKey>,
+}
+
+/// A holder or client that stands out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Largest {
-    /// That of its largest client if `is_one_client`.
     pub(super) count: Count,
-    /// One client holds at least half of what the holder does.
+    /// Clients are listed in place of their holder if they have at least half of its messages.
     pub(super) is_one_client: bool,
 }
 
@@ -177,6 +183,39 @@ impl Tally {
         self.clients.0.get(&key).map_or(0, |count| count.weight)
     }
 
+    pub(super) fn weight_of_payers(&self, payers: &Payers) -> u64 {
+        let holders = self.holders.0.keys();
+        holders.map(|holder| self.paid_by(*holder, payers)).sum()
+    }
+
+    /// The holder that has the most besides what `payers` have, if that stands out. With it comes its
+    /// largest other client, if that stands out too.
+    pub(super) fn next_payer(
+        &self,
+        payers: &Payers,
+        excess: u64,
+    ) -> Option<(u64, Option<ClientKey>)> {
+        let floor = self.floor(excess);
+        let holders = self.holders.0.iter();
+        let rests = holders.map(|(key, count)| (count.weight - self.paid_by(*key, payers), *key));
+        let (_, holder) = rests.filter(|(rest, _)| *rest > floor).max()?;
+        let clients = self.clients_of(holder);
+        let large =
+            clients.filter(|(key, count)| count.weight > floor && !payers.clients.contains(key));
+        let client = large.max_by_key(|(_, count)| count.weight);
+        Some((holder, client.map(|(key, _)| key)))
+    }
+
+    /// How much of a holder's weight is that of `payers`.
+    fn paid_by(&self, holder: u64, payers: &Payers) -> u64 {
+        let whole = self.weight_of_holder(holder);
+        if payers.holders.contains(&holder) {
+            return whole;
+        }
+        let clients = payers.clients.range(ClientKey::range_of(holder));
+        whole.min(clients.map(|key| self.weight_of_client(*key)).sum())
+    }
+
     /// The largest first.
     pub(super) fn largest(&self) -> Vec<Largest> {
         let floor = self.floor(0);
@@ -186,12 +225,15 @@ impl Tally {
                 continue;
             }
             let clients = self.clients_of(*holder).map(|(_, count)| count);
-            let client = clients.max_by_key(|client| client.weight);
-            let client = client.filter(|client| 2 * client.weight >= count.weight);
-            largest.push(Largest {
-                count: client.unwrap_or(*count),
-                is_one_client: client.is_some(),
-            });
+            let mut clients: Vec<Count> = clients.collect();
+            clients.retain(|client| client.weight > floor || 2 * client.weight >= count.weight);
+            let of_clients: u64 = clients.iter().map(|client| client.weight).sum();
+            let is_one_client = 2 * of_clients >= count.weight;
+            let counts = if is_one_client { clients } else { vec![*count] };
+            largest.extend(counts.into_iter().map(|count| Largest {
+                count,
+                is_one_client,
+            }));
         }
         largest.sort_by_key(|largest| Reverse(largest.count.weight));
         largest
@@ -209,6 +251,14 @@ impl Tally {
 }
 
 impl Cuts {
+    /// A holder counts as a whole only if none of its clients pays.
+    pub(super) fn payers(&self) -> Payers {
+        let mut holders: BTreeSet<u64> = self.holders.keys().copied().collect();
+        holders.retain(|holder| !self.clients.keys().any(|key| key.holder == *holder));
+        let clients = self.clients.keys().copied().collect();
+        Payers { holders, clients }
+    }
+
     /// Whether the tally has messages of a payer.
     pub(super) fn has_payer_in(&self, tally: &Tally) -> bool {
         let has_client = |key: &ClientKey| tally.weight_of_client(*key) > 0;
@@ -351,6 +401,17 @@ mod tests {
         assert!(cuts.holders.into_iter().eq([(1, 1_000)]));
         let kinds = tally.largest().into_iter().map(|held| held.is_one_client);
         assert!(kinds.eq([false, true]));
+    }
+
+    #[test]
+    fn several_floods_of_one_login_are_each_named() {
+        let floods = (1..=3).map(|client| (key(1, client), 3_000));
+        let fleet = (10..60).map(|client| (key(1, client), 20));
+        let largest = tally(floods.chain(fleet)).largest();
+        let named = largest
+            .iter()
+            .map(|held| (held.count.weight, held.is_one_client));
+        assert!(named.eq([(3_000, true); 3]));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus};
 use quorate_model::quota::{Quotas, SMALL_USAGE_BYTES};
 
-use super::holders::Tally;
+use super::holders::{Payers, Tally};
 use super::snapshot::{ObjectSnapshot, SeekTarget};
 use crate::message_log::index::IndexError;
 
@@ -260,37 +260,49 @@ pub(super) fn refusal(
 /// The more the object holds, the more of its holders are refused.
 fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
     let excess = tally.total().max(max_bytes) - size_after_removal(max_bytes);
-    let cuts = tally.cuts(excess);
-    let mut holders: Vec<u64> = cuts.holders.keys().copied().collect();
-    holders.retain(|holder| !cuts.clients.keys().any(|key| key.holder == *holder));
-    let of_clients = cuts.clients.keys().map(|key| tally.weight_of_client(*key));
-    let of_holders = holders.iter().map(|holder| tally.weight_of_holder(*holder));
-    let refused_bytes = of_clients.chain(of_holders).sum::<u64>().min(tally.total());
-    // What a flood had on its way when it was refused does not take the others' room.
-    let occupied = tally.total() - refused_bytes + refused_bytes.min(max_bytes);
-    let used_room = occupied.saturating_sub(max_bytes);
+    let mut payers = tally.cuts(excess).payers();
+    let first_bytes = tally.weight_of_payers(&payers);
+    // What the refused hold beyond the limit does not take the others' room. Later floods get only
+    // so much of that, because a device can evade the refusal of its client ID by taking another.
+    let max_overshoot = first_bytes.saturating_sub(max_bytes).max(max_bytes / 2);
+    let used_reserve = tally.total().saturating_sub(max_bytes);
+    let used_room = |payers: &Payers| {
+        let overshoot = tally.weight_of_payers(payers).saturating_sub(max_bytes);
+        used_reserve.saturating_sub(overshoot.min(max_overshoot))
+    };
     let room = room_for_others(max_bytes);
-    if refused_bytes == 0 || used_room >= room - margin(current != Fill::HasRoom, max_bytes) {
+    let free_reserve = reserve(max_bytes).saturating_sub(used_reserve);
+    // The next largest is refused once the others have used as much as they have left.
+    loop {
+        let used = used_room(&payers);
+        if used < free_reserve.min(room.saturating_sub(used)) {
+            break;
+        }
+        match tally.next_payer(&payers, excess) {
+            Some((_, Some(client))) => payers.clients.insert(client),
+            Some((holder, None)) if is_mostly_used(used, room) => payers.holders.insert(holder),
+            _ => break,
+        };
+    }
+    let used = used_room(&payers);
+    if first_bytes == 0 || used >= room - margin(current != Fill::HasRoom, max_bytes) {
         return Refusal::of_all(Fill::Full);
     }
-    // A device can evade the refusal of its client ID by taking another.
-    let is_mostly_used = |used: u64, available: u64| used >= available - available / 4;
-    let used_reserve = tally.total().saturating_sub(max_bytes);
     let is_reserve_mostly_used = is_mostly_used(used_reserve, reserve(max_bytes));
-    let refuses_whole_holders = is_mostly_used(used_room, room) || is_reserve_mostly_used;
-    let mut keys = holders;
-    if refuses_whole_holders {
-        keys.extend(cuts.clients.keys().map(|key| key.holder));
+    let Payers { holders, clients } = payers;
+    let mut keys = Vec::from_iter(holders);
+    if is_mostly_used(used, room) || is_reserve_mostly_used {
+        keys.extend(clients.iter().map(|key| key.holder));
     } else {
-        keys.extend(cuts.clients.keys().map(|key| key.client));
+        keys.extend(clients.iter().map(|key| key.client));
     }
     // Otherwise the wills of a refused device would use up the reserve, and get everyone refused.
     let mut without_reserve = Vec::new();
     if used_reserve >= reserve(max_bytes) / 2 {
-        without_reserve.extend(cuts.clients.keys().map(|key| key.client));
-        if is_reserve_mostly_used {
-            without_reserve.extend(&keys);
-        }
+        without_reserve.extend(clients.iter().map(|key| key.client));
+    }
+    if is_reserve_mostly_used {
+        without_reserve.extend(&keys);
     }
     keys.extend(without_reserve.into_iter().map(ObjectStatus::reserve_key));
     keys.sort_unstable();
@@ -299,6 +311,10 @@ fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
         fill: Fill::HasRoom,
         keys,
     }
+}
+
+const fn is_mostly_used(used: u64, available: u64) -> bool {
+    used >= available - available / 4
 }
 
 /// For a limit that refuses all publishers alike.
@@ -411,15 +427,32 @@ mod tests {
     }
 
     #[test]
+    fn further_floods_are_refused_while_the_others_have_room() {
+        let [flood, meter] = [(1, 10, MAX_BYTES), (3, 30, 1_000)];
+        assert_eq!(refused(&[flood, meter, (2, 20, 100_000)]), [10]);
+        assert_eq!(refused(&[flood, meter, (2, 20, 250_000)]), [10, 20]);
+        let one_login = [(1, 11, 200_000), (1, 12, 200_000), (1, 13, 1_000)];
+        assert_eq!(refused(&[&[flood][..], &one_login].concat()), [10, 11, 12]);
+        let at_once = [(1, 10, 600_000), (1, 11, 400_000), (1, 12, 200_000), meter];
+        assert_eq!(refused(&at_once), [10, 11, 12]);
+    }
+
+    #[test]
     fn holder_that_changes_its_client_id_is_refused_before_the_room_is_gone() {
-        assert_eq!(refused(&[(1, 10, MAX_BYTES), (1, 11, 200_000)]), [1]);
+        let with_ids = |count: u64, bytes: u64| {
+            let ids = (0..count).map(|n| (1, 11 + n, bytes));
+            refused(&ids.chain([(1, 10, MAX_BYTES)]).collect::<Vec<_>>())
+        };
+        assert_eq!(with_ids(10, 20_000), [1, 10]);
+        assert_eq!(with_ids(5, 140_000), [1]);
     }
 
     #[test]
     fn everyone_is_refused_once_the_room_is_gone_or_nobody_stands_out() {
         let current = ObjectStatus::default();
-        let crowded = refusal_of(&[(1, 10, MAX_BYTES), (2, 20, 250_000)], &current);
-        assert_eq!(crowded.fill, Fill::Full);
+        let small = (2..12).map(|n| (n, n, 25_000));
+        let crowd: Vec<_> = small.chain([(1, 100, MAX_BYTES)]).collect();
+        assert_eq!(refusal_of(&crowd, &current).fill, Fill::Full);
         let even: Vec<_> = (0..100).map(|n| (n, n, MAX_BYTES / 100)).collect();
         assert_eq!(refusal_of(&even, &current).fill, Fill::Full);
     }

@@ -50,7 +50,7 @@ struct Condition {
     /// Follows the summary, in the alarm of a single object.
     detail: fn(State<'_>) -> Option<String>,
     action: fn(&Object) -> String,
-    /// The publisher at fault, and what it has a share of.
+    /// The publisher at fault, and what it has a share of, with a verb.
     largest: fn(State<'_>) -> Option<(PublisherShare, &'static str)>,
 }
 
@@ -86,10 +86,13 @@ const CONDITIONS: [Condition; 6] = [
         alarm: "object_dropping",
         severity: Warning,
         holds: |state| state.status.is_dropping,
-        summary: "is losing messages to its limits",
+        summary: "has lost messages to its limits in the last 10 minutes",
         detail: |_| None,
         action: make_room,
-        largest: |state| largest_in_messages(state).or_else(|| largest_in_dead_letters(state)),
+        largest: |state| {
+            let (share, _) = largest_in_messages(state)?;
+            Some((share, "its messages were"))
+        },
     },
     Condition {
         alarm: "object_lagging",
@@ -133,12 +136,15 @@ fn time_left(state: State<'_>) -> Option<String> {
 
 fn largest_in_messages(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
     let holding = state.usage.largest.first()?;
-    Some((message_share(state.object, holding), "its messages"))
+    Some((message_share(state.object, holding), "its messages are"))
 }
 
 fn largest_in_dead_letters(state: State<'_>) -> Option<(PublisherShare, &'static str)> {
     let holding = state.usage.largest_in_dead_letters.first()?;
-    Some((dead_letter_share(state.object, holding), "its dead letters"))
+    Some((
+        dead_letter_share(state.object, holding),
+        "its dead letters are",
+    ))
 }
 
 fn make_room(object: &Object) -> String {
@@ -225,7 +231,7 @@ impl Condition {
         {
             let percent = share.percent;
             summary = format!(
-                "{summary}; {percent}% of {whole} are from {}",
+                "{summary}; {percent}% of {whole} from {}",
                 share.description
             );
             if let Some(remedy) = share.remedy {
