@@ -70,15 +70,11 @@ const fn object_type(object: &Object) -> ObjectType {
 
 /// Whether neither the object's workers nor the publisher of delayed messages have work left.
 pub(crate) async fn is_drained(client: &AdminClient, object: &Object) -> bool {
+    let all = MessageSelector::default();
     let pages = [
-        client.list_delayed(&SMALLEST_PAGE).await,
+        client.list_delayed(&all, &SMALLEST_PAGE).await,
         client
-            .list_waiting_messages(
-                object_type(object),
-                &object.name,
-                &MessageSelector::default(),
-                &SMALLEST_PAGE,
-            )
+            .list_waiting_messages(object_type(object), &object.name, &all, &SMALLEST_PAGE)
             .await,
     ];
     pages

@@ -74,7 +74,7 @@ pub(super) fn note_held_back(held_back: Option<DelayedCount>, output: &Output) {
     } else {
         output.note(&format!("holding back {}", delayed_count(held_back)));
     }
-    output.hint("run `quorate delayed list` to see which, and why");
+    output.hint("run `quorate delayed list --user NAME` to see which, and why");
 }
 
 pub(super) fn delayed_count(delayed: DelayedCount) -> String {

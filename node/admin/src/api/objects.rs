@@ -226,7 +226,7 @@ pub struct StreamPage {
     pub skipped: bool,
 }
 
-/// Selects messages of a queue or sink. They must match each parameter that is given.
+/// Selects stored messages. They must match each parameter that is given.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct MessageSelector {

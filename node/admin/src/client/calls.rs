@@ -740,8 +740,13 @@ impl AdminClient {
         self.delete(&dead_letters_path(kind, name, id)).await
     }
 
-    pub async fn list_delayed(&self, page: &PageRequest) -> Result<StoredMessagePage, ClientError> {
-        self.get(&paged("/api/v1/delayed", page)).await
+    pub async fn list_delayed(
+        &self,
+        selector: &MessageSelector,
+        page: &PageRequest,
+    ) -> Result<StoredMessagePage, ClientError> {
+        let path = paged("/api/v1/delayed", page);
+        self.get(&with_selector(path, selector)).await
     }
 
     /// Cancels the delayed message `id`, or else all.

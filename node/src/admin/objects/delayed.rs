@@ -3,10 +3,10 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    Code, DelayedCount, DelayedReleased, DiscardOptions, MessageCount, Problem, ReleaseRequest,
-    StoredMessagePage,
+    Code, DelayedCount, DelayedReleased, DiscardOptions, MessageCount, MessageSelector, Problem,
+    ReleaseRequest, StoredMessagePage,
 };
-use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::access::UserName;
 use quorate_model::access::command::Edit;
 use quorate_model::ids::ObjectId;
@@ -29,14 +29,22 @@ pub(super) fn router() -> Router {
 /// List the delayed messages that have not been published yet.
 #[utoipa::path(
     get, path = "/api/v1/delayed", tag = "streams and queues",
-    params(PageRequest),
+    params(MessageSelector, PageRequest),
     responses((status = OK, body = StoredMessagePage), Problem)
 )]
 async fn list_delayed(
     State(node): HandlerState,
+    QueryParams(selector): QueryParams<MessageSelector>,
     page: PageRequest,
 ) -> Result<Json<StoredMessagePage>, Problem> {
-    let page = messages::list(&node, ObjectId::DELAYED, Selection::Waiting, &page).await?;
+    let page = messages::find(
+        &node,
+        ObjectId::DELAYED,
+        Selection::Waiting,
+        selector,
+        &page,
+    )
+    .await?;
     Ok(Json(page))
 }
 

@@ -76,15 +76,6 @@ pub(super) async fn stats(
     }
 }
 
-pub(super) async fn list(
-    node: &LocalNode,
-    object: ObjectId,
-    selection: Selection,
-    page: &PageRequest,
-) -> Result<StoredMessagePage, Problem> {
-    find(node, object, selection, MessageSelector::default(), page).await
-}
-
 /// Repeats the core's bounded searches, because `selector` may match few of the messages.
 pub(super) async fn find(
     node: &LocalNode,

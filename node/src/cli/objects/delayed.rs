@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
-use quorate_admin::api::ReleaseRequest;
+use quorate_admin::api::{MessageSelector, ReleaseRequest};
 
 use crate::cli::access::{count, delayed_count, note_held_back, note_unconfirmed};
 use crate::cli::page::PageArgs;
@@ -12,7 +12,16 @@ use crate::terminal::{Cell, Failure, Output, Table, preview};
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum DelayedCommand {
     /// List the delayed messages that have not been published yet
-    List(PageArgs),
+    List {
+        /// Only those that this user has published
+        #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+        user: Option<String>,
+        /// Only those that this client ID has published
+        #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+        client: Option<String>,
+        #[command(flatten)]
+        page: PageArgs,
+    },
     /// Cancel delayed messages that are not due yet, or are held back
     Cancel {
         /// Message ID, as shown by `quorate delayed list`
@@ -44,8 +53,17 @@ pub(in crate::cli) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     match command {
-        DelayedCommand::List(args) => {
-            let page = client.list_delayed(&args.request()).await?;
+        DelayedCommand::List {
+            user,
+            client: client_id,
+            page: args,
+        } => {
+            let selector = MessageSelector {
+                user,
+                client: client_id,
+                reason: None,
+            };
+            let page = client.list_delayed(&selector, &args.request()).await?;
             let table = Table::new(&page.messages)
                 .right("ID", |message| Cell::optional(message.id.as_ref()))
                 .left("DUE", |message| Cell::optional(message.due.as_ref()))
@@ -58,7 +76,12 @@ pub(in crate::cli) async fn run(
                 })
                 .left("PAYLOAD", |message| preview(&message.payload));
             output.list(args.json, &page, &table, "no delayed messages")?;
-            args.hint_next(page.total, page.next.as_deref(), output);
+            let next = page.next.as_deref();
+            if selector.is_empty() {
+                args.hint_next(page.total, next, output);
+            } else {
+                args.hint_next_with("later messages may match too", next, output);
+            }
             Ok(())
         }
         DelayedCommand::Cancel {
