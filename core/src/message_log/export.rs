@@ -55,10 +55,11 @@ impl ShardExport {
     pub(crate) fn new(shard: Shard, last_entry: Option<ShardIndex>) -> Self {
         // Take the hold before reading the purge point, so that the later entries stay in the log.
         let purge_hold = shard.purge_holds.subscribe();
-        let (state_at_start, replay) = {
+        let (state_at_start, oldest) = {
             let machine = machine::read(&shard.machine);
             (machine.state().clone(), machine.oldest_state().clone())
         };
+        let replay = oldest.build();
         Self {
             shard,
             runs_read_to: state_at_start.trim_offset(),

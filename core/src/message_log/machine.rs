@@ -55,13 +55,11 @@ use crate::message_log::append_credit::AppendCredit;
 use crate::message_log::index::{
     Attachments, BlocksRecord, IndexError, IndexSnapshot, MessageIndex, OffsetIndex, OffsetsRecord,
 };
+use crate::message_log::oldest_state::{MAX_SUMMARY_BYTES, OldestState, encode_delta};
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
 const POINT_FORMAT: Format = Format::new(*b"QPNT", 2);
-const DELTA_FORMAT: Format = Format::new(*b"QDLT", 1);
-/// Far above the size of any point's summary.
-const MAX_SUMMARY_BYTES: usize = 1 << 30;
 /// An entry takes a whole number of blocks of this size on disk.
 pub(super) const DISK_BLOCK_BYTES: usize = 4_096;
 
@@ -77,7 +75,7 @@ pub(crate) struct ShardMachine {
     snapshot_points: VecDeque<SnapshotPoint>,
     /// The states at the first and the last point. Copies of the others would keep every row that
     /// has existed since the oldest message was appended.
-    oldest_state: ShardState,
+    oldest_state: OldestState,
     newest_point_state: ShardState,
     /// The record of the newest point, until the store has taken it.
     new_point: Option<PointRecord>,
@@ -112,7 +110,11 @@ struct PointSummary {
     bytes: u64,
 }
 
-struct ShardSnapshotEncoder(ShardSnapshot);
+struct ShardSnapshotEncoder {
+    state: OldestState,
+    /// Made for the first chunk, on the thread that encodes.
+    snapshot: Option<ShardSnapshot>,
+}
 
 impl ShardMachine {
     pub(super) fn new(
@@ -127,7 +129,7 @@ impl ShardMachine {
             oldest_run_entry: None,
             restored_at: Default::default(),
             snapshot_points: VecDeque::from([SnapshotPoint::initial(&ShardState::default())]),
-            oldest_state: ShardState::default(),
+            oldest_state: OldestState::default(),
             newest_point_state: ShardState::default(),
             total_bytes: 0,
             append_credit: AppendCredit::default(),
@@ -180,11 +182,11 @@ impl ShardMachine {
 
     /// The entry up to which the Raft log may be purged.
     pub(super) fn purge_point(&self) -> ShardIndex {
-        self.oldest_state.last_applied()
+        self.oldest_state.index()
     }
 
     /// The state at the purge point.
-    pub(super) fn oldest_state(&self) -> &ShardState {
+    pub(super) fn oldest_state(&self) -> &OldestState {
         &self.oldest_state
     }
 
@@ -321,6 +323,7 @@ impl ShardMachine {
     /// Drops the points that trimming has made obsolete, and publishes the number of applied
     /// entries.
     fn advance_to(&mut self, index: ShardIndex) {
+        self.oldest_state.adopt_built();
         // Invariant 2: the second point becomes the purge point once no entry up to it is needed.
         while let Some(second) = self.snapshot_points.get_mut(1)
             && second.next_offset <= self.state.compacted_to()
@@ -329,13 +332,7 @@ impl ShardMachine {
                 .is_none_or(|entry| second.index < entry)
         {
             let delta = std::mem::take(&mut second.delta);
-            self.oldest_state = match apply_delta(&delta, &self.oldest_state) {
-                Ok(state) => state,
-                Err(error) => panic!(
-                    "cannot advance the purge point to {}: {error}",
-                    second.index
-                ),
-            };
+            self.oldest_state.advance(second.index, delta);
             self.snapshot_points.pop_front();
         }
         assert!(
@@ -386,10 +383,12 @@ impl Machine for ShardMachine {
 
     /// Captures the oldest snapshot point, not the current state, for a Raft snapshot.
     fn capture(&self) -> Capture {
-        let oldest = self.oldest_state();
         Capture {
-            encoder: Box::new(ShardSnapshotEncoder(oldest.snapshot())),
-            last_index: Some(oldest.last_applied().get()),
+            encoder: Box::new(ShardSnapshotEncoder {
+                state: self.oldest_state.clone(),
+                snapshot: None,
+            }),
+            last_index: Some(self.purge_point().get()),
         }
     }
 
@@ -431,7 +430,7 @@ impl Machine for ShardMachine {
         self.offsets = OffsetIndex::default();
         self.index = MessageIndex::starting_at(restored.next_offset());
         self.snapshot_points = VecDeque::from([SnapshotPoint::initial(&restored)]);
-        self.oldest_state = restored.clone();
+        self.oldest_state = OldestState::new(restored.clone());
         self.newest_point_state = restored.clone();
         self.total_bytes = 0;
         self.restored_at = (restored.last_applied(), restored.next_offset());
@@ -456,20 +455,9 @@ impl SnapshotPoint {
 
 impl SnapshotEncoder for ShardSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        self.0.next_chunk()
+        let build = || self.state.build().snapshot();
+        self.snapshot.get_or_insert_with(build).next_chunk()
     }
-}
-
-fn encode_delta(delta: &ShardDelta) -> Vec<u8> {
-    let mut encoded = compression::compress(frame::encode(DELTA_FORMAT, delta));
-    encoded.shrink_to_fit();
-    encoded
-}
-
-fn apply_delta(encoded: &[u8], earlier: &ShardState) -> Result<ShardState, MachineError> {
-    let bytes = compression::decompress(encoded, MAX_SUMMARY_BYTES).map_err(MachineError::new)?;
-    let delta: ShardDelta = frame::decode(DELTA_FORMAT, &bytes).map_err(MachineError::new)?;
-    delta.apply_to(earlier).map_err(MachineError::new)
 }
 
 fn check_index(restored: &ShardState, expected: u64) -> Result<(), MachineError> {

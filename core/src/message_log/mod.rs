@@ -10,7 +10,7 @@
 //! entry that is still needed, not at the newest, and the Raft log is purged up to there. See
 //! `docs/design/message-log.md`.
 //!
-//! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
+//! - `shards`, `shard`, `machine`, `oldest_state`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`, `push`: serve appends and reads, as calls and as subscriptions.
 //! - `authorization`: limits what a replicant may change.
@@ -34,6 +34,7 @@ pub(crate) mod leader_balance;
 mod link;
 mod machine;
 pub(crate) mod objects;
+mod oldest_state;
 pub(crate) mod push;
 pub(crate) mod retention;
 pub(crate) mod server;

@@ -333,7 +333,7 @@ impl World {
     fn restart(&mut self) -> usize {
         let purge_point = self.machine.purge_point().get();
         let mut restarted = new_machine();
-        restarted.replace(self.machine.oldest_state().clone());
+        restarted.replace(self.machine.oldest_state().build());
         let mut records = self.points.records.lock();
         records.retain(|index, _| *index > purge_point);
         for (index, record) in records.iter() {
