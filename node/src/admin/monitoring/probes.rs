@@ -105,20 +105,20 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
     let is_up = core.is_up();
     let not_up = (!is_up).then(|| "the cluster has not registered this node's start".to_owned());
     let metrics = core.core().map(|raft| raft.metrics());
-    let leader = metrics.as_ref().and_then(|metrics| {
-        let can_commit = metrics.role != Role::Stopped && !metrics.has_lost_quorum();
-        metrics.leader.filter(|_| can_commit)
-    });
-    let leader_name = match leader {
-        Some(id) => core.member_name(id).unwrap_or_else(|| id.to_string()),
-        None => "no leader is reachable, or the cores have no quorum".to_owned(),
-    };
+    let metrics =
+        metrics.filter(|metrics| metrics.role != Role::Stopped && !metrics.has_lost_quorum());
+    let leader = metrics.as_ref().and_then(|metrics| metrics.leader);
+    let leader = leader.map(|id| core.member_name(id).unwrap_or_else(|| id.to_string()));
+    // Only a core that also serves MQTT clients needs a lease.
+    let serves_clients = node.config.node.roles.is_replicant();
+    let lease = serves_clients.then(|| lease_check(node, core.lease_deadline()));
+    let reaches_majority = metrics.is_some() && lease.as_ref().is_some_and(|lease| lease.ok);
     let is_log_open = core.is_message_log_open();
     let log_closed = (!is_log_open).then(|| "not open yet".to_owned());
     let mut checks = vec![
         check("joined", is_joined, Some(membership)),
         check("announced", is_up, not_up),
-        check("leader", leader.is_some(), Some(leader_name)),
+        leader_check(leader, reaches_majority),
         check("message log", is_log_open, log_closed),
     ];
     if let Some(raft) = core.core()
@@ -130,10 +130,7 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
         let detail = "less than sessions.min_free_disk is free".to_owned();
         checks.push(check("disk", false, Some(detail)));
     }
-    // Only a core that also serves MQTT clients needs a lease.
-    if node.config.node.roles.is_replicant() {
-        checks.push(lease_check(node, core.lease_deadline()));
-    }
+    checks.extend(lease);
     checks
 }
 
@@ -153,6 +150,20 @@ fn replicant_checks(node: &LocalNode, replicant: &Replicant, is_member: bool) ->
         lease_check(node, replicant.lease_deadline()),
         check("ready", readiness == Readiness::Ready, Some(state)),
     ]
+}
+
+/// An election concerns all cores at once, so it must not take those that serve clients out of the
+/// load balancer.
+fn leader_check(leader: Option<String>, reaches_majority: bool) -> HealthCheck {
+    let (ok, detail) = match leader {
+        Some(name) => (true, name),
+        None if reaches_majority => (true, "the cores are electing one".to_owned()),
+        None => (
+            false,
+            "no leader is reachable, or the cores have no quorum".to_owned(),
+        ),
+    };
+    check("leader", ok, Some(detail))
 }
 
 fn lease_check(node: &LocalNode, deadline: Option<Instant>) -> HealthCheck {
@@ -194,6 +205,12 @@ const fn describe_readiness(readiness: Readiness) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn core_that_holds_its_lease_stays_ready_during_an_election() {
+        assert!(leader_check(None, true).ok);
+        assert!(!leader_check(None, false).ok);
+    }
 
     #[test]
     fn node_is_ready_only_if_every_check_passes() {
