@@ -20,6 +20,7 @@ fn plan(seed: u64) -> FullClusterPlan {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn seeds_hold_invariants_and_are_deterministic() {
     let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(1, 4), plan);
     assert_deterministic(&plan(1001), &outcomes[0]);

@@ -17,6 +17,7 @@ const MIN_COVERAGE: &[(&str, u64)] = &[
 ];
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn membership_seeds_hold_invariants_and_cover_fault_points() {
     let outcomes = assert_seeds_pass(2001..=2000 + scale::rounds(1, 40), MembershipPlan::new);
     if scale::is_full() {
@@ -32,6 +33,7 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn bootstrap_seeds_form_one_cluster_and_cover_fault_points() {
     let outcomes = assert_seeds_pass(1..=scale::rounds(1, 30), MembershipPlan::bootstrap);
     if scale::is_full() {
