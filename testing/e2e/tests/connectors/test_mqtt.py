@@ -78,9 +78,10 @@ def assert_refusal_keeps_order(rig, port, **options):
     """`port` leads back to this node, where a full queue refuses the second message."""
     refused = f"remote/{rig.name}/refused"
     rig.node.cli("queue", "create", rig.name, "--topic", refused, "--max-bytes=1MB")
-    filler = rig.client()
+    # No client stands out, so the queue refuses all anonymous ones, including the sink.
+    fillers = [rig.client() for _ in range(100)]
     with pytest.raises(AssertionError, match="(?i)quota"):
-        for _ in range(10_000):
+        for filler in fillers * 100:
             filler.publish(refused, bytes(10_000))
     subscriber = rig.subscriber(f"remote/{rig.name}/#")
     sink = rig.sink(f"mqtt://{HOST}:{port}", remote_prefix="remote/", **options)
