@@ -157,10 +157,22 @@ def check_healthy(prometheus, nodes):
     selectors = set(SELECTOR.findall(" ".join(queries + [rule["query"] for rule in rules])))
     # This cluster has no certificate files; alert_scenarios.yaml covers the rule for those.
     selectors = {selector for selector in selectors if "certificate!~" not in selector}
-    expect_eventually(
-        f"all {len(selectors)} selectors of the rules and the dashboard match a series",
-        lambda: prometheus.without_data(sorted(selectors)),
-    )
+    # Only an object that keeps growing has a time until it is full.
+    core, *_, replicant = nodes.values()
+    core.cli("queue", "create", "filling", "--topic", "filling", "--max-bytes=10MB")
+    with connect(replicant, "filler") as filler:
+        for _ in range(60):
+            filler.publish("filling", bytes(100_000))
+
+        def fill_and_find_unmatched():
+            filler.publish("filling", bytes(30_000))
+            return prometheus.without_data(sorted(selectors))
+
+        expect_eventually(
+            f"all {len(selectors)} selectors of the rules and the dashboard match a series",
+            fill_and_find_unmatched,
+        )
+    core.cli("queue", "delete", "filling", "--yes")
     expect_eventually(
         f"all {len(rules)} rules evaluate",
         lambda: [
