@@ -56,6 +56,12 @@ install_packages() {
     flock .ci/lib.sh bash -c 'apt-get update -qq && apt-get install -qq -y "$@"' apt "$@"
 }
 
+# What the `kafka` feature needs besides a C compiler.
+need_kafka_build_tools() {
+    need make:make g++:g++ pkg-config:pkg-config
+    pkg-config --exists openssl || install_packages libssl-dev
+}
+
 need_python() {
     python3 -c 'import ensurepip, venv' || install_packages python3-venv
 }

@@ -1,9 +1,29 @@
-//! Lists the web console's files for `src/admin/console.rs`, which embeds them.
+//! Lists the web console's files for `src/admin/console.rs`, which embeds them, and links
+//! librdkafka with bounded decompression.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
+/// Replaced by `connectors/src/kinds/kafka/client/decompress.rs`.
+const WRAPPED_KAFKA_FUNCTIONS: [&str; 7] = [
+    "rd_gz_decompress",
+    "rd_kafka_broker_fetch_toppars",
+    "rd_kafka_lz4_decompress",
+    "rd_kafka_snappy_java_uncompress",
+    "rd_kafka_snappy_uncompress",
+    "rd_kafka_snappy_uncompressed_length",
+    "rd_kafka_zstd_decompress",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    if env::var_os("CARGO_FEATURE_KAFKA").is_some() {
+        if env::var("CARGO_CFG_TARGET_OS")? != "linux" {
+            return Err("the `kafka` feature needs Linux".into());
+        }
+        for function in WRAPPED_KAFKA_FUNCTIONS {
+            println!("cargo::rustc-link-arg=-Wl,--wrap={function}");
+        }
+    }
     println!("cargo::rerun-if-changed=console");
     let mut files = Vec::new();
     list(Path::new("console"), &mut files)?;

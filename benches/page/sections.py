@@ -131,7 +131,7 @@ def commands(is_smoke_test=False, is_full_scale=False):
         lines["isolation"] = "quorate-bench abuse --seconds 1 slow-readers"
         lines["queues"] += " --rounds 1 --seconds 0.3"
         lines["streams"] += " --gigabytes 0.125 --seconds 0.3"
-        lines["sinks"] += " --scale 0.01 --only postgres webhook"
+        lines["sinks"] += " --scale 0.01 --only fleet postgres webhook --rows batched"
         lines["broker"] += " --keep-alive 2"
     comparisons = {
         f"{group}-{topology}": comparison(group, topology, is_smoke_test)

@@ -1,5 +1,5 @@
-//! What a kind of connector implements. It only talks to its server: the worker reads, retries,
-//! reconnects, enforces the timeout and commits.
+//! What a kind of connector implements. It only encodes, talks to its server and classifies errors.
+//! The worker reads, batches, keeps the order, retries, enforces the timeout and commits.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use quorate_model::ids::Offset;
 use quorate_model::object::ObjectKind;
 use quorate_model::retained::QoS;
 use quorate_rules::{Template, Value};
@@ -14,21 +15,117 @@ use tokio::time::Instant;
 
 use crate::message::Message;
 use crate::settings::{
-    BATCH_DELAY, COMMON_OPTIONS, InvalidSetting, MAX_RATE, OptionSpec, SKIP_REJECTED, Settings,
+    BATCH_DELAY, COMMON_OPTIONS, EditionId, InvalidSetting, MAX_ATTEMPTS, MAX_RATE, OptionSpec,
+    SKIP_REJECTED, Settings,
 };
 
 /// The user property or header that carries a message's stable ID.
 pub(crate) const MESSAGE_ID: &str = "message-id";
 
-/// A connection to a sink's target. It is dropped after any error.
-pub trait Sink: Send {
-    /// Settles the deliveries, each as soon as the target has confirmed or rejected it. Those that
-    /// remain unsettled are passed again. Each publisher's messages must reach the target in order.
-    fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()>;
+/// The client of a sink's target. It lasts as long as the worker, and opens or replaces its
+/// connections as requests need them.
+pub trait Sink: Send + Sync {
+    /// Called before each request, so the limits may follow what the sink has learnt.
+    fn limits(&self) -> Limits;
 
-    /// Keeps the connection alive between batches, and returns if it is lost. Cancel safe.
-    fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::pending())
+    /// Checks that the target can be reached, and sends no message.
+    fn connect(&self) -> Attempt<'_, ()>;
+
+    /// Makes one *request*, whose deliveries are all of one edition. Requests run concurrently, but
+    /// never two with messages of the same publisher. The worker drops the future at its timeout.
+    ///
+    /// The result applies to every delivery that this has not settled: `Ok` means delivered. The
+    /// target must not accept a message while an earlier one of its publisher can still fail
+    /// temporarily.
+    fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a>;
+
+    /// `None` unless the target keeps the latest event of each client, and can be read.
+    fn presence_table(&self) -> Attempt<'_, Option<Box<dyn PresenceTable + '_>>> {
+        Box::pin(async { Ok(None) })
+    }
+}
+
+/// What a target believes about the clients. A roll call compares it with the cluster.
+pub trait PresenceTable: Send + Sync {
+    /// Up to `limit` rows after that of the client `after`, in the table's own order. It is empty
+    /// only at the end.
+    fn scan<'a>(&'a self, after: &'a str, limit: usize) -> Attempt<'a, Vec<PresenceRow>>;
+
+    fn find<'a>(&'a self, clients: &'a [&'a str]) -> Attempt<'a, Vec<PresenceRow>>;
+
+    /// Also gives each row the version beside it. Leaves out those whose version has changed.
+    fn mark_disconnected<'a>(&'a self, rows: &'a [(&'a PresenceRow, i64)]) -> Attempt<'a, ()>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PresenceRow {
+    pub client: String,
+    pub is_connected: bool,
+    /// Twice the epoch, plus one for a `disconnected` event.
+    pub version: i64,
+}
+
+pub type Sending<'a> = BoxFuture<'a, Result<(), SendError>>;
+
+/// What a sink's requests may be like. Each number is at least 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// In one request, which also ends once it has 1 MiB of stored messages.
+    pub messages: usize,
+    /// In one request.
+    pub messages_per_publisher: usize,
+    /// In flight. The worker finds out how many of these the target can take.
+    pub requests: usize,
+    /// Must not change.
+    pub order: Order,
+    /// How the worker classifies a request that has timed out.
+    pub timeout_fault: Fault,
+}
+
+/// Which messages must reach the target in the order in which they were stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    PerPublisher,
+    /// All count as one publisher's.
+    Total,
+}
+
+/// What a failed request says about its cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The target blames at least one of the messages, as with HTTP 400.
+    Rejected,
+    /// Either a message or the target, as with HTTP 500 or a connection that closes mid-request.
+    Ambiguous,
+    /// Like `Ambiguous`, but there was no response in time, which also suggests overload.
+    Stalled,
+    /// The target asks for fewer requests, as with HTTP 429.
+    Overloaded,
+    /// No message is at fault, as with a refused connection or login.
+    Unavailable,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SendError {
+    pub fault: Fault,
+    pub reason: String,
+    /// The server has asked for at least this pause.
+    pub retry_after: Duration,
+}
+
+impl SendError {
+    pub fn new(fault: Fault, reason: impl Display) -> Self {
+        Self {
+            fault,
+            reason: reason.to_string(),
+            retry_after: Duration::ZERO,
+        }
+    }
+}
+
+impl From<Unavailable> for SendError {
+    fn from(error: Unavailable) -> Self {
+        Self::new(Fault::Unavailable, error.reason)
     }
 }
 
@@ -57,8 +154,9 @@ pub trait Source: Send {
 
 pub type Attempt<'a, T> = BoxFuture<'a, Result<T, Unavailable>>;
 
-/// Opening validates the settings at once, and connects only when the future is polled.
-pub type OpenedSink<'a> = Result<Attempt<'a, Box<dyn Sink + 'a>>, InvalidSetting>;
+/// Opening a sink only validates the settings, and needs no runtime.
+pub type OpenedSink<'a> = Result<Box<dyn Sink + 'a>, InvalidSetting>;
+/// Opening a source validates the settings at once, and connects only when the future is polled.
 pub type OpenedSource<'a> = Result<Attempt<'a, Box<dyn Source + 'a>>, InvalidSetting>;
 
 /// Opens the workers' connections to their servers.
@@ -96,7 +194,7 @@ impl Kind {
 
     pub fn options(&self) -> impl Iterator<Item = OptionSpec> {
         let for_direction: &[OptionSpec] = match self.open {
-            Open::Sink(_) => &[BATCH_DELAY, MAX_RATE],
+            Open::Sink(_) => &[BATCH_DELAY, MAX_ATTEMPTS, MAX_RATE],
             Open::Source(_) => &[SKIP_REJECTED],
         };
         let declared = self.own_options.iter().chain(COMMON_OPTIONS);
@@ -108,15 +206,12 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unavailable {
     pub reason: String,
-    /// The server has asked for at least this pause.
-    pub(crate) retry_after: Duration,
 }
 
 impl Unavailable {
     pub fn new(reason: impl Display) -> Self {
         Self {
             reason: reason.to_string(),
-            retry_after: Duration::ZERO,
         }
     }
 }
@@ -139,6 +234,10 @@ impl<E: Error> From<E> for Unavailable {
 #[derive(Debug)]
 pub struct Delivery<'a> {
     pub message: &'a Message<'a>,
+    /// Ascends in the order in which the messages were stored.
+    pub(crate) offset: Offset,
+    /// Selects the rule and templates that apply to the message.
+    pub(crate) edition: EditionId,
     pub(crate) fields: Value<'a>,
     /// `None` without a rule.
     pub(crate) selected: Option<Value<'a>>,
@@ -152,13 +251,15 @@ pub enum Outcome {
     Delivered,
     /// The rule or the loop guard has excluded the message.
     Skipped,
-    /// No retry can succeed, so the message becomes a dead letter.
+    /// The message cannot be encoded, so it becomes a dead letter without being sent.
+    Invalid(String),
+    /// The target blames this message. It becomes a dead letter, unless the target rejects all.
     Rejected(String),
 }
 
 impl<'a> Delivery<'a> {
     /// The rule's output, or all fields without a rule.
-    pub(crate) fn output(&self) -> &Value<'a> {
+    pub fn output(&self) -> &Value<'a> {
         self.selected.as_ref().unwrap_or(&self.fields)
     }
 
@@ -177,12 +278,12 @@ impl<'a> Delivery<'a> {
 
     pub(crate) fn render(&self, template: &Template) -> Result<Vec<u8>, Outcome> {
         let rendered = template.render(&[self.output(), &self.fields]);
-        rendered.map_err(|error| Outcome::Rejected(format!("template: {error}")))
+        rendered.map_err(|error| Outcome::Invalid(format!("template: {error}")))
     }
 
     pub(crate) fn render_text(&self, template: &Template) -> Result<String, Outcome> {
         let text = String::from_utf8(self.render(template)?);
-        text.map_err(|_| Outcome::Rejected("template: the result is not UTF-8".into()))
+        text.map_err(|_| Outcome::Invalid("template: the result is not UTF-8".into()))
     }
 
     pub(crate) fn json(&self) -> Vec<u8> {
@@ -210,49 +311,19 @@ pub(crate) fn encode_all<'a, T>(
     encoded
 }
 
-/// The requests to make, in order, to a target that accepts or rejects each as a whole. A rejected
-/// one is halved until the messages at fault are alone.
-pub(crate) struct Requests<'r, 'a, T> {
-    /// The next request is the last.
-    stack: Vec<&'r [Encoded<'a, T>]>,
-}
-
-impl<'r, 'a, T> Requests<'r, 'a, T> {
-    pub(crate) fn new(items: &'r [Encoded<'a, T>], max_messages: usize) -> Self {
-        let stack = items.chunks(max_messages).rev().collect();
-        Self { stack }
-    }
-
-    pub(crate) fn pop(&mut self) -> Option<&'r [Encoded<'a, T>]> {
-        self.stack.pop()
-    }
-
-    /// Records the outcome of the request that was popped last.
-    pub(crate) fn settle(&mut self, request: &'r [Encoded<'a, T>], outcome: &Outcome) {
-        if matches!(outcome, Outcome::Rejected(_)) && request.len() > 1 {
-            return self.halve(request);
-        }
-        for (delivery, _) in request {
-            delivery.settle(outcome.clone());
-        }
-    }
-
-    /// Replaces the request that was popped last, which must have several messages, with its halves.
-    pub(crate) fn halve(&mut self, request: &'r [Encoded<'a, T>]) {
-        assert!(request.len() > 1, "a single message cannot be halved");
-        let (first, second) = request.split_at(request.len() / 2);
-        self.stack.extend([second, first]);
-    }
-}
-
 /// What a source has received.
 #[derive(Debug)]
 pub enum Incoming {
     Message(IncomingMessage),
     /// The loop guard has excluded it.
     Skipped,
-    /// It cannot be expressed as an MQTT message, for this reason.
-    Invalid(String),
+    /// It cannot be expressed as an MQTT message, and becomes a dead letter.
+    Invalid {
+        reason: String,
+        /// The whole payload, and as much of the rest as MQTT allows. A retry publishes this,
+        /// unless its topic is empty or invalid.
+        message: IncomingMessage,
+    },
 }
 
 #[derive(Debug)]

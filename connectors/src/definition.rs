@@ -4,7 +4,7 @@
 //! value. Whatever is shown or exported can therefore be submitted again. *Sealing* a draft moves the
 //! secrets out of it.
 
-use quorate_model::object::{ConnectorSpec, ObjectKind, ObjectSpec, Options};
+use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::contract::{Kind, Open};
@@ -119,10 +119,15 @@ fn find_option(kind: &Kind, name: &str) -> Result<OptionSpec, InvalidSetting> {
     )))
 }
 
-fn check(kind: &Kind, spec: &ObjectSpec, secrets: &Options) -> Result<(), InvalidSetting> {
+pub(crate) fn check(
+    kind: &Kind,
+    spec: &ObjectSpec,
+    secrets: &Options,
+) -> Result<(), InvalidSetting> {
     let context = Context::for_connection_test(Sockets::new(0));
     let settings = load(spec, secrets, context)?;
     settings.max_rate()?;
+    settings.max_attempts()?;
     for option in [TIMEOUT, MAX_BACKOFF, BATCH_DELAY] {
         settings.duration(option)?;
     }
@@ -142,7 +147,36 @@ pub(crate) fn load(
     let connector = spec
         .connector()
         .ok_or_else(|| InvalidSetting::new("not a sink or source"))?;
-    Settings::new(connector, secrets, &spec.topics, context)
+    let mut settings = Settings::new(connector, secrets, &spec.topics, context.clone())?;
+    settings.reads_stream = spec.input().is_some();
+    for edition in spec.earlier_editions() {
+        let connector = connector_of(edition, connector)?;
+        let earlier = Settings::new(&connector, secrets, &edition.topics, context.clone())?;
+        settings.add_earlier(edition.end, earlier);
+    }
+    Ok(settings)
+}
+
+/// Combines an earlier edition with the current server, credentials and tuning.
+pub(crate) fn connector_of(
+    edition: &Edition,
+    current: &ConnectorSpec,
+) -> Result<ConnectorSpec, InvalidSetting> {
+    let mut connector = current.clone();
+    connector.sql.clone_from(&edition.sql);
+    let kind = find_kind(ObjectKind::Sink, &current.url)?;
+    for option in kind.options().filter(|option| option.is_shaping) {
+        match edition.options.get(option.name) {
+            Some(value) => connector.options.set(option.name, value),
+            None => connector.options.remove(option.name),
+        }
+    }
+    if let Some(path) = &edition.path {
+        let mut url = Url::parse(&current.url).map_err(InvalidSetting::new)?;
+        url.path.clone_from(path);
+        connector.url = url.to_string();
+    }
+    Ok(connector)
 }
 
 #[cfg(test)]

@@ -6,27 +6,34 @@
 //!
 //! - `worker`: runs this node's connectors, with their retries and checkpoints.
 //! - `definition`: validates what operators write, and separates the secrets from it.
+//! - `edit`: what an edit of a sink means for its waiting messages.
 //! - `kinds`: HTTP, PostgreSQL, Kafka and MQTT.
 //! - `contract`: the traits that a kind implements.
 //! - `loop_guard`: keeps a message from returning to where it has been.
 //! - `settings`: typed access to a connector's URL and options.
 //! - `message`: the fields that rules and templates see.
+//! - `message_id`: a message's stable ID, and how it crosses bridges.
 //! - `sockets`: the node's budget of connections.
 
 mod contract;
 pub mod definition;
+pub mod edit;
 mod kinds;
 mod loop_guard;
 mod message;
+mod message_id;
 mod settings;
 mod sockets;
 mod worker;
 
 pub use contract::{
-    Attempt, Delivery, Incoming, IncomingMessage, Kind, OpenedSink, OpenedSource, Opener, Outcome,
-    Sink, Source, Unavailable,
+    Attempt, Delivery, Fault, Incoming, IncomingMessage, Kind, Limits, OpenedSink, OpenedSource,
+    Opener, Order, Outcome, PresenceRow, PresenceTable, SendError, Sending, Sink, Source,
+    Unavailable,
 };
 pub use kinds::{KINDS, NetworkOpener};
 pub use message::{Message, RuleOutcome, Sample, captured_filters, test_rule};
-pub use settings::{Input, InvalidSetting, OptionSpec, Settings};
-pub use worker::{Host, State, Status, Workers, assigned_node};
+pub use settings::{Input, InvalidSetting, OptionSpec, Settings, escaping};
+pub use worker::{
+    ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status, Workers,
+};

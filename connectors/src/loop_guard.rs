@@ -17,11 +17,9 @@ use quorate_model::message_log::Author;
 use quorate_model::stable_hash::stable_hash;
 
 use crate::contract::Outcome;
+use crate::message_id::{LAPS, TRAIL};
 use crate::settings::{Context, OptionSpec};
 
-/// The names of the user properties or Kafka headers.
-const TRAIL: &str = "quorate-trail";
-const LAPS: &str = "quorate-laps";
 pub(crate) const LOOP_GUARD: OptionSpec = OptionSpec::new(
     "loop_guard",
     "Mark messages, and skip those that would return to where they have been",
@@ -134,7 +132,7 @@ impl LoopGuard {
         }
         let user = author.principal.unwrap_or_default();
         self.start_lap(history, user, from, to).ok_or_else(|| {
-            Outcome::Rejected(format!(
+            Outcome::Invalid(format!(
                 "it has looped; if its publisher is a bridge, add that user to `{}`",
                 BRIDGE_USERS.name
             ))
@@ -337,7 +335,7 @@ mod tests {
         }
         assert!(matches!(
             send(&back, &marks, DEVICE),
-            Err(Outcome::Rejected(_))
+            Err(Outcome::Invalid(_))
         ));
     }
 }

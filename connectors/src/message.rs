@@ -10,10 +10,11 @@ use quorate_model::session::event::{
     CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
 };
 use quorate_model::stable_hash::ClientHash;
-use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
 use quorate_rules::{Environment, EvalError, Rule, Schema, SyntaxError, Value};
+
+use crate::message_id::MessageId;
 
 /// The first `MESSAGE_FIELD_COUNT` are those of any message. Client events have the others too.
 const FIELDS: &[&str] = &[
@@ -71,6 +72,8 @@ type Fields<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 pub struct Message<'a> {
     pub id: String,
     id_bits: u128,
+    /// The ID that a bridge passes on. Its time is a time of day, which all clusters share.
+    pub(crate) bridged_id: MessageId,
     pub topic: &'a str,
     pub record: Record<'a>,
     /// When it was stored, in Unix milliseconds.
@@ -81,18 +84,21 @@ impl<'a> Message<'a> {
     pub(crate) fn decode(stored: &FetchedMessage<'a>, clock: ClockOffset) -> Option<Self> {
         let record = Record::decode(stored.body)?;
         let received = clock.to_wall(stored.time);
-        Some(Self::new(
-            message_id(stored),
-            stored.topic,
-            record,
-            received,
-        ))
+        if let Some(id) = MessageId::inherited(stored, &record) {
+            return Some(Self::new(id, stored.topic, record, received));
+        }
+        let id = MessageId::local(stored);
+        Some(Self {
+            bridged_id: id.with_time(received),
+            ..Self::new(id, stored.topic, record, received)
+        })
     }
 
-    fn new(id_bits: u128, topic: &'a str, record: Record<'a>, received: Timestamp) -> Self {
+    fn new(id: MessageId, topic: &'a str, record: Record<'a>, received: Timestamp) -> Self {
         Self {
-            id: format!("{id_bits:032X}"),
-            id_bits,
+            id: id.to_string(),
+            id_bits: id.bits(),
+            bridged_id: id,
             topic,
             record,
             received_ms: received.get(),
@@ -162,17 +168,6 @@ impl<'a> Message<'a> {
 
 pub(crate) const fn payload_encoding(is_text: bool) -> &'static str {
     if is_text { "plain" } else { "base64" }
-}
-
-/// 48 bits of time, 40 of the offset and 40 of a hash of the contents. The offset alone would repeat
-/// in another cluster, whose messages a shared table would then discard as duplicates. The cluster's
-/// ID cannot serve, because a restore changes it.
-fn message_id(stored: &FetchedMessage<'_>) -> u128 {
-    const LOW_40_BITS: u64 = (1 << 40) - 1;
-    let contents = stable_hash(stable_hash(0, stored.topic.as_bytes()), stored.body);
-    let time = u128::from(stored.time.get());
-    let offset = u128::from(stored.offset.get() & LOW_40_BITS);
-    time << 80 | offset << 40 | u128::from(contents & LOW_40_BITS)
 }
 
 fn property_fields(encoded: &[u8]) -> Fields<'static> {
@@ -349,8 +344,8 @@ pub fn test_rule(sql: &str, sample: Sample<'_>) -> Result<RuleOutcome, SyntaxErr
         properties: &[],
         payload: sample.payload,
     };
-    let id_bits = u128::from(sample.time.get()) << 80;
-    let message = Message::new(id_bits, sample.topic, record, sample.time);
+    let id = MessageId::new(sample.time, 0, 0);
+    let message = Message::new(id, sample.topic, record, sample.time);
     let fields = message.fields(sample.node);
     let output = match message.evaluate(&rule, &fields, sample.time) {
         Ok(Some(output)) => output,

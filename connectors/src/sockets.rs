@@ -31,6 +31,14 @@ impl Sockets {
         permit.map_err(|_| NoSocket(self.limit))
     }
 
+    /// How many spare sockets a connector that has `held` of them may have: twice as many as it
+    /// leaves free. As with the dynamic thresholds of a switch's shared buffer, busy connectors
+    /// converge on equal shares, idle ones cost nothing, and some are left for a newcomer.
+    pub(crate) fn spare_share(&self, held: usize) -> usize {
+        let reachable = (held + self.free.available_permits()).saturating_sub(self.limit / 2);
+        reachable * 2 / 3
+    }
+
     /// For a connection that only adds speed. Half of the budget is kept for the necessary ones.
     pub(crate) fn acquire_spare(&self) -> Option<SocketPermit> {
         if self.free.available_permits() <= self.limit / 2 {

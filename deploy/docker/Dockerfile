@@ -11,8 +11,10 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     host=$(rustc -vV | sed -n 's/^host: //p') \
+    && export OPENSSL_STATIC=1 OPENSSL_INCLUDE_DIR=/usr/include \
+        OPENSSL_LIB_DIR="$(pkg-config --variable=libdir openssl)" \
     && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked \
-        --target "$host" --package quorate-node --bin quorate \
+        --target "$host" --package quorate-node --bin quorate --features kafka \
     && install -D "target/$host/dist/quorate" /image/usr/local/bin/quorate \
     && install -D -m 0644 -t /image/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt \
     && install -d -o 10001 -g 10001 -m 0700 /image/var/lib/quorate

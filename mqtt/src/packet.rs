@@ -19,6 +19,8 @@ use crate::wire::writer::write_string;
 /// under the same name, so that the bridge can tell where a message has already been. That response
 /// also promises that no message will overtake one that is refused temporarily.
 pub const CLUSTER_PROPERTY: &str = "quorate-cluster";
+/// The cluster version, which follows the [`CLUSTER_PROPERTY`] in a CONNACK. Release 0.3 omits it.
+pub const VERSION_PROPERTY: &str = "quorate-version";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet<'a> {

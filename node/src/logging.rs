@@ -21,12 +21,10 @@ pub(crate) enum LoggingError {
 
 /// Default levels for verbose dependencies. openraft logs an unreachable peer as an error many
 /// times a second, so it is silenced; our own Raft code logs what operators need to know.
-const LIBRARY_LEVELS: [(&str, &str); 6] = [
+const LIBRARY_LEVELS: [(&str, &str); 5] = [
     ("openraft", "off"),
     ("quinn", "warn"),
     ("quinn_proto", "warn"),
-    // It logs each connection and attempt. A worker logs its own failures, at a bounded rate.
-    ("rskafka", "off"),
     ("rustls", "warn"),
     ("sled", "warn"),
 ];
@@ -81,8 +79,7 @@ mod tests {
 
     #[test]
     fn library_defaults_apply_only_at_info_level() {
-        let library_defaults =
-            "openraft=off,quinn=warn,quinn_proto=warn,rskafka=off,rustls=warn,sled=warn,";
+        let library_defaults = "openraft=off,quinn=warn,quinn_proto=warn,rustls=warn,sled=warn,";
         for level in ["info", "INFO", "info,openraft=debug"] {
             assert_eq!(directives_for(level), format!("{library_defaults}{level}"));
         }

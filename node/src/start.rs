@@ -17,6 +17,7 @@ use quorate_conf::{Config, Isolation};
 use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
 use quorate_model::cluster::member::Roles;
+use quorate_model::object::NO_KAFKA_SUFFIX;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
@@ -168,6 +169,7 @@ async fn serve(
     tasks.spawn(watched_file::watch::<DeclarationsFile>(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::collect_stats(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)).boxed());
+    tasks.spawn(admin::run_relocations(Arc::clone(&local_node)).boxed());
     tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)).boxed());
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
@@ -360,7 +362,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         pki: components.pki,
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: member_version(),
         memory_limit: memory::for_quotas(config.node.max_memory),
         bootstrap_mode: match components.discovery {
             Some(discovery) => BootstrapMode::Discovery(discovery),
@@ -407,7 +409,7 @@ fn replicant_settings(
             .discovery
             .map_or_else(|| watch::channel(None).1, |discovery| discovery.addresses()),
         advertise: vec![config.transport.advertise.to_string()],
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: member_version(),
         memory_limit: memory::for_quotas(config.node.max_memory),
         cookie: components.cookie,
         replicant_secret: components.replicant_secret,
@@ -440,4 +442,13 @@ async fn stdin_eof() -> Result<(), oneshot::error::RecvError> {
 async fn wait_for_stop(mut stop: watch::Receiver<bool>) {
     // A closed channel means that the node has shut down, which also counts as a stop.
     let _ = stop.wait_for(|is_stopping| *is_stopping).await;
+}
+
+fn member_version() -> String {
+    let suffix = if cfg!(feature = "kafka") {
+        ""
+    } else {
+        NO_KAFKA_SUFFIX
+    };
+    format!("{}{suffix}", env!("CARGO_PKG_VERSION"))
 }

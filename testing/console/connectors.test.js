@@ -69,6 +69,21 @@ test('a sink is created, paused, resumed and deleted', async (tab) => {
   await tab.sees('No sinks');
 });
 
+test('a sink backfills from a stream, and is rewound', async (tab) => {
+  const hook = target.endpoint('replay');
+  await cluster.post('streams', { name: 'history', topics: ['history/#'] });
+  await publish('history/1');
+  await open(tab, 'sinks');
+  await tab.button('Create sink').click();
+  await tab.dialog.getByText('Backfill and replay').click();
+  const values = { Name: 'replay', URL: hook.url, Stream: 'history', Start: 'earliest' };
+  await tab.submit(tab.dialog, values, 'Create');
+  await delivery(hook, 'history/1');
+  await tab.button('Rewind').click();
+  await tab.submit(tab.dialog, { Start: '1h' }, 'Rewind');
+  await waitUntil(() => hook.accepted.length === 2);
+});
+
 test('a failed connection test can be skipped, and the sink shows its error', async (tab) => {
   await open(tab, 'sinks');
   await tab.button('Create sink').click();
@@ -103,6 +118,27 @@ test('an edit sends only the changes, and keeps secrets without showing them', a
 
   const url = `${hook.url}?token=other`;
   assert.deepEqual(await edit(tab, { URL: url, Header: '' }), { url, options: { header: '' } });
+});
+
+test('an edit is previewed, and reprocesses waiting messages only on request', async (tab) => {
+  const rule = (field) => `SELECT payload.${field} AS value FROM "edited"`;
+  await create('sink', 'edited', target.endpoint('edited').url, { topics: null, sql: rule('x') });
+  await cluster.post('sinks/edited/pause');
+  await publish('edited', '{"x":1,"y":2}');
+  await open(tab, 'sink?name=edited');
+  await tab.button('Edit').click();
+  await tab.fill(tab.dialog, { Rule: rule('y') });
+  await tab.button('Preview on waiting messages').click();
+  await tab.sees(/"value":1.*"value":2/, tab.dialog.getByRole('table'));
+  await tab.checkAccessibility();
+  await tab.submit(tab.dialog, {}, 'Save');
+  await tab.sees('payload.x', tab.region('Earlier editions'));
+
+  await tab.button('Edit').click();
+  await tab.submit(tab.dialog, { 'Reprocess waiting messages': true }, 'Save');
+  await tab.sees('holds 1 message', tab.dialog);
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Save');
+  await tab.region('Earlier editions').waitFor({ state: 'detached' });
 });
 
 test('a URL of another kind replaces the options', async (tab) => {
@@ -180,6 +216,7 @@ test('a source is created, edited, paused and deleted', async (tab) => {
   await publish('remote/1');
   await waitUntil(() => subscriber.received.some(({ topic }) => topic === 'local/remote/1'));
   await tab.sees(/^Published1$/, tab.region('Activity'));
+  await tab.sees('No dead letters');
 
   assert.deepEqual(await edit(tab, { Retain: false }), { options: { retain: 'false' } });
   await tab.complete(tab.button('Pause'), 'Pause');

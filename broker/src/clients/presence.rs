@@ -5,12 +5,14 @@
 //! published like a will. That command precedes the one which records the disconnect, so if this
 //! node fails, the cluster either has the event or still counts the client as connected.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Timestamp;
 use quorate_model::session::event::{ClientEvent, ConnectionFields, DisconnectCause, Transition};
 use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
+use quorate_mqtt::message::Message;
 use quorate_mqtt::reason::ReasonCode;
 
 use crate::internode::proposals::{Continuation, DueWill};
@@ -50,15 +52,32 @@ pub(crate) fn announce_connected(
     shared: &Shared,
     turn: &mut Turn,
 ) {
+    let transition = connected(entry, clean_start, shared);
+    announce(entry, transition, shared.clock.wall_now(), shared, turn);
+}
+
+/// The `connected` event for a sink's roll call. `None` if the client is offline.
+pub(crate) fn repeated_event(
+    entry: &SessionEntry,
+    shared: &Shared,
+    turn: &Turn,
+) -> Option<Arc<Message>> {
+    entry.connection?;
+    let transition = connected(entry, false, shared);
+    let event = describe(entry, transition, shared.clock.wall_now(), shared);
+    let due = DueWill::from_stored(will_id(entry, &event), &event.to_will(), turn.now());
+    Some(due.will.message)
+}
+
+fn connected(entry: &SessionEntry, clean_start: bool, shared: &Shared) -> Transition {
     let timeout_ms = u64::from(entry.session.negotiated().keep_alive_timeout_ms);
     let ms_per_second = u64::from(shared.limits.get().keep_alive_percent) * 10;
-    let transition = Transition::Connected {
+    Transition::Connected {
         keepalive: timeout_ms.checked_div(ms_per_second).unwrap_or(0) as u32,
         clean_start,
         expiry_interval: entry.session.session_expiry_s(),
         connack: ReasonCode::Success.byte(),
-    };
-    announce(entry, transition, shared.clock.wall_now(), shared, turn);
+    }
 }
 
 /// Must be called before the session learns that its connection has closed.
@@ -137,24 +156,7 @@ fn announce(
     shared: &Shared,
     turn: &mut Turn,
 ) {
-    let identity = entry.access.identity();
-    let version = entry.session.negotiated().version;
-    let listener = shared.listeners[usize::from(identity.listener)].config();
-    let event = ClientEvent {
-        clientid: entry.session.client_id().as_str(),
-        username: identity.user().map(|user| user.as_str()),
-        node: &shared.config.node_name,
-        epoch: entry.epoch.revision().get(),
-        ts: time.get(),
-        connection: Some(ConnectionFields {
-            ipaddress: identity.address,
-            sockport: listener.common.bind.port(),
-            proto_name: version.protocol_name(),
-            proto_ver: version.level(),
-            connected_at: entry.since.get(),
-        }),
-        transition,
-    };
+    let event = describe(entry, transition, time, shared);
     let topic = event.topic();
     // These lookups bypass the match caches, which a wave of connects would flush.
     let mut is_wanted = shared.tracer.is_active() || shared.router.read().has_match(topic.as_str());
@@ -169,11 +171,7 @@ fn announce(
     if !is_wanted && !is_captured {
         return;
     }
-    let id = WillId {
-        client: entry.session.client_id().clone(),
-        kind: event.will_kind(),
-        epoch: entry.epoch,
-    };
+    let id = will_id(entry, &event);
     let event = event.to_will();
     let due = DueWill::from_stored(id.clone(), &event, turn.now());
     if is_captured {
@@ -184,5 +182,39 @@ fn announce(
         );
     } else {
         turn.emit(Effect::PublishEvent(due.will.message));
+    }
+}
+
+fn describe<'a>(
+    entry: &'a SessionEntry,
+    transition: Transition,
+    time: Timestamp,
+    shared: &'a Shared,
+) -> ClientEvent<'a> {
+    let identity = entry.access.identity();
+    let version = entry.session.negotiated().version;
+    let listener = shared.listeners[usize::from(identity.listener)].config();
+    ClientEvent {
+        clientid: entry.session.client_id().as_str(),
+        username: identity.user().map(|user| user.as_str()),
+        node: &shared.config.node_name,
+        epoch: entry.epoch.revision().get(),
+        ts: time.get(),
+        connection: Some(ConnectionFields {
+            ipaddress: identity.address,
+            sockport: listener.common.bind.port(),
+            proto_name: version.protocol_name(),
+            proto_ver: version.level(),
+            connected_at: entry.since.get(),
+        }),
+        transition,
+    }
+}
+
+fn will_id(entry: &SessionEntry, event: &ClientEvent<'_>) -> WillId {
+    WillId {
+        client: entry.session.client_id().clone(),
+        kind: event.will_kind(),
+        epoch: entry.epoch,
     }
 }

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use quorate_conf::ListenerId;
 use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName, WillAuthor};
-use quorate_model::ids::{Epoch, NodeId, Timestamp};
+use quorate_model::ids::{Epoch, NodeId, ObjectId, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
@@ -188,6 +188,32 @@ impl BrokerAdmin {
         let mailbox = self.0.mailboxes.for_client(&client);
         mailbox.push(ReactorEvent::Kick { client, reply });
         result.await.unwrap_or(false)
+    }
+
+    /// Stores a `connected` event in `sink` for each of `clients` that is connected here.
+    pub async fn repeat_connected(
+        &self,
+        sink: ObjectId,
+        clients: Vec<ClientId>,
+    ) -> Result<(), ReasonCode> {
+        if self.0.mailboxes.is_any_congested() || self.0.metrics.health.is_refusing() {
+            return Err(ReasonCode::ServerBusy);
+        }
+        let mut results = Vec::with_capacity(clients.len());
+        for client in clients {
+            let (reply, result) = oneshot::channel();
+            let mailbox = self.0.mailboxes.for_client(&client);
+            mailbox.push(ReactorEvent::RepeatConnected {
+                client,
+                sink,
+                reply,
+            });
+            results.push(result);
+        }
+        for result in results {
+            result.await.unwrap_or(Err(ReasonCode::ServerUnavailable))?;
+        }
+        Ok(())
     }
 
     /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.

@@ -43,6 +43,7 @@ use crate::clients::ingress::{AcceptHandler, Acceptor, Next, PacketHandler, is_c
 use crate::clients::ownership::{
     self, Hangup, Hangups, LifecycleHandler, Ownership, OwnershipHandler, Releases,
 };
+use crate::clients::presence;
 use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
@@ -1189,6 +1190,19 @@ impl Reactor {
             }
             ReactorEvent::Kick { client, reply } => {
                 let _ = reply.send(self.kick(&client));
+            }
+            ReactorEvent::RepeatConnected {
+                client,
+                sink,
+                reply,
+            } => {
+                let event = self.sessions.find(&client).and_then(|session| {
+                    presence::repeated_event(&self.sessions[session], &self.shared, &self.turn)
+                });
+                match event {
+                    Some(event) => self.publish_handler().store_event(&event, sink, reply),
+                    None => _ = reply.send(Ok(false)),
+                }
             }
             ReactorEvent::ShedConnections(pool) => self.accept_handler().on_shed_request(pool),
             ReactorEvent::Displace(key, pool) => self.handshake_handler().displace(key, pool),

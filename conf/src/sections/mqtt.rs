@@ -88,7 +88,8 @@ section! {
         pub max_inflight_bytes: ByteSize,
 
         /// Maximum number of unacknowledged QoS 1 and 2 messages that one MQTT 5 client may send (1
-        /// to 65535). Sent to the client as the server's Receive Maximum.
+        /// to 65535). Sent to the client as the server's Receive Maximum. A bridge from another
+        /// Quorate cluster gets 16 times as much.
         #[key(integer(1..=65535), default = 1024, live = true)]
         pub receive_maximum: NonZeroU16,
 

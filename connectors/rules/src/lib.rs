@@ -10,6 +10,7 @@
 mod budget;
 mod datetime;
 mod error;
+mod escape;
 mod evaluator;
 mod expression;
 mod functions;
@@ -26,6 +27,7 @@ mod value;
 
 pub use datetime::format_rfc3339;
 pub use error::{EvalError, SyntaxError};
+pub use escape::Escape;
 pub use functions::Environment;
 pub use parser::Schema;
 pub use rule::{Column, Rule};

@@ -9,11 +9,12 @@ use winnow::token::take_till;
 
 use crate::budget::Budget;
 use crate::error::{EvalError, EvalResult, SyntaxError, quote, unknown_field};
+use crate::escape::{Encoding, Escape, STAND_IN};
 use crate::lexer::{check_length, quoted, unquote};
 use crate::path::{MAX_SEGMENTS, Segment, descend, lookup};
 use crate::value::Value;
 
-/// Text in which `${a.b}` stands for a value.
+/// Text in which `${a.b}` stands for an escaped value, and `${raw(a.b)}` for the value as it is.
 #[derive(Clone, Debug)]
 pub struct Template {
     placeholders: Vec<Placeholder>,
@@ -29,14 +30,18 @@ struct Placeholder {
     name: String,
     /// Empty for `${.}`.
     path: Vec<Segment>,
+    encoding: Encoding,
 }
 
 impl Template {
     /// The first segment of every path must be one of `fields`.
-    pub fn parse(text: &str, fields: &[&str]) -> Result<Self, SyntaxError> {
+    pub fn parse(text: &str, fields: &[&str], escape: Escape) -> Result<Self, SyntaxError> {
         check_length(text)?;
         let mut placeholders = Vec::new();
         let mut literal = String::new();
+        let mut outline = String::new();
+        // The index of each placeholder that is not raw, and its offset in the outline.
+        let mut escaped = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
             let offset = text.len() - rest.len() + before.len();
@@ -53,15 +58,31 @@ impl Template {
                 literal.push('$');
                 continue;
             }
-            let path = parse_path(inside.trim(), fields)
+            outline.push_str(&literal);
+            let raw = raw_argument(inside);
+            if raw.is_none() {
+                escaped.push((placeholders.len(), outline.len()));
+            }
+            outline.push(STAND_IN);
+            let path = parse_path(raw.unwrap_or(inside).trim(), fields)
                 .map_err(|message| SyntaxError::at(text, offset, message))?;
             placeholders.push(Placeholder {
                 prefix: mem::take(&mut literal),
                 name: quote(inside),
                 path,
+                encoding: Encoding::Raw,
             });
         }
         literal.push_str(rest);
+        outline.push_str(&literal);
+        for (index, offset) in escaped {
+            let placeholder = &mut placeholders[index];
+            let field = match placeholder.path.as_slice() {
+                [only] => only.key(),
+                _ => None,
+            };
+            placeholder.encoding = escape.encoding(&outline, offset, field);
+        }
         Ok(Self {
             placeholders,
             suffix: literal,
@@ -71,6 +92,16 @@ impl Template {
     /// The rendered text, if there are no placeholders.
     pub fn as_literal(&self) -> Option<&str> {
         self.placeholders.is_empty().then_some(self.suffix.as_str())
+    }
+
+    /// The text with a digit for each placeholder, to validate its literal parts.
+    pub fn outline(&self) -> String {
+        let mut outline = String::new();
+        for placeholder in &self.placeholders {
+            outline.push_str(&placeholder.prefix);
+            outline.push(STAND_IN);
+        }
+        outline + &self.suffix
     }
 
     /// Takes each value from the first scope that has it. `${.}` is the first scope as JSON.
@@ -88,7 +119,7 @@ impl Template {
                 .out
                 .extend_from_slice(placeholder.prefix.as_bytes());
             renderer
-                .write_first(scopes, &placeholder.path)
+                .write_first(scopes, placeholder)
                 .map_err(|error| error.within(&placeholder.name))?;
         }
         renderer.out.extend_from_slice(self.suffix.as_bytes());
@@ -104,7 +135,8 @@ impl Template {
         let [Segment::Key(field)] = placeholder.path.as_slice() else {
             return None;
         };
-        if !placeholder.prefix.is_empty() || !self.suffix.is_empty() {
+        let is_alone = placeholder.prefix.is_empty() && self.suffix.is_empty();
+        if !is_alone || placeholder.encoding != Encoding::Raw {
             return None;
         }
         scopes.first()?.get(field).as_bytes()
@@ -119,27 +151,32 @@ struct Renderer<'v> {
 }
 
 impl<'v> Renderer<'v> {
-    fn write_first(&mut self, scopes: &[&'v Value<'v>], path: &[Segment]) -> EvalResult<()> {
+    fn write_first(
+        &mut self,
+        scopes: &[&'v Value<'v>],
+        placeholder: &Placeholder,
+    ) -> EvalResult<()> {
         // A string that is not JSON is an error only if no later scope has the path.
         let mut failure = None;
         for scope in scopes {
-            match self.write(scope, path) {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
+            match self.write(scope, placeholder) {
+                Ok(Some(written)) => return written,
+                Ok(None) => {}
                 Err(error) => failure = Some(error),
             }
-            // A spent budget may have cut a value short, so no other scope may be tried.
+            // A spent budget may have cut the lookup short, so no other scope may be tried.
             self.budget.charge(1)?;
         }
         Err(failure.unwrap_or_else(|| EvalError::new("the value is missing")))
     }
 
-    /// Returns whether `scope` has the path.
-    fn write(&mut self, scope: &'v Value<'v>, path: &[Segment]) -> EvalResult<bool> {
-        if path.is_empty() {
-            self.budget.write_json(scope, &mut self.out)?;
-            return Ok(true);
-        }
+    /// Fails if the lookup does. Returns the result of writing, if `scope` has the path.
+    fn write(
+        &mut self,
+        scope: &'v Value<'v>,
+        placeholder: &Placeholder,
+    ) -> EvalResult<Option<EvalResult<()>>> {
+        let Placeholder { path, encoding, .. } = placeholder;
         let (reached, rest) = descend(scope, path, &self.budget)?;
         let base = match reached.as_bytes() {
             Some(bytes) if !rest.is_empty() => {
@@ -150,10 +187,9 @@ impl<'v> Renderer<'v> {
         };
         let value = lookup(base, rest, &self.budget)?;
         if value.is_missing() {
-            return Ok(false);
+            return Ok(None);
         }
-        self.budget.write_plain(&value, &mut self.out)?;
-        Ok(true)
+        Ok(Some(encoding.write(&value, &self.budget, &mut self.out)))
     }
 
     /// Returns an index into `documents`.
@@ -168,6 +204,10 @@ impl<'v> Renderer<'v> {
         self.documents.push((bytes, self.budget.parse_json(bytes)));
         self.documents.len() - 1
     }
+}
+
+fn raw_argument(inside: &str) -> Option<&str> {
+    inside.trim().strip_prefix("raw(")?.strip_suffix(')')
 }
 
 fn parse_path(text: &str, fields: &[&str]) -> Result<Vec<Segment>, String> {

@@ -192,15 +192,18 @@ fn templates_take_values_from_the_first_scope_that_has_them() {
         ${.} => {"qos":2,"payload":"text"}
     "#;
     for (text, expected) in cases(table) {
-        let template = Template::parse(text, FIELDS).unwrap();
+        let template = Template::parse(text, FIELDS, crate::Escape::None).unwrap();
         let rendered = template.render(&[&output, &input]).unwrap();
         assert_eq!(String::from_utf8(rendered).unwrap(), expected);
     }
-    let template = Template::parse("${payload.no}", FIELDS).unwrap();
+    let template = Template::parse("${payload.no}", FIELDS, crate::Escape::None).unwrap();
     let error = template.render(&[&input]).unwrap_err();
     assert_eq!(error.to_string(), "`payload.no`: the value is missing");
     for text in ["${", "${}", "${other}", "${qos.}", "${qos[0]}"] {
-        assert!(Template::parse(text, FIELDS).is_err(), "{text}");
+        assert!(
+            Template::parse(text, FIELDS, crate::Escape::None).is_err(),
+            "{text}"
+        );
     }
 }
 
@@ -224,7 +227,7 @@ proptest! {
     fn arbitrary_tokens_do_not_panic(tokens in vec(select(words(TOKENS)), 0..8)) {
         run(&format!("SELECT {} FROM 't'", tokens.join(" ")), PAYLOAD);
         let text = format!("${{payload{}}}", tokens.concat());
-        if let Ok(template) = Template::parse(&text, FIELDS) {
+        if let Ok(template) = Template::parse(&text, FIELDS, crate::Escape::None) {
             let _ = template.render(&[&message(PAYLOAD)]);
         }
     }

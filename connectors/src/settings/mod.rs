@@ -1,5 +1,7 @@
 //! Typed access to a connector's settings, and the options that all kinds share.
 
+mod editions;
+pub mod escaping;
 mod url;
 
 use std::fmt::Display;
@@ -13,10 +15,12 @@ use quorate_conf::HumanDuration;
 use quorate_model::object::{ConnectorSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
-use quorate_rules::{Rule, Template};
+use quorate_rules::{Escape, Rule, Template};
 use rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 
+use self::editions::Earlier;
+pub(crate) use self::editions::{EditionId, PerEdition};
 pub(crate) use self::url::Url;
 use crate::message::{parse_rule, schema};
 use crate::sockets::Sockets;
@@ -30,9 +34,9 @@ pub(crate) const TLS_CA: OptionSpec = OptionSpec::new(
     "CA certificates that verify the server, in PEM format, instead of the system's",
 )
 .input(Input::File);
-const TLS_CERT: OptionSpec =
+pub(crate) const TLS_CERT: OptionSpec =
     OptionSpec::new("tls_cert", "Client certificate, in PEM format").input(Input::File);
-const TLS_KEY: OptionSpec = OptionSpec::new(
+pub(crate) const TLS_KEY: OptionSpec = OptionSpec::new(
     "tls_key",
     "Private key of the client certificate, in PEM format",
 )
@@ -50,13 +54,18 @@ pub(crate) const BATCH_DELAY: OptionSpec = OptionSpec::new(
     "Least time between two batches, unless the sink lags",
 )
 .or("20ms");
+pub(crate) const MAX_ATTEMPTS: OptionSpec = OptionSpec::new(
+    "max_attempts",
+    "Failures, while other messages succeed, after which a message becomes a dead letter",
+)
+.or("8");
 pub(crate) const MAX_RATE: OptionSpec = OptionSpec::new(
     "max_rate",
     "Most messages per second, for a target with a quota",
 );
 pub(crate) const SKIP_REJECTED: OptionSpec = OptionSpec::new(
     "skip_rejected",
-    "Discard a message that Quorate rejects, instead of stopping at it",
+    "Discard a message that Quorate rejects, instead of keeping a dead letter",
 )
 .switch("false");
 /// A kind that declares this option keeps the URL's query. For the others, that consists of options.
@@ -71,6 +80,7 @@ pub(crate) const COMMON_OPTIONS: &[OptionSpec] = &[
     TLS_KEY,
     TIMEOUT,
     MAX_BACKOFF,
+    escaping::ESCAPE,
 ];
 
 /// The declaration of an option.
@@ -81,6 +91,8 @@ pub struct OptionSpec {
     pub default: Option<&'static str>,
     /// Only cores store the value, and nothing shows it.
     pub is_secret: bool,
+    /// The messages that wait in a sink keep the value under which they were accepted.
+    pub is_shaping: bool,
     pub input: Input,
 }
 
@@ -124,6 +136,7 @@ impl OptionSpec {
             help,
             default: None,
             is_secret: false,
+            is_shaping: false,
             input: Input::Text,
         }
     }
@@ -134,7 +147,14 @@ impl OptionSpec {
     }
 
     pub(crate) const fn secret(mut self) -> Self {
+        assert!(!self.is_shaping, "an edition holds no secret");
         self.is_secret = true;
+        self
+    }
+
+    pub(crate) const fn shaping(mut self) -> Self {
+        assert!(!self.is_secret, "an edition holds no secret");
+        self.is_shaping = true;
         self
     }
 
@@ -153,11 +173,13 @@ impl OptionSpec {
 }
 
 /// Where and why a connector runs.
+#[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) name: String,
     /// Tells the connector from all others, in any cluster. A restore does not change it.
     pub(crate) fingerprint: u64,
     pub(crate) cluster_id: String,
+    pub(crate) cluster_version: u16,
     pub(crate) sockets: Sockets,
     /// Once this is cancelled, a sink should finish its requests and start no more.
     pub(crate) stop: CancellationToken,
@@ -171,6 +193,7 @@ impl Context {
             name: String::from("test"),
             fingerprint: rand::random(),
             cluster_id: String::new(),
+            cluster_version: quorate_model::version::NEWEST,
             sockets,
             stop: CancellationToken::new(),
             is_connection_test: true,
@@ -185,6 +208,10 @@ pub struct Settings {
     pub(crate) context: Context,
     /// Includes the values of the secrets.
     options: Options,
+    /// Oldest first. Empty in the settings of an earlier edition.
+    earlier: Vec<Earlier>,
+    /// `topics` select among the messages of a stream, instead of capturing them.
+    pub(crate) reads_stream: bool,
 }
 
 impl Settings {
@@ -205,6 +232,8 @@ impl Settings {
             rule: rule.map_err(InvalidSetting::new)?,
             context,
             options,
+            earlier: Vec::new(),
+            reads_stream: false,
         })
     }
 
@@ -235,6 +264,10 @@ impl Settings {
             Ok(number) if range.contains(&number) => Ok(number),
             _ => Err(option.invalid(format!("expected {} to {}", range.start(), range.end()))),
         }
+    }
+
+    pub(crate) fn max_attempts(&self) -> Result<u32, InvalidSetting> {
+        Ok(self.number(MAX_ATTEMPTS, 2..=1_000_000)? as u32)
     }
 
     /// In messages per second.
@@ -294,10 +327,23 @@ impl Settings {
             .is_some_and(|rule| !rule.columns().is_empty())
     }
 
-    pub(crate) fn template(&self, option: OptionSpec) -> Result<Option<Template>, InvalidSetting> {
+    pub(crate) fn template(
+        &self,
+        option: OptionSpec,
+        escape: Escape,
+    ) -> Result<Option<Template>, InvalidSetting> {
         let text = self.get(option);
-        text.map(|text| self.parse_template(option, text))
+        text.map(|text| self.parse_template(option, text, escape))
             .transpose()
+    }
+
+    /// `wanted`, unless the connector's templates insert values as they are.
+    pub(crate) fn escape(&self, wanted: Escape) -> Escape {
+        // HTTP URLs and headers had no templates before there was escaping.
+        if escaping::is_on(&self.options) || matches!(wanted, Escape::Url | Escape::Header) {
+            return wanted;
+        }
+        Escape::None
     }
 
     /// A sink's template can use the rule's output, and the fields of the message.
@@ -305,11 +351,12 @@ impl Settings {
         &self,
         option: OptionSpec,
         text: &str,
+        escape: Escape,
     ) -> Result<Template, InvalidSetting> {
         let mut fields = self.input_fields().to_vec();
         let columns = self.rule.iter().flat_map(Rule::columns);
         fields.extend(columns.map(|column| column.name.as_str()));
-        Template::parse(text, &fields).map_err(|error| option.invalid(error))
+        Template::parse(text, &fields, self.escape(escape)).map_err(|error| option.invalid(error))
     }
 
     pub(crate) fn has_tls_options(&self) -> bool {

@@ -1,54 +1,79 @@
-//! An in-memory node for the tests of the workers.
+//! An in-memory node for the tests of a sink's worker.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::future::ready;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_model::ids::{ObjectId, Offset, Revision, Timestamp};
-use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse, SinkBatch};
+use quorate_model::message_log::objects::{
+    Listing, ObjectOutcomes, ObjectRequest, ObjectResponse, ObjectTables, SinkBatch,
+};
 use quorate_model::message_log::{
     Addressees, Author, FetchedMessage, LoggedFor, MessageBatchWriter, Record,
 };
 use quorate_model::object::ConnectorState;
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use super::host::Host;
 use crate::contract::Attempt;
 
-pub(super) const BATCH_MESSAGES: usize = 100;
+const BATCH_MESSAGES: usize = 500;
 
 /// The messages of one sink.
 #[derive(Default)]
 pub(super) struct Shard {
-    /// The payloads after the cursor.
-    pub(super) held: BTreeMap<Offset, &'static str>,
+    /// The publishers and payloads after the cursor.
+    pub(super) held: BTreeMap<Offset, (u64, &'static str)>,
+    pub(super) dead_letters: BTreeSet<Offset>,
+    /// What checkpoints have passed, other than dead letters.
+    pub(super) acked: BTreeMap<Offset, (u64, &'static str)>,
     end: Offset,
-    pub(super) dead_letters: usize,
     pub(super) checkpoints: usize,
     pub(super) messages_read: usize,
 }
 
 impl Shard {
-    pub(super) fn append(&mut self, payload: &'static str, count: usize) {
-        for _ in 0..count {
-            self.held.insert(self.end, payload);
-            self.end = self.end.next();
+    pub(super) fn append(&mut self, publisher: u64, payload: &'static str) -> Offset {
+        let offset = self.end;
+        self.held.insert(offset, (publisher, payload));
+        self.end = offset.next();
+        offset
+    }
+
+    fn commit(&mut self, checkpoint: ObjectOutcomes) {
+        let rows = 1 + checkpoint.acked.len() + checkpoint.unacked.len();
+        assert!(rows <= ObjectTables::ROWS_PER_COMMAND);
+        for (offset, row) in checkpoint.unacked {
+            assert!(row.is_dead_letter());
+            self.dead_letters
+                .extend(self.held.remove(&offset).map(|_| offset));
         }
+        let passed: Vec<Offset> = self
+            .held
+            .range(..checkpoint.cursor)
+            .map(|(at, _)| *at)
+            .collect();
+        for offset in passed.iter().chain(&checkpoint.acked) {
+            self.acked.extend(self.held.remove_entry(offset));
+        }
+        self.checkpoints += 1;
     }
 
     fn read(&mut self, from: Offset) -> SinkBatch {
         let mut batch = MessageBatchWriter::default();
         let mut next = from;
-        for (offset, payload) in self.held.range(from..).take(BATCH_MESSAGES) {
+        for (offset, (publisher, payload)) in self.held.range(from..).take(BATCH_MESSAGES) {
             let record = Record {
                 qos: QoS::AtLeastOnce,
                 retain: false,
-                publisher: None,
+                publisher: Some(ClientHash(*publisher)),
                 expires: None,
                 author: Author::default(),
                 delay: None,
@@ -79,16 +104,17 @@ impl Shard {
             ObjectRequest::ReadSink(_, from) => {
                 ObjectResponse::ReadSink(self.read(from.unwrap_or_default()))
             }
-            ObjectRequest::Skip(_, offsets) => {
-                self.held.retain(|offset, _| !offsets.contains(offset));
-                ObjectResponse::Skip
+            ObjectRequest::AwaitSinks(ends) => {
+                ObjectResponse::AwaitSinks(ends.iter().map(|(id, _)| *id).collect())
             }
-            ObjectRequest::CommitSinks(outcomes) => {
-                for sink in outcomes {
-                    self.held = self.held.split_off(&sink.cursor);
-                    assert!(sink.unacked.iter().all(|(_, row)| row.is_dead_letter()));
-                    self.dead_letters += sink.unacked.len();
-                    self.checkpoints += 1;
+            ObjectRequest::List(_) => ObjectResponse::List(Listing::default()),
+            ObjectRequest::Removed(_, mut offsets) => {
+                offsets.retain(|offset| !self.held.contains_key(offset));
+                ObjectResponse::Removed(offsets)
+            }
+            ObjectRequest::CommitSinks(checkpoints) => {
+                for checkpoint in checkpoints {
+                    self.commit(checkpoint);
                 }
                 ObjectResponse::CommitSinks
             }
@@ -101,10 +127,6 @@ impl Shard {
 pub(super) struct MemoryHost {
     pub(super) view: Option<ClusterView>,
     pub(super) shard: Mutex<Shard>,
-    /// The responses to the first attempts to publish to `b`.
-    pub(super) refusals: Mutex<VecDeque<ReasonCode>>,
-    pub(super) published: Mutex<Vec<String>>,
-    pub(super) position: Mutex<String>,
 }
 
 impl Host for MemoryHost {
@@ -135,31 +157,26 @@ impl Host for MemoryHost {
     }
 
     fn request_objects(&self, request: ObjectRequest) -> Attempt<'_, ObjectResponse> {
-        Box::pin(ready(Ok(self.shard.lock().serve(request))))
+        let response = self.shard.lock().serve(request);
+        Box::pin(async move {
+            sleep(Duration::from_millis(2)).await;
+            Ok(response)
+        })
     }
 
     fn load_state(&self, _: ObjectId, _: u32) -> Attempt<'_, ConnectorState> {
         unreachable!("only the supervisor loads the state")
     }
 
-    fn save_position(&self, _: ObjectId, position: String) -> Attempt<'_, ()> {
-        *self.position.lock() = position;
-        Box::pin(ready(Ok(())))
+    fn save_position(&self, _: ObjectId, _: String) -> Attempt<'_, ()> {
+        unreachable!("these tests have no source")
     }
 
     fn publish<'a>(
         &'a self,
         _: &'a str,
-        messages: &'a [Publication<'a>],
+        _: &'a [Publication<'a>],
     ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>> {
-        for (index, message) in messages.iter().enumerate() {
-            if message.topic == "b"
-                && let Some(reason) = self.refusals.lock().pop_front()
-            {
-                return Box::pin(ready(Err((index, reason))));
-            }
-            self.published.lock().push(message.topic.to_owned());
-        }
-        Box::pin(ready(Ok(())))
+        unreachable!("these tests have no source")
     }
 }

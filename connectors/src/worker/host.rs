@@ -9,6 +9,7 @@ use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use tokio::task::JoinHandle;
 
+use super::directory::ClientDirectory;
 use crate::contract::Unavailable;
 
 pub trait Host: Send + Sync + 'static {
@@ -25,6 +26,11 @@ pub trait Host: Send + Sync + 'static {
     fn has_lease(&self) -> bool;
 
     fn cluster_time(&self) -> Timestamp;
+
+    /// `None` if the node cannot query other members. Its sinks then take no roll calls.
+    fn clients(&self) -> Option<&dyn ClientDirectory> {
+        None
+    }
 
     fn request_objects(
         &self,

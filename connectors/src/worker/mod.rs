@@ -6,25 +6,23 @@
 //!
 //! - `supervisor`: starts and stops the workers.
 //! - `sink`, `source`: one worker.
-//! - `lookahead`: frees the messages that a sink's rule excludes, while its worker is behind.
 //! - `sink_log`: the requests to the object shard, which all sinks of the node share.
 //! - `retry`: a worker's status and backoff.
-//! - `host`: what the node provides.
+//! - `roll_call`: makes up for the client events that a sink has missed.
+//! - `host`, `directory`: what the node provides.
 
+mod directory;
 #[cfg(test)]
 mod fixture;
 mod host;
-mod lookahead;
 mod retry;
+mod roll_call;
 mod sink;
 mod sink_log;
-#[cfg(test)]
-mod sink_tests;
 mod source;
 mod supervisor;
-#[cfg(test)]
-mod tests;
 
+pub use directory::{ClientDirectory, ClientEpochs, ClientPage, ConnectedClient};
 pub use host::Host;
 pub use retry::{State, Status};
-pub use supervisor::{Workers, assigned_node};
+pub use supervisor::Workers;

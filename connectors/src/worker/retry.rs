@@ -40,6 +40,19 @@ pub struct Status {
     pub skipped: u64,
     pub rejected: u64,
     pub failures: u64,
+    /// A sink's requests in flight, their present limit, and those that await a retry.
+    /// A source has one in flight while Quorate has yet to take its batch.
+    pub in_flight: u64,
+    pub concurrency: u64,
+    pub retrying: u64,
+}
+
+impl Status {
+    pub(super) const fn clear_gauges(&mut self) {
+        self.in_flight = 0;
+        self.concurrency = 0;
+        self.retrying = 0;
+    }
 }
 
 pub(super) struct Retrier {
@@ -50,7 +63,7 @@ pub(super) struct Retrier {
     stop: CancellationToken,
     pub(super) secrets: Options,
     pub(super) max_backoff: Duration,
-    backoff: Duration,
+    consecutive_failures: u32,
     logged_at: Option<Instant>,
     /// The log's last word on this worker is that it fails.
     must_log_recovery: bool,
@@ -70,7 +83,7 @@ impl Retrier {
             stop,
             secrets: Options::default(),
             max_backoff: Duration::from_secs(1),
-            backoff: MIN_BACKOFF,
+            consecutive_failures: 0,
             logged_at: None,
             must_log_recovery: false,
         }
@@ -85,7 +98,7 @@ impl Retrier {
     }
 
     pub(super) fn on_success(&mut self) {
-        self.backoff = MIN_BACKOFF;
+        self.consecutive_failures = 0;
         self.status().state = State::Running;
         if std::mem::take(&mut self.must_log_recovery) {
             tracing::info!("{} has recovered", self.label);
@@ -108,17 +121,26 @@ impl Retrier {
     /// Waits until the next attempt is due, or the worker is to stop.
     pub(super) async fn on_failure(&mut self, error: Unavailable) {
         self.record_failure(&error.reason);
-        // The jitter keeps the connectors of one server from returning all at once.
-        let backoff = self.backoff.min(self.max_backoff);
-        let fraction = self.host.random() as f64 / u64::MAX as f64;
-        let pause = backoff
-            .mul_f64(1.0 - MAX_JITTER * fraction)
-            .max(error.retry_after);
-        self.backoff = backoff.saturating_mul(2);
+        let pause = self.next_backoff();
         self.stop.run_until_cancelled(sleep(pause)).await;
     }
 
-    fn record_failure(&mut self, reason: &str) {
+    pub(super) fn next_backoff(&mut self) -> Duration {
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        backoff(
+            self.consecutive_failures,
+            self.max_backoff,
+            self.host.random(),
+        )
+    }
+
+    /// For a request that has failed while others succeed.
+    pub(super) fn record_isolated_failure(&mut self, reason: &str) {
+        self.status().failures += 1;
+        self.record_error(reason, "has failed to deliver some messages; will retry");
+    }
+
+    pub(super) fn record_failure(&mut self, reason: &str) {
         let is_logged = self.record_error(reason, "has failed; will retry");
         self.must_log_recovery |= is_logged;
         let mut status = self.status();
@@ -139,6 +161,13 @@ impl Retrier {
         self.status().last_error = Some((Instant::now(), error));
         is_due
     }
+}
+
+/// The pause after this many failures in a row. Its jitter keeps the retries for one server apart.
+pub(super) fn backoff(failures: u32, max: Duration, random: u64) -> Duration {
+    let doubled = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
+    let fraction = random as f64 / u64::MAX as f64;
+    doubled.min(max).mul_f64(1.0 - MAX_JITTER * fraction)
 }
 
 pub(super) fn timed_out(limit: Duration) -> Unavailable {

@@ -12,13 +12,14 @@ use quorate_model::message_log::MessageBatch;
 use quorate_model::message_log::objects::{
     ListRequest, ObjectOutcomes, ObjectRequest, ObjectResponse, Selection, SinkBatch,
 };
+use quorate_model::object::Object;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
 use super::host::Host;
 use crate::contract::Unavailable;
 
-/// About this much is delivered again when a node fails.
+/// Up to three times this much is delivered again when a node fails.
 pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the shared request may go on without a sink that has begun to wait. This bounds how
@@ -29,9 +30,26 @@ pub(super) struct SinkLog {
     host: Arc<dyn Host>,
     waiting: Mutex<BTreeMap<ObjectId, Waiter>>,
     waiter_added: Notify,
-    /// Before each, all messages are delivered, skipped, or committed as pending.
-    uncommitted_cursors: Mutex<BTreeMap<ObjectId, Offset>>,
+    /// Before each, all messages are delivered, skipped, or committed as pending. It comes with the
+    /// number of rewinds that its worker knows of.
+    uncommitted_cursors: Mutex<BTreeMap<ObjectId, (u32, Offset)>>,
     cursor_added: Notify,
+    /// Each worker holds a clone, which counts them.
+    windows: Arc<()>,
+}
+
+/// One worker's part of the memory for what the node's sinks have read.
+pub(super) struct WindowShare(Arc<()>);
+
+impl WindowShare {
+    const NODE_BYTES: usize = 64 << 20;
+    const MIN_BYTES: usize = 1 << 20;
+    const MAX_BYTES: usize = 16 << 20;
+
+    pub(super) fn bytes(&self) -> usize {
+        let workers = (Arc::strong_count(&self.0) - 1).max(1);
+        (Self::NODE_BYTES / workers).clamp(Self::MIN_BYTES, Self::MAX_BYTES)
+    }
 }
 
 struct Waiter {
@@ -48,19 +66,20 @@ impl SinkLog {
             waiter_added: Notify::new(),
             uncommitted_cursors: Mutex::default(),
             cursor_added: Notify::new(),
+            windows: Arc::default(),
         }
     }
 
     pub(super) async fn read(
         &self,
-        sink: ObjectId,
+        sink: &Object,
         from: Option<Offset>,
     ) -> Result<SinkBatch, Unavailable> {
-        match self
-            .host
-            .request_objects(ObjectRequest::ReadSink(sink, from))
-            .await?
-        {
+        let request = match rewinds(sink) {
+            0 => ObjectRequest::ReadSink(sink.id, from),
+            rewinds => ObjectRequest::ReadRewoundSink(rewinds, sink.id, from),
+        };
+        match self.host.request_objects(request).await? {
             ObjectResponse::ReadSink(batch) => Ok(batch),
             _ => Err(unexpected_response()),
         }
@@ -79,14 +98,21 @@ impl SinkLog {
         }
     }
 
-    /// Frees messages after the sink's cursor. Needs cluster version 4.
-    pub(super) async fn skip(
+    /// Those of the messages that the sink no longer holds. Needs cluster version 4.
+    pub(super) async fn find_removed(
         &self,
         sink: ObjectId,
         offsets: Vec<Offset>,
-    ) -> Result<(), Unavailable> {
-        let request = ObjectRequest::Skip(sink, offsets);
-        self.host.request_objects(request).await.map(drop)
+    ) -> Result<Vec<Offset>, Unavailable> {
+        let request = ObjectRequest::Removed(sink, offsets);
+        match self.host.request_objects(request).await? {
+            ObjectResponse::Removed(offsets) => Ok(offsets),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    pub(super) fn share_windows(&self) -> WindowShare {
+        WindowShare(Arc::clone(&self.windows))
     }
 
     /// Waits until the sink has grown beyond `end`, or has retries. May return early.
@@ -98,14 +124,16 @@ impl SinkLog {
     }
 
     /// Has the cursor committed soon.
-    pub(super) fn advance(&self, sink: ObjectId, cursor: Offset) {
-        self.uncommitted_cursors.lock().insert(sink, cursor);
+    pub(super) fn advance(&self, sink: &Object, cursor: Offset) {
+        self.uncommitted_cursors
+            .lock()
+            .insert(sink.id, (rewinds(sink), cursor));
         self.cursor_added.notify_one();
     }
 
     /// Retries until the outcomes are committed.
-    pub(super) async fn commit(&self, outcomes: Vec<ObjectOutcomes>) {
-        let request = ObjectRequest::CommitSinks(outcomes);
+    pub(super) async fn commit(&self, rewinds: u32, outcomes: ObjectOutcomes) {
+        let request = commit_request(vec![(rewinds, outcomes)]);
         while let Err(error) = self.host.request_objects(request.clone()).await {
             tracing::debug!(
                 error = error.reason,
@@ -120,8 +148,10 @@ impl SinkLog {
             self.cursor_added.notified().await;
             sleep(CHECKPOINT_INTERVAL).await;
             let cursors = std::mem::take(&mut *self.uncommitted_cursors.lock());
-            let outcomes = cursors.iter().map(|(id, cursor)| cursor_only(*id, *cursor));
-            let request = ObjectRequest::CommitSinks(outcomes.collect());
+            let outcomes = cursors
+                .iter()
+                .map(|(id, (rewinds, cursor))| (*rewinds, cursor_only(*id, *cursor)));
+            let request = commit_request(outcomes.collect());
             if !cursors.is_empty() && self.host.request_objects(request).await.is_err() {
                 self.restore_cursors(cursors);
             }
@@ -129,7 +159,7 @@ impl SinkLog {
     }
 
     /// Leaves out the sinks that no longer exist, because they would fail the next request too.
-    fn restore_cursors(&self, mut cursors: BTreeMap<ObjectId, Offset>) {
+    fn restore_cursors(&self, mut cursors: BTreeMap<ObjectId, (u32, Offset)>) {
         self.host
             .view(&mut |view| cursors.retain(|id, _| view.catalog().contains(*id)));
         let mut uncommitted = self.uncommitted_cursors.lock();
@@ -173,6 +203,19 @@ impl SinkLog {
             .map(|(id, waiter)| (*id, waiter.end))
             .collect()
     }
+}
+
+/// The fencing token of a worker that runs with these settings.
+pub(super) fn rewinds(sink: &Object) -> u32 {
+    sink.spec.input().map_or(0, |input| input.rewinds)
+}
+
+/// Needs cluster version 4 only if a sink has been rewound.
+fn commit_request(outcomes: Vec<(u32, ObjectOutcomes)>) -> ObjectRequest {
+    if outcomes.iter().any(|(rewinds, _)| *rewinds > 0) {
+        return ObjectRequest::CommitRewoundSinks(outcomes);
+    }
+    ObjectRequest::CommitSinks(outcomes.into_iter().map(|(_, sink)| sink).collect())
 }
 
 pub(super) fn cursor_only(id: ObjectId, cursor: Offset) -> ObjectOutcomes {

@@ -8,9 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId};
-use quorate_model::object::{
-    Catalog, Object, ObjectKind, ObjectName, ObjectSpec, Options, placement_weight,
-};
+use quorate_model::object::{ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
 use tokio::task::JoinHandle;
@@ -19,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
 use super::retry::{MAX_ERROR_BYTES, Retrier, State, Status, sanitize, within};
-use super::sink::SinkWorker;
+use super::roll_call;
+use super::sink::{self, SinkReader};
 use super::sink_log::SinkLog;
 use super::source::SourceWorker;
 use crate::contract::{Opener, Unavailable};
 use crate::definition;
-use crate::settings::{Context, MAX_BACKOFF};
+use crate::settings::{Context, MAX_BACKOFF, escaping};
 use crate::sockets::Sockets;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,21 +36,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(6);
 const RECONCILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The node that runs the connector of this name, by rendezvous hashing over the serving nodes.
-pub fn assigned_node(view: &ClusterView, name: &ObjectName) -> Option<NodeId> {
-    choose_node(&serving_nodes(view), name)
-}
-
-fn serving_nodes(view: &ClusterView) -> Vec<NodeId> {
-    let serving = view.members().filter(|member| member.is_serving());
-    serving.map(|member| member.id).collect()
-}
-
-fn choose_node(nodes: &[NodeId], name: &ObjectName) -> Option<NodeId> {
-    let weight = |node: &NodeId| placement_weight(*node, name.as_str());
-    nodes.iter().copied().max_by_key(weight)
-}
 
 /// The workers of one node.
 pub struct Workers {
@@ -69,12 +53,31 @@ struct Shared {
 }
 
 /// A worker is restarted when any of this changes.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 struct Assignment {
     object: Object,
     cluster_id: String,
+    cluster_version: u16,
     /// A new incarnation may follow a recovery, which can have rolled the connector back.
     incarnation: Incarnation,
+}
+
+impl PartialEq for Assignment {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            object,
+            cluster_id,
+            cluster_version,
+            incarnation,
+        } = self;
+        let is_same_object = object.id == other.object.id
+            && object.created == other.object.created
+            && object.spec.is_equivalent_to(&other.object.spec);
+        is_same_object
+            && *cluster_id == other.cluster_id
+            && *cluster_version == other.cluster_version
+            && *incarnation == other.incarnation
+    }
 }
 
 struct Worker {
@@ -166,7 +169,7 @@ impl Workers {
             let settings = definition::load(spec, secrets, context)?;
             let opener = &*self.shared.opener;
             if spec.kind() == ObjectKind::Sink {
-                opener.open_sink(&settings)?.await.map(drop)
+                opener.open_sink(&settings)?.connect().await
             } else {
                 let mut source = opener.open_source(&settings, String::new())?.await?;
                 source.close(false).await
@@ -207,11 +210,12 @@ impl Workers {
         let Some(placement) = placement else {
             return assignments;
         };
-        for object in placement.catalog.connectors() {
-            if choose_node(&placement.nodes, &object.name) == Some(placement.local_node) {
+        for object in placement.connectors.catalog().connectors() {
+            if placement.connectors.node_of(object) == Some(placement.local_node) {
                 let assignment = Assignment {
                     object: object.clone(),
                     cluster_id: placement.cluster_id.clone(),
+                    cluster_version: placement.cluster_version,
                     incarnation: placement.incarnation,
                 };
                 assignments.insert(object.id, assignment);
@@ -256,11 +260,11 @@ impl Worker {
 
 /// A copy of what the assignment depends on, so that the view is locked only briefly.
 struct Placement {
-    catalog: Catalog,
-    nodes: Vec<NodeId>,
+    connectors: ConnectorPlacement,
     local_node: NodeId,
     incarnation: Incarnation,
     cluster_id: String,
+    cluster_version: u16,
 }
 
 impl Placement {
@@ -269,11 +273,11 @@ impl Placement {
         view.catalog().connectors().next()?;
         let member = view.member(view.local_node()?)?;
         Some(Self {
-            catalog: view.catalog().clone(),
-            nodes: serving_nodes(view),
+            connectors: view.connector_placement(),
             local_node: member.id,
             incarnation: member.incarnation,
             cluster_id: view.cluster()?.id.to_string(),
+            cluster_version: view.cluster_version(),
         })
     }
 }
@@ -323,6 +327,9 @@ impl Task {
     async fn work_until_stopped(&self) {
         let object = &self.assignment.object;
         let label = format!("{} {}", object.spec.kind(), object.name);
+        if let Some(warning) = object.spec.connector().and_then(escaping::warning) {
+            tracing::warn!("{label}: {warning}");
+        }
         let host = Arc::clone(&self.shared.host);
         let mut retrier = Retrier::new(host, label, Arc::clone(&self.status), self.stop.clone());
         while !self.stop.is_cancelled() {
@@ -348,6 +355,7 @@ impl Task {
             name: name.to_string(),
             fingerprint: stable_hash(created.get(), format!("{id}/{name}").as_bytes()),
             cluster_id: self.assignment.cluster_id.clone(),
+            cluster_version: self.assignment.cluster_version,
             sockets: self.shared.sockets.clone(),
             stop: self.stop.clone(),
             is_connection_test: false,
@@ -357,11 +365,25 @@ impl Task {
         retrier.max_backoff = settings.duration(MAX_BACKOFF)?;
         let opener = &*self.shared.opener;
         if spec.kind() == ObjectKind::Sink {
-            let worker = SinkWorker::new(*id, host, &self.shared.log, opener, &settings, retrier)?;
-            worker.run().await;
+            let sink = &self.assignment.object;
+            let secrets = retrier.secrets.clone();
+            let position = &state.position;
+            let roll_calls = roll_call::run(sink, host, opener, &settings, &secrets, position);
+            let reader = SinkReader {
+                object: sink,
+                settings: &settings,
+                host,
+                log: &self.shared.log,
+            };
+            let target = opener.open_sink(&settings)?;
+            tokio::select! {
+                biased;
+                result = sink::run(reader, &*target, retrier) => result?,
+                never = Box::pin(roll_calls) => match never {},
+            }
         } else {
             let worker = SourceWorker::new(*id, host, state.position, opener, &settings, retrier)?;
-            worker.run().await;
+            worker.run(&self.shared.log).await;
         }
         Ok(())
     }

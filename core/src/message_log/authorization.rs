@@ -41,22 +41,30 @@ pub(super) async fn restrict_request(
         | ObjectRequest::Stats(_)
         | ObjectRequest::List(_)
         | ObjectRequest::ReadSink(..)
+        | ObjectRequest::ReadRewoundSink(..)
         | ObjectRequest::AwaitSinks(_)
         | ObjectRequest::Find(_)
+        | ObjectRequest::Removed(..)
         | ObjectRequest::Resolve(BulkAction::Count, _) => Ok(()),
         ObjectRequest::Resolve(..) => {
             let detail = String::from("only cores may retry or purge messages");
             Err(FeedRefusal::NotAllowed { detail })
         }
-        ObjectRequest::Skip(sink, _) => {
-            if foreign_connectors(core, node, &[*sink]).await?.is_empty() {
+        ObjectRequest::StoreDeadLetters(source, _) => {
+            if foreign_connectors(core, node, &[*source]).await?.is_empty() {
                 Ok(())
             } else {
                 Err(not_assigned())
             }
         }
+        ObjectRequest::CommitRewoundSinks(outcomes) => {
+            if let Some(own) = own_outcomes(core, node, outcomes, |(_, sink)| sink).await? {
+                *request = Cow::Owned(ObjectRequest::CommitRewoundSinks(own));
+            }
+            Ok(())
+        }
         ObjectRequest::CommitSinks(outcomes) => {
-            if let Some(own) = own_outcomes(core, node, outcomes).await? {
+            if let Some(own) = own_outcomes(core, node, outcomes, |sink| sink).await? {
                 *request = Cow::Owned(ObjectRequest::CommitSinks(own));
             }
             Ok(())
@@ -68,23 +76,25 @@ pub(super) async fn restrict_request(
 ///
 /// A mere cursor of another node's sink is left out, because a node sends the cursors of all its
 /// sinks together. Pending messages cannot be: the worker's next cursor would pass them.
-async fn own_outcomes(
+async fn own_outcomes<T: Clone + Sync>(
     core: &Core,
     node: NodeId,
-    outcomes: &[ObjectOutcomes],
-) -> Result<Option<Vec<ObjectOutcomes>>, FeedRefusal> {
+    outcomes: &[T],
+    sink_of: fn(&T) -> &ObjectOutcomes,
+) -> Result<Option<Vec<T>>, FeedRefusal> {
     if outcomes.len() > MAX_OBJECTS {
         return Err(FeedRefusal::malformed("too many outcomes in a request"));
     }
-    let sinks: Vec<ObjectId> = outcomes.iter().map(|sink| sink.id).collect();
+    let sinks: Vec<ObjectId> = outcomes.iter().map(|item| sink_of(item).id).collect();
     let foreign = foreign_connectors(core, node, &sinks).await?;
     if foreign.is_empty() {
         return Ok(None);
     }
     let mut own = Vec::new();
-    for sink in outcomes {
+    for item in outcomes {
+        let sink = sink_of(item);
         if !foreign.contains(&sink.id) {
-            own.push(sink.clone());
+            own.push(item.clone());
         } else if !sink.unacked.is_empty() || !sink.acked.is_empty() {
             return Err(not_assigned());
         }
@@ -94,5 +104,5 @@ async fn own_outcomes(
 
 /// The sink may come back to the node, so the request may be tried again.
 fn not_assigned() -> FeedRefusal {
-    FeedRefusal::unavailable("the sink is assigned to another node")
+    FeedRefusal::unavailable("the sink or source is assigned to another node")
 }

@@ -38,6 +38,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use quorate_model::ids::{Offset, ShardIndex};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     FetchedMessage, RunSource, ShardApplied, ShardCommand, ShardDelta, ShardSnapshot, ShardState,
     read_messages,
@@ -314,7 +315,13 @@ impl ShardMachine {
     fn finish_entry(&mut self, index: ShardIndex, bytes: usize) {
         self.total_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES) as u64;
         let bytes_since_point = self.total_bytes - self.newest_point().total_bytes;
-        if bytes_since_point >= self.point_interval_bytes || self.index.is_point_due() {
+        // A point encodes each changed row, and a few small entries can remove 100,000.
+        let rows_at_point = self.newest_point_state.objects().pending_rows();
+        let changed_rows = rows_at_point.abs_diff(self.state.objects().pending_rows());
+        if bytes_since_point >= self.point_interval_bytes
+            || changed_rows >= ObjectTables::ROWS_PER_COMMAND
+            || self.index.is_point_due()
+        {
             self.add_point();
         }
         self.advance_to(index);

@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use quorate_model::cluster::event::EventKind;
 use quorate_model::ids::{NodeId, ObjectId, Timestamp};
-use quorate_model::object::{Catalog, placement_weight};
+use quorate_model::object::{ConnectorPlacement, HANDOVER_MS};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::ClusterState;
 
 use crate::state::core::Core;
 
-/// How long after a node has begun to serve the previous nodes of its connectors may still commit.
-const HANDOVER_MS: u64 = 30_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Those of the sinks or sources `ids` that `node` may not work on.
@@ -25,48 +23,54 @@ pub(crate) async fn foreign_connectors(
     ids: &[ObjectId],
 ) -> Result<BTreeSet<ObjectId>, FeedRefusal> {
     let now = core.entry_time();
-    let local = core.read_local(|state| Placement::of(state, now));
+    let local = core.read_local(|state| Permissions::of(state, now));
     if ids.iter().all(|id| local.allows(node, *id)) {
         return Ok(BTreeSet::new());
     }
     // The node's view may be ahead of this core's.
-    let current = core.read_with_timeout(METADATA_TIMEOUT, |state| Placement::of(state, now));
+    let current = core.read_with_timeout(METADATA_TIMEOUT, |state| Permissions::of(state, now));
     let current = current.await.map_err(FeedRefusal::unavailable)?.value;
     let ids = ids.iter().copied();
     Ok(ids.filter(|id| !current.allows(node, *id)).collect())
 }
 
-struct Placement {
-    catalog: Catalog,
-    /// The nodes that have been serving for at least `HANDOVER_MS`.
-    established: BTreeSet<NodeId>,
+struct Permissions {
+    placement: ConnectorPlacement,
+    /// The nodes that have been serving for less than `HANDOVER_MS`.
+    new_nodes: BTreeSet<NodeId>,
+    now: Timestamp,
 }
 
-impl Placement {
+impl Permissions {
     fn of(state: &ClusterState, now: Timestamp) -> Self {
-        let view = state.view();
-        let serving = view.members().filter(|member| member.is_serving());
-        let mut established: BTreeSet<NodeId> = serving.map(|member| member.id).collect();
+        let mut new_nodes = BTreeSet::new();
         for (_, event) in state.events() {
             if let EventKind::Up { node, .. } | EventKind::Resumed { node, .. } = &event.kind
                 && now.millis_since(event.time) < HANDOVER_MS
             {
-                established.remove(node);
+                new_nodes.insert(*node);
             }
         }
         Self {
-            catalog: view.catalog().clone(),
-            established,
+            placement: state.view().connector_placement(),
+            new_nodes,
+            now,
         }
     }
 
     fn allows(&self, node: NodeId, id: ObjectId) -> bool {
-        let Some(object) = self.catalog.get(id) else {
+        let catalog = self.placement.catalog();
+        let Some(object) = catalog.get(id) else {
             // The request has no effect on a deleted connector.
-            return self.catalog.is_deleted(id);
+            return catalog.is_deleted(id);
         };
-        let weight = |node| placement_weight(node, object.name.as_str());
-        let mut others = self.established.iter();
-        others.all(|other| weight(*other) <= weight(node))
+        if let Some(relocation) = catalog.relocation(id)
+            && relocation.from == node
+            && relocation.is_recent(self.now)
+        {
+            return true;
+        }
+        let mut preferred = self.placement.preferred_to(node, object);
+        preferred.all(|other| self.new_nodes.contains(&other))
     }
 }

@@ -23,7 +23,7 @@ pub struct Member {
     /// prove possession of the private key.
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
-    /// The release that the node runs, for display.
+    /// The release that the node runs. It may end with `NO_KAFKA_SUFFIX`.
     pub version: String,
     /// The newest cluster version that this release supports.
     pub max_version: u16,

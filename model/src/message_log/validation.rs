@@ -6,7 +6,7 @@
 use super::command::ShardCommand;
 use super::record::Record;
 use crate::ids::{ObjectId, Revision, Timestamp};
-use crate::object::{Catalog, MAX_OBJECTS, ObjectKind};
+use crate::object::{Catalog, MAX_OBJECTS};
 use crate::protocol::feed::FeedRefusal;
 use crate::stored_message::{LoggedFor, LoggedForBuf, StoredMessage, read_messages};
 
@@ -92,16 +92,19 @@ fn check_keys(keys: LoggedFor<'_>, catalog: &Catalog) -> Result<Vec<ObjectId>, F
         if !catalog.contains(*id) && !catalog.is_deleted(*id) {
             return Err(FeedRefusal::unavailable("this core knows no such object"));
         }
-        let kind = catalog.get(*id).map(|object| object.spec.kind());
+        let object = catalog.get(*id);
         require(
-            kind != Some(ObjectKind::Source),
-            "a source holds no messages",
+            object.is_none_or(|object| object.spec.captures_messages()),
+            "the object captures no messages",
         )?;
     }
     Ok(ids)
 }
 
-fn check_message(message: &StoredMessage<'_>, is_delayed: bool) -> Result<(), FeedRefusal> {
+pub(super) fn check_message(
+    message: &StoredMessage<'_>,
+    is_delayed: bool,
+) -> Result<(), FeedRefusal> {
     let bytes = message.topic.len() + message.body.len();
     require(bytes <= MAX_MESSAGE_BYTES, "a message is too large")?;
     let is_forbidden = |byte| matches!(byte, b'+' | b'#' | 0);
@@ -126,7 +129,7 @@ fn check_message(message: &StoredMessage<'_>, is_delayed: bool) -> Result<(), Fe
     )
 }
 
-fn require(condition: bool, detail: &str) -> Result<(), FeedRefusal> {
+pub(super) fn require(condition: bool, detail: &str) -> Result<(), FeedRefusal> {
     if condition {
         Ok(())
     } else {
@@ -145,7 +148,7 @@ mod tests {
     use crate::ids::Offset;
     use crate::message_log::objects::ObjectCommand;
     use crate::message_log::{Addressees, Author, Delay, MessageWriter, ShardState};
-    use crate::object::{CatalogCommand, ObjectName, ObjectSpec, Options};
+    use crate::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
     use crate::retained::QoS;
     use crate::samples::{filter, origin, request};
     use crate::state::command::Batch;

@@ -8,9 +8,10 @@ use thiserror::Error;
 
 use super::connector::{MAX_CONNECTOR_BYTES, Options};
 use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
+use super::placement::{Relocation, Relocations};
 use super::publisher::ObjectUsage;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, ObjectId, Timestamp};
+use crate::ids::{Digest, NodeId, ObjectId, Timestamp};
 use crate::session::event::selects_disconnects;
 use crate::table::{Row, Schema, SingleRow, Table};
 use crate::topic::index::FilterIndex;
@@ -18,6 +19,8 @@ use crate::topic::index::FilterIndex;
 pub const MAX_OBJECTS: usize = 10_000;
 /// How many of those may be sinks or sources.
 pub const MAX_CONNECTORS: usize = 1_000;
+/// Bounds the work of removing messages from a stream, which is repeated for each of its sinks.
+pub const MAX_SINKS_PER_STREAM: usize = 32;
 
 /// Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +30,7 @@ pub struct Catalog {
     pub(crate) statuses: Table<Statuses>,
     /// Has no row for a default usage.
     pub(crate) usages: Table<Usages>,
+    pub(crate) relocations: Table<Relocations>,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
     connectors: OrdSet<ObjectId>,
@@ -94,6 +98,17 @@ pub enum CatalogCommand {
         id: ObjectId,
         usage: Box<ObjectUsage>,
     },
+    /// Removes earlier editions of a sink that no message needs. Needs cluster version 4.
+    PruneEditions {
+        id: ObjectId,
+        numbers: Vec<u64>,
+    },
+    /// Moves a connector's worker. Needs cluster version 4.
+    Relocate {
+        id: ObjectId,
+        from: NodeId,
+        to: NodeId,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
@@ -113,6 +128,14 @@ pub enum CatalogRejection {
     TooMany,
     #[error(transparent)]
     Invalid(#[from] InvalidSpec),
+    #[error("there is no stream named `{0}`")]
+    NoStream(ObjectName),
+    #[error("sink `{0}` reads this stream; delete the sink first")]
+    StreamInUse(ObjectName),
+    #[error("the stream that a sink reads cannot be changed; create another sink")]
+    FixedStream,
+    #[error("at most {MAX_SINKS_PER_STREAM} sinks can read one stream")]
+    TooManySinks,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -121,6 +144,7 @@ pub enum CatalogChange {
     ObjectRemoved(ObjectId),
     StatusSet(ObjectId, ObjectStatus),
     UsageSet(ObjectId, Box<ObjectUsage>),
+    Relocated(ObjectId, Relocation),
 }
 
 static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
@@ -195,6 +219,18 @@ impl Catalog {
         self.connectors.iter().filter_map(|id| self.get(*id))
     }
 
+    /// The stream that a sink reads.
+    pub fn stream_of(&self, sink: &ObjectSpec) -> Option<&Object> {
+        self.find(ObjectKind::Stream, sink.input_stream()?)
+    }
+
+    /// The sinks that read `object`, if that is a stream.
+    pub fn sinks_of(&self, object: &Object) -> impl Iterator<Item = &Object> {
+        let is_stream = object.spec.kind() == ObjectKind::Stream;
+        self.connectors()
+            .filter(move |sink| is_stream && sink.spec.input_stream() == Some(&object.name))
+    }
+
     pub(crate) fn captures_disconnects(&self) -> bool {
         !self.capturing_disconnects.is_empty()
     }
@@ -215,6 +251,10 @@ impl Catalog {
     /// The usages that differ from the default.
     pub fn usages(&self) -> impl Iterator<Item = (ObjectId, &ObjectUsage)> {
         self.usages.iter().map(|(id, usage)| (*id, usage))
+    }
+
+    pub fn relocation(&self, id: ObjectId) -> Option<&Relocation> {
+        self.relocations.get(&id)
     }
 
     /// `None` unless the object exists and can have consumers.
@@ -282,6 +322,13 @@ impl Catalog {
                 if self.len() >= MAX_OBJECTS || connectors > MAX_CONNECTORS {
                     return Err(CatalogRejection::TooMany);
                 }
+                if let Some(name) = spec.input_stream() {
+                    let stream = self.find(ObjectKind::Stream, name);
+                    let stream = stream.ok_or_else(|| CatalogRejection::NoStream(name.clone()))?;
+                    if self.sinks_of(stream).count() >= MAX_SINKS_PER_STREAM {
+                        return Err(CatalogRejection::TooManySinks);
+                    }
+                }
                 Ok(CatalogChange::ObjectSet(Object {
                     id: ObjectId::new(self.last_id().get() + 1),
                     name,
@@ -294,18 +341,34 @@ impl Catalog {
             } => {
                 spec.check()?;
                 let object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
-                if object.spec != expected {
+                if !object.spec.is_equivalent_to(&expected) {
                     return Err(CatalogRejection::Changed);
                 }
                 let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
                 if spec.kind() != expected.kind() || order(&spec) != order(&expected) {
                     return Err(CatalogRejection::FixedSetting);
                 }
+                if spec.input_stream() != expected.input_stream() {
+                    return Err(CatalogRejection::FixedStream);
+                }
                 Ok(CatalogChange::ObjectSet(Object { spec, ..object }))
             }
+            CatalogCommand::PruneEditions { id, numbers } => {
+                let mut object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
+                let spec = &mut object.spec;
+                spec.prune_editions(|edition| numbers.contains(&edition.number));
+                Ok(CatalogChange::ObjectSet(object))
+            }
             CatalogCommand::Delete { id } => {
-                self.get(id).ok_or(CatalogRejection::Deleted)?;
+                let object = self.get(id).ok_or(CatalogRejection::Deleted)?;
+                if let Some(sink) = self.sinks_of(object).next() {
+                    return Err(CatalogRejection::StreamInUse(sink.name.clone()));
+                }
                 Ok(CatalogChange::ObjectRemoved(id))
+            }
+            CatalogCommand::Relocate { id, from, to } => {
+                self.get(id).ok_or(CatalogRejection::Deleted)?;
+                Ok(CatalogChange::Relocated(id, Relocation { from, to, time }))
             }
             CatalogCommand::SetStatus { id, status } if self.contains(id) => {
                 Ok(CatalogChange::StatusSet(id, status))
@@ -347,10 +410,12 @@ impl Catalog {
                 }
                 self.statuses.remove(&id);
                 self.usages.remove(&id);
+                self.relocations.remove(&id);
                 self.connectors.remove(&id);
                 self.capturing_disconnects.remove(&id);
                 self.by_topic = Arc::default();
             }
+            CatalogChange::Relocated(id, relocation) => _ = self.relocations.insert(id, relocation),
             CatalogChange::StatusSet(id, status) => {
                 if status == DEFAULT_STATUS {
                     self.statuses.remove(&id);
@@ -384,6 +449,7 @@ impl Catalog {
             .digest()
             .with(self.statuses.digest())
             .with(self.usages.digest())
+            .with(self.relocations.digest())
             .with(self.last_id.digest())
     }
 
@@ -391,6 +457,7 @@ impl Catalog {
         self.objects.validate();
         self.statuses.validate();
         self.usages.validate();
+        self.relocations.validate();
         assert_eq!(self.by_name.len(), self.objects.len());
     }
 }
@@ -399,7 +466,11 @@ impl CatalogCommand {
     pub const fn secrets(&self) -> Option<&Options> {
         match self {
             Self::Create { secrets, .. } | Self::Update { secrets, .. } => Some(secrets),
-            Self::Delete { .. } | Self::SetStatus { .. } | Self::SetUsage { .. } => None,
+            Self::Delete { .. }
+            | Self::SetStatus { .. }
+            | Self::SetUsage { .. }
+            | Self::Relocate { .. }
+            | Self::PruneEditions { .. } => None,
         }
     }
 
@@ -412,7 +483,8 @@ impl CatalogCommand {
         let contents = match self {
             Self::Create { spec, .. } => spec.encoded_bytes(),
             Self::Update { expected, spec, .. } => expected.encoded_bytes() + spec.encoded_bytes(),
-            Self::Delete { .. } => 0,
+            Self::Delete { .. } | Self::Relocate { .. } => 0,
+            Self::PruneEditions { numbers, .. } => 8 * numbers.len(),
             Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
             Self::SetUsage { id, usage } => Usages::row_bytes(id, usage),
         };

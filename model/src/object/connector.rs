@@ -6,8 +6,7 @@ use std::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
-use crate::ids::{NodeId, ObjectId};
-use crate::stable_hash::stable_hash;
+use crate::ids::ObjectId;
 use crate::table::Schema;
 
 /// Limits each of a connector's settings, its secrets and its position.
@@ -23,7 +22,8 @@ pub struct ConnectorSpec {
     pub sql: Option<String>,
     /// In the catalog, a placeholder stands for the value of each secret option.
     pub options: Options,
-    /// Changes with the secrets, so that equal settings imply equal secrets.
+    /// Changes with the secrets, so that equal settings imply equal secrets. It also changes with a
+    /// sink's topics, so that a worker can ask a core whether it knows the current ones.
     pub secrets_version: u32,
     pub is_paused: bool,
     /// An alarm is raised once a message has waited in a sink for this long.
@@ -51,11 +51,6 @@ pub struct ConnectorState {
     serde::Deserialize,
 )]
 pub struct Options(Vec<(String, String)>);
-
-/// Of the serving nodes, the one with the highest weight runs the connector of this name.
-pub fn placement_weight(node: NodeId, name: &str) -> u64 {
-    stable_hash(node.get(), name.as_bytes())
-}
 
 impl Options {
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES};
+use super::sink::{Edition, MAX_EDITIONS, SinkSpec, StreamInput};
 use super::v3;
 use crate::digest::RowHasher;
 use crate::ids::{ObjectId, Timestamp};
@@ -67,7 +68,7 @@ pub struct Object {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectSpec {
     /// The object captures each message that matches any of these, once. A source captures none:
-    /// these are its subscriptions on the other broker, and its limits are unused.
+    /// these are its subscriptions on the other broker, and its limits apply to dead letters.
     pub topics: Vec<TopicFilter>,
     /// Limits the topics and records of its messages. From cluster version 4 on, its dead letters
     /// may take as much again.
@@ -87,15 +88,16 @@ pub enum Overflow {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Mode {
-    /// This and `QueueV3` lack the settings of cluster version 4. `v3` has their values.
+    /// This, `QueueV3` and `SinkV3` lack the settings of cluster version 4. `v3` has their values.
     StreamV3,
     QueueV3(DeliveryPolicy),
-    Sink(Box<ConnectorSpec>),
+    SinkV3(Box<ConnectorSpec>),
     Source(Box<ConnectorSpec>),
     Stream {
         has_original_topics: bool,
     },
     Queue(Box<QueueSpec>),
+    Sink(Box<SinkSpec>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -145,6 +147,10 @@ pub enum InvalidSpec {
     Backoff,
     #[error("the settings of a sink or source must not exceed {MAX_CONNECTOR_BYTES} bytes")]
     ConnectorSize,
+    #[error(
+        "a sink keeps at most {MAX_EDITIONS} earlier rules, of {MAX_CONNECTOR_BYTES} bytes together"
+    )]
+    Editions,
 }
 
 impl fmt::Display for ObjectKind {
@@ -187,10 +193,10 @@ impl ObjectSpec {
                 prefetch: DEFAULT_PREFETCH,
                 has_original_topics: false,
             })),
-            ObjectKind::Sink => Mode::Sink(Box::new(ConnectorSpec {
+            ObjectKind::Sink => Mode::Sink(Box::new(SinkSpec::new(ConnectorSpec {
                 alarm_age_ms: DeliveryPolicy::DEFAULT.alarm_age_ms,
                 ..ConnectorSpec::default()
-            })),
+            }))),
             ObjectKind::Source => Mode::Source(Box::default()),
         };
         let mut spec = Self {
@@ -213,7 +219,7 @@ impl ObjectSpec {
         match self.mode {
             Mode::Stream { .. } | Mode::StreamV3 => ObjectKind::Stream,
             Mode::Queue(_) | Mode::QueueV3(_) => ObjectKind::Queue,
-            Mode::Sink(_) => ObjectKind::Sink,
+            Mode::Sink(_) | Mode::SinkV3(_) => ObjectKind::Sink,
             Mode::Source(_) => ObjectKind::Source,
         }
     }
@@ -253,7 +259,7 @@ impl ObjectSpec {
             } => Some(*has_original_topics),
             Mode::Queue(queue) => Some(queue.has_original_topics),
             Mode::StreamV3 | Mode::QueueV3(_) => Some(v3::HAS_ORIGINAL_TOPICS),
-            Mode::Sink(_) | Mode::Source(_) => None,
+            Mode::Sink(_) | Mode::SinkV3(_) | Mode::Source(_) => None,
         }
     }
 
@@ -286,34 +292,98 @@ impl ObjectSpec {
 
     pub fn connector(&self) -> Option<&ConnectorSpec> {
         match &self.mode {
-            Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
+            Mode::Sink(sink) => Some(&sink.connector),
+            Mode::SinkV3(connector) | Mode::Source(connector) => Some(connector),
             _ => None,
         }
     }
 
     pub fn connector_mut(&mut self) -> Option<&mut ConnectorSpec> {
         match &mut self.mode {
-            Mode::Sink(connector) | Mode::Source(connector) => Some(connector),
+            Mode::Sink(sink) => Some(&mut sink.connector),
+            Mode::SinkV3(connector) | Mode::Source(connector) => Some(connector),
             _ => None,
         }
     }
 
+    /// `None` also for a sink in the format of version 3.
+    pub fn sink(&self) -> Option<&SinkSpec> {
+        match &self.mode {
+            Mode::Sink(sink) => Some(sink),
+            _ => None,
+        }
+    }
+
+    /// Converts a sink from the format of version 3, so the result needs cluster version 4.
+    pub fn sink_mut(&mut self) -> Option<&mut SinkSpec> {
+        self.upgrade_sink();
+        match &mut self.mode {
+            Mode::Sink(sink) => Some(sink),
+            _ => None,
+        }
+    }
+
+    /// `None` unless this is a sink that reads a stream.
+    pub fn input(&self) -> Option<&StreamInput> {
+        self.sink()?.input.as_ref()
+    }
+
+    pub fn input_mut(&mut self) -> Option<&mut StreamInput> {
+        match &mut self.mode {
+            Mode::Sink(sink) => sink.input.as_mut(),
+            _ => None,
+        }
+    }
+
+    pub fn input_stream(&self) -> Option<&ObjectName> {
+        self.input().map(|input| &input.stream)
+    }
+
+    /// Whether publishes are logged for this object.
+    pub fn captures_messages(&self) -> bool {
+        self.kind() != ObjectKind::Source && self.input().is_none()
+    }
+
+    pub fn earlier_editions(&self) -> &[Edition] {
+        self.sink().map_or(&[], |sink| &sink.earlier)
+    }
+
+    pub fn prune_editions(&mut self, is_pruned: impl Fn(&Edition) -> bool) {
+        if let Mode::Sink(sink) = &mut self.mode {
+            sink.earlier.retain(|edition| !is_pruned(edition));
+        }
+    }
+
+    /// Like `==`, but ignores the pruning of editions, which changes nothing for any message.
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
+        if self.earlier_editions().len() == other.earlier_editions().len() {
+            return self == other;
+        }
+        let [one, other] = [self, other].map(|spec| {
+            let mut pruned = spec.clone();
+            pruned.prune_editions(|_| true);
+            pruned
+        });
+        one == other
+    }
+
     pub fn alarm_age_ms(&self) -> Option<u64> {
         match &self.mode {
-            Mode::Sink(connector) => connector.alarm_age_ms,
+            Mode::Sink(sink) => sink.connector.alarm_age_ms,
+            Mode::SinkV3(connector) => connector.alarm_age_ms,
             _ => self.policy()?.alarm_age_ms,
         }
     }
 
-    pub(super) fn captured_topics(&self) -> &[TopicFilter] {
-        if self.kind() == ObjectKind::Source {
+    pub fn captured_topics(&self) -> &[TopicFilter] {
+        if !self.captures_messages() {
             return &[];
         }
         &self.topics
     }
 
     pub fn check(&self) -> Result<(), InvalidSpec> {
-        let lacks_topics = self.topics.is_empty() && self.kind() != ObjectKind::Source;
+        let lacks_topics = self.topics.is_empty() && self.captures_messages();
         if lacks_topics || self.topics.len() > MAX_TOPICS || self.topic_bytes() > MAX_TOPIC_BYTES {
             return Err(InvalidSpec::Topics);
         }
@@ -324,6 +394,9 @@ impl ObjectSpec {
         }
         if self.connector_bytes() > MAX_CONNECTOR_BYTES {
             return Err(InvalidSpec::ConnectorSize);
+        }
+        if self.sink().is_some_and(SinkSpec::has_too_many_editions) {
+            return Err(InvalidSpec::Editions);
         }
         if self.max_bytes < MIN_SIZE_LIMIT {
             return Err(InvalidSpec::MaxBytes);
@@ -343,7 +416,10 @@ impl ObjectSpec {
 
     /// An upper bound on the encoded size, together with a name.
     pub(crate) fn encoded_bytes(&self) -> usize {
-        256 + MAX_NAME_BYTES + 16 * self.topics.len() + self.topic_bytes() + self.connector_bytes()
+        let topic_bytes = 16 * self.topics.len() + self.topic_bytes();
+        let edition_bytes = self.sink().map_or(0, SinkSpec::edition_bytes);
+        let input_bytes = self.input().map_or(0, |_| 64 + MAX_NAME_BYTES);
+        256 + MAX_NAME_BYTES + topic_bytes + input_bytes + self.connector_bytes() + edition_bytes
     }
 
     pub(super) fn hash(&self, hasher: &mut RowHasher) {
@@ -365,6 +441,9 @@ impl ObjectSpec {
             hasher.write_u64(policy.backoff_ms);
             hasher.write_u64(policy.max_backoff_ms);
             hasher.write_option(policy.alarm_age_ms);
+        }
+        if let Some(sink) = self.sink() {
+            sink.hash(hasher);
         }
         if !self.is_v3() {
             hasher.write_option(self.original_topics().map(u64::from));

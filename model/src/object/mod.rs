@@ -6,7 +6,9 @@
 //!
 //! - `definition`: names and settings.
 //! - `connector`: the settings and secrets of sinks and sources.
+//! - `sink`: the settings that only sinks have, and their earlier editions.
 //! - `catalog`: the objects in the view, and the commands that change them.
+//! - `placement`: which node runs a sink or source.
 //! - `publisher`: which publishers hold their messages.
 //! - `syntax`: the topics with which MQTT clients use them.
 //! - `v3`: the objects of cluster version 3.
@@ -14,23 +16,26 @@
 pub(crate) mod catalog;
 pub(crate) mod connector;
 mod definition;
+mod placement;
 mod publisher;
+mod sink;
 mod syntax;
 mod v3;
 
 pub use catalog::{
     Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
-    ObjectStatus,
+    MAX_SINKS_PER_STREAM, ObjectStatus,
 };
-pub use connector::{
-    ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options, placement_weight,
-};
+pub use connector::{ConnectorSpec, ConnectorState, MAX_CONNECTOR_BYTES, Options};
 pub use definition::{
     ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
     ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
+pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation};
 pub use publisher::{Holding, ObjectUsage, Publisher};
+pub use sink::{Edition, SinkSpec, StreamInput};
 pub use syntax::{
-    DelayedTopic, DeliveryTopic, ORIGINAL_TOPIC_PROPERTY, ObjectFilter, StreamStart, SyntaxError,
+    ATTEMPT_PROPERTY, DelayedTopic, DeliveryTopic, ID_PROPERTY, OFFSET_PROPERTY,
+    ORIGINAL_TOPIC_PROPERTY, ObjectFilter, StreamStart, SyntaxError, TIME_PROPERTY,
     published_topic, stored_filter, subscribed_filter,
 };

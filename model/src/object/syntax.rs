@@ -22,6 +22,14 @@ use crate::topic::reserved::{DELAYED_PREFIX, QUEUE_PREFIX, STREAM_PREFIX, object
 
 /// The user property with the topic to which a message of a stream or queue was published.
 pub const ORIGINAL_TOPIC_PROPERTY: &str = "original-topic";
+/// The user property with a message's offset in a stream, or with the start of a SUBSCRIBE.
+pub const OFFSET_PROPERTY: &str = "stream-offset";
+/// The user property with a message's ID in a queue.
+pub const ID_PROPERTY: &str = "message-id";
+/// The user property with the Unix time at which a message was stored, in microseconds.
+pub const TIME_PROPERTY: &str = "ts";
+/// The user property that counts a queue's attempts to deliver a message.
+pub const ATTEMPT_PROPERTY: &str = "attempt";
 
 const SHARED_QUEUE_PREFIX: &str = "$share/queue:";
 /// Marks a stored `$queue/NAME@share/FILTER` as subscribed through `$share/queue:NAME/FILTER`.

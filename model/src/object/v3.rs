@@ -1,4 +1,4 @@
-//! Streams and queues in the format of cluster version 3, which has no `ConsumerSettings`.
+//! Objects in the format of cluster version 3, which has no `ConsumerSettings` or `SinkSpec`.
 
 use std::num::NonZeroU16;
 
@@ -6,6 +6,7 @@ use rkyv::Archived;
 
 use super::catalog::CatalogCommand;
 use super::definition::{DeliveryPolicy, Mode, ObjectKind, ObjectSpec};
+use super::sink::SinkSpec;
 
 pub(super) const HAS_ORIGINAL_TOPICS: bool = true;
 /// 32, which was the default `mqtt.max_inflight`.
@@ -17,18 +18,32 @@ const _: () = assert!(size_of::<Archived<Mode>>() == size_of::<Archived<Option<D
 impl ObjectSpec {
     /// Whether a node of version 3 can decode it.
     pub const fn is_v3(&self) -> bool {
-        !matches!(self.mode, Mode::Stream { .. } | Mode::Queue(_))
+        !matches!(
+            self.mode,
+            Mode::Stream { .. } | Mode::Queue(_) | Mode::Sink(_)
+        )
     }
 
-    /// Replaces the settings that version 3 lacks with its behaviour.
+    /// Replaces the settings that version 3 lacks with its behaviour. A stream sink has no such form.
     #[must_use]
     pub fn into_v3(mut self) -> Self {
         if let Some(policy) = self.policy() {
             self.mode = Mode::QueueV3(policy);
         } else if self.kind() == ObjectKind::Stream {
             self.mode = Mode::StreamV3;
+        } else if self.input().is_none()
+            && let Mode::Sink(sink) = self.mode
+        {
+            self.mode = Mode::SinkV3(Box::new(sink.connector));
         }
         self
+    }
+
+    pub(super) fn upgrade_sink(&mut self) {
+        if let Mode::SinkV3(connector) = &mut self.mode {
+            let sink = SinkSpec::new(std::mem::take(connector));
+            self.mode = Mode::Sink(Box::new(sink));
+        }
     }
 }
 
@@ -38,7 +53,7 @@ impl CatalogCommand {
             Self::Create { spec, .. } => spec.is_v3(),
             Self::Update { expected, spec, .. } => expected.is_v3() && spec.is_v3(),
             Self::Delete { .. } | Self::SetStatus { .. } => true,
-            Self::SetUsage { .. } => false,
+            Self::SetUsage { .. } | Self::Relocate { .. } | Self::PruneEditions { .. } => false,
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Searches the clients that have an owner, for the admin API.
+//! Searches the clients that have an owner, for the admin API and for roll calls.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, Origin};
 use crate::packed::encoding::well_formed;
 use crate::session::client_id::ClientId;
+use crate::session::owner::Owner;
 use crate::session::report::{ClientReports, ClientSelector};
 use crate::state::clients::rows::{self, ClientSummary};
 use crate::state::clients::table::ClientTable;
@@ -26,6 +27,25 @@ impl OwnersSnapshot {
         self.live
             .contains_key(&owner.origin())
             .then_some(owner.node)
+    }
+
+    /// The owner of the client, if that is connected.
+    pub fn connection(&self, client: &ClientId) -> Option<Owner> {
+        let owner = self.clients.get(client).owner;
+        owner.filter(|owner| self.has_connection(owner))
+    }
+
+    /// Each client from the ID `from` on, with its owner if it is connected. Offline clients are
+    /// included, so that the caller can bound its work.
+    pub fn connections(&self, from: &str) -> impl Iterator<Item = (ClientId, Option<Owner>)> {
+        self.clients.starting_at(from).map(|client| {
+            let owner = client.owner.filter(|owner| self.has_connection(owner));
+            (client.id, owner)
+        })
+    }
+
+    fn has_connection(&self, owner: &Owner) -> bool {
+        owner.is_connected && self.live.contains_key(&owner.origin())
     }
 
     pub(super) fn live_owner(&self, client: ClientSummary<'_>) -> Option<NodeId> {

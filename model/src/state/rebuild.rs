@@ -3,7 +3,7 @@
 //!
 //! The source may lack the latest entries, whose effects other nodes and clients have seen. So no
 //! revision, epoch or incarnation that it could have issued is used again. The exception is a
-//! restore from before a recovery, which does not know how far that recovery has jumped.
+//! restore from before a recovery, unless an object captures client events.
 
 use std::collections::BTreeSet;
 
@@ -56,9 +56,10 @@ impl Rebuild {
     ///
     /// No node survives a restore, so only the epochs in client events remain from the lost
     /// revisions. It suffices to skip as many as there was time for, which keeps the number short.
-    /// An age of 0 means that a clock is wrong.
-    fn first_revision(&self, last_known: Revision, age_ms: u64) -> Revision {
-        if matches!(self.kind, RebuildKind::Recover { .. }) || age_ms == 0 {
+    /// An age of 0 means that a clock is wrong. A cluster that `tracks_presence` must also pass the
+    /// jump of any rebuild since the backup, or other systems would ignore its events.
+    fn first_revision(&self, last_known: Revision, age_ms: u64, tracks_presence: bool) -> Revision {
+        if matches!(self.kind, RebuildKind::Recover { .. }) || age_ms == 0 || tracks_presence {
             return Revision::new(self.beyond(last_known.get()));
         }
         let seconds = age_ms / 1_000 + RESTORE_MARGIN_SECONDS;
@@ -137,7 +138,8 @@ impl ClusterState {
         let resumed_at = self.view.clock_offset().resume_at(wall_time);
         let now = plan.cluster_time.unwrap_or(resumed_at);
         let age_ms = now.millis_since(self.progress.time);
-        let revision = plan.first_revision(self.progress.revision, age_ms);
+        let tracks_presence = self.view.catalog().captures_disconnects();
+        let revision = plan.first_revision(self.progress.revision, age_ms, tracks_presence);
         self.skip(revision);
         self.progress.time = self.progress.time.max(now);
         self.core.rows.voters = BTreeSet::from([plan.node]);

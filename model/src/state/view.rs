@@ -25,7 +25,7 @@ use crate::cluster::rebalance::Rebalance;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
-use crate::object::Catalog;
+use crate::object::{Catalog, ConnectorPlacement};
 use crate::quota::{Exceeded, Quotas};
 use crate::retained::list::RetainedList;
 use crate::retained::replaced::ReplacedMessages;
@@ -505,6 +505,12 @@ impl ClusterView {
     /// The streams and queues.
     pub const fn catalog(&self) -> &Catalog {
         &self.tables.catalog
+    }
+
+    pub fn connector_placement(&self) -> ConnectorPlacement {
+        let serving = self.members().filter(|member| member.is_serving());
+        let nodes = serving.map(|member| (member.id, member.version.as_str()));
+        ConnectorPlacement::new(self.catalog().clone(), nodes, self.cluster_version())
     }
 
     /// The users and ACL rules in force.

@@ -17,7 +17,7 @@ use quorate_mqtt::codec::{
 use quorate_mqtt::packet::{
     Acknowledgement, CLUSTER_PROPERTY, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest,
     Packet, Publication, Publish, Subscribe, SubscribeRequests, SubscriptionOptions, Unsubscribe,
-    UnsubscribeFilters,
+    UnsubscribeFilters, VERSION_PROPERTY,
 };
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -34,6 +34,9 @@ const READ_BYTES: usize = 16 << 10;
 /// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_PENDING: usize = 1_024;
+/// Replaces `MAX_PENDING` for a bridge to Quorate, which recognises the messages that are repeated
+/// after a lost connection.
+pub const MAX_BRIDGE_PENDING: usize = 16_384;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the server may leave all requests unanswered. Long enough for a leader election.
@@ -82,10 +85,12 @@ pub struct Connection {
     version: Version,
     is_session_present: bool,
     cluster_id: Option<String>,
+    cluster_version: Option<u16>,
     limits: ServerLimits,
     next_id: PacketId,
     /// The topic or filter of each unanswered PUBLISH and SUBSCRIBE.
     pending: HashMap<PacketId, String>,
+    accepted: Option<PacketId>,
     /// Applies while `pending` is not empty, and restarts with every response.
     response_deadline: Instant,
     /// Received QoS 2 messages whose PUBREL is outstanding.
@@ -116,6 +121,7 @@ impl Connection {
             version: connect.version,
             is_session_present: false,
             cluster_id: None,
+            cluster_version: None,
             limits: ServerLimits {
                 pending: MAX_PENDING,
                 packet_bytes: MAX_PACKET_BYTES,
@@ -124,6 +130,7 @@ impl Connection {
             },
             next_id: PacketId::FIRST,
             pending: HashMap::new(),
+            accepted: None,
             response_deadline: Instant::now(),
             unreleased: HashSet::new(),
             keep_alive: Duration::from_secs(connect.keep_alive_s.max(1).into()),
@@ -152,9 +159,19 @@ impl Connection {
         self.cluster_id.as_deref()
     }
 
-    /// Whether the server has yet to respond to this request.
-    pub fn is_pending(&self, request: PacketId) -> bool {
-        self.pending.contains_key(&request)
+    /// The [`VERSION_PROPERTY`] of the CONNACK.
+    pub const fn cluster_version(&self) -> Option<u16> {
+        self.cluster_version
+    }
+
+    /// The most requests that may be unanswered.
+    pub const fn max_pending(&self) -> usize {
+        self.limits.pending
+    }
+
+    /// The request that the server has last accepted. Each [`next`](Self::next) sets at most one.
+    pub const fn take_accepted(&mut self) -> Option<PacketId> {
+        self.accepted.take()
     }
 
     /// Whether all output is written, and all flows are complete.
@@ -332,7 +349,13 @@ impl Connection {
             self.response_deadline = Instant::now() + RESPONSE_TIMEOUT;
         }
         self.pending.insert(self.next_id, topic.to_owned());
-        self.next_id = self.next_id.next();
+        // The IDs can wrap around while the server leaves one request unanswered.
+        for _ in 0..self.pending.len() {
+            self.next_id = self.next_id.next();
+            if !self.pending.contains_key(&self.next_id) {
+                break;
+            }
+        }
     }
 
     /// Sends a PINGREQ if one is due, and returns when to check again.
@@ -409,11 +432,23 @@ impl Connection {
             let what = "refused the connection";
             return Err(refused(what, connack.reason, connack.diagnostics, None));
         }
+        for (name, value) in connack.diagnostics.user_properties.iter() {
+            match name {
+                CLUSTER_PROPERTY => self.cluster_id = Some(value.to_owned()),
+                VERSION_PROPERTY => self.cluster_version = value.parse().ok(),
+                _ => {}
+            }
+        }
+        let max_pending = if self.cluster_version.is_some() {
+            MAX_BRIDGE_PENDING
+        } else {
+            MAX_PENDING
+        };
         let server = &connack.capabilities;
         let pending = server.receive_maximum.map_or(u16::MAX, NonZeroU16::get);
         let packet_bytes = server.maximum_packet_size.map_or(u32::MAX, NonZeroU32::get);
         self.limits = ServerLimits {
-            pending: MAX_PENDING.min(usize::from(pending)),
+            pending: max_pending.min(usize::from(pending)),
             packet_bytes: MAX_PACKET_BYTES.min(packet_bytes as usize),
             qos: server.maximum_qos,
             retain: server.retain_available,
@@ -424,9 +459,6 @@ impl Connection {
         self.next_ping = Instant::now() + self.keep_alive;
         self.state = State::Connected;
         self.is_session_present = connack.session_present;
-        let mut user_properties = connack.diagnostics.user_properties.iter();
-        let cluster_id = user_properties.find(|(name, _)| *name == CLUSTER_PROPERTY);
-        self.cluster_id = cluster_id.map(|(_, id)| id.to_owned());
         Ok(())
     }
 
@@ -444,7 +476,11 @@ impl Connection {
                 let what = format!("refused the {noun} {topic}");
                 Err(refused(&what, reason, diagnostics, Some(id)))
             }
-            _ => Ok(()),
+            Some(_) => {
+                self.accepted = Some(id);
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 

@@ -28,6 +28,9 @@ const DEFAULT_SEND_QUOTA: u16 = 1_024;
 const DEFAULT_QOS2_SEND_QUOTA: u16 = 32;
 /// The most that a client can ask for at QoS 2, because each checkpoint lists these messages.
 const MAX_QOS2_SEND_QUOTA: u16 = 1_024;
+/// Multiplies the Receive Maximum of a bridge, which carries a whole fleet over a long distance. A
+/// client that poses as one gets no more than with MQTT 3, which has no Receive Maximum.
+const CONNECTOR_RECEIVE_FACTOR: NonZeroU16 = NonZeroU16::MIN.saturating_add(15);
 
 /// The limits and options of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,7 +223,7 @@ impl ConnectParams {
             session_present,
             capabilities: ServerCapabilities {
                 session_expiry_s: overrides.session_expiry.then_some(self.session_expiry_s),
-                receive_maximum: Some(limits.receive_maximum),
+                receive_maximum: self.negotiated.receive_maximum,
                 maximum_qos: limits.max_qos,
                 retain_available: limits.retain_available,
                 maximum_packet_size: limits.max_packet_bytes.try_into().ok(),
@@ -288,13 +291,17 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     let mut user_properties = connect.user_properties.iter();
     let is_connector = user_properties.any(|(name, _)| name == CLUSTER_PROPERTY);
+    let mut receive_maximum = limits.receive_maximum;
+    if is_connector {
+        receive_maximum = receive_maximum.saturating_mul(CONNECTOR_RECEIVE_FACTOR);
+    }
     NegotiatedLimits {
         version,
         is_bridge: connect.is_bridge,
         is_connector,
         client_receive_maximum: connect.receive_maximum,
         max_inflight: limits.max_inflight,
-        receive_maximum: version.is_v5().then_some(limits.receive_maximum),
+        receive_maximum: version.is_v5().then_some(receive_maximum),
         max_packet_bytes: connect
             .maximum_packet_size
             .map_or(PROTOCOL_MAX_PACKET_BYTES, |maximum| {

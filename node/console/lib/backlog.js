@@ -1,4 +1,4 @@
-/** The waiting messages and dead letters of a queue or sink. */
+/** The waiting messages and dead letters of a queue or sink, and the dead letters of a source. */
 
 import { present } from './assert.js';
 import { clientLink, mono, muted, prose, relativeTime } from './components.js';
@@ -21,7 +21,7 @@ import { toast } from './toast.js';
 
 /**
  * @typedef {`${'queues' | 'sinks'}/{}`} Backlog
- * @typedef {`${Backlog}/dead-letters`} DeadLetters
+ * @typedef {`${Backlog | 'sources/{}'}/dead-letters`} DeadLetters
  * @typedef {Column<Api.StoredMessageInfo>} MessageColumn
  * @typedef {Record<'user' | 'client' | 'reason', string>} Selector
  * @typedef {ListSpec<Api.StoredMessagePage, Api.StoredMessageInfo, keyof Selector>} MessageList
@@ -85,6 +85,16 @@ export function backlogBrowser(signal, path, { waiting, dead }) {
 
   show(param('view'));
   return [h('div', segmented('Messages to show', VIEWS, param('view'), select)), content];
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {DeadLetters} path
+ * @param {View} view
+ */
+export function deadLetterBrowser(signal, path, view) {
+  const source = paged(endpoint(path), 'messages');
+  return list(signal, source, { ...deadLetters(path, view), key: ({ id }) => id });
 }
 
 function filters() {

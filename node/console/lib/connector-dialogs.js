@@ -5,9 +5,9 @@ import { prose, untrusted } from './components.js';
 import { OptionFields } from './connector-options.js';
 import { formDialog } from './dialog.js';
 import { h, patch } from './dom.js';
-import { field, foldedFields, segmented } from './form.js';
+import { field, foldedFields, segmented, valuesOf } from './form.js';
 import { capitalise } from './format.js';
-import { ApiError } from './http.js';
+import { ApiError, segment } from './http.js';
 import {
   DEFAULTS,
   changedValues,
@@ -21,6 +21,7 @@ import {
 } from './object-dialogs.js';
 import { ruleField, selectMistake } from './rule-field.js';
 import { api } from './session.js';
+import { backlogFields } from './sink-edits.js';
 import { toast } from './toast.js';
 
 /** @import { Child } from './dom.js' */
@@ -29,6 +30,7 @@ import { toast } from './toast.js';
 /** @import { InitialValues, ObjectOf, SettingValues, Settings } from './object-dialogs.js' */
 
 /** @typedef {'sink' | 'source'} Direction */
+/** @typedef {SettingValues & {no_test: boolean, reprocess?: boolean, url: string}} FormValues */
 
 /** @type {Choice<'topics' | 'rule'>[]} */
 const SELECTIONS = [
@@ -36,7 +38,10 @@ const SELECTIONS = [
   ['rule', 'By SQL rule'],
 ];
 
+const START_HINT = 'earliest, latest, an offset, a time in RFC 3339 format, or an age such as 2h.';
+
 const PAUSE_EFFECTS = {
+  stream: 'Its messages wait in its stream, for as long as that keeps them.',
   sink: 'It keeps capturing messages up to its limits, even those that its rule will exclude.',
   source: 'Its messages wait on the other server, for as long as that keeps them.',
 };
@@ -56,10 +61,29 @@ export function editConnector(object) {
   const { kind } = object;
   connectorDialog(kind, formValues(object), {
     title: `Edit ${kind}`,
-    text: kind === 'sink' && 'The changes also apply to the messages that it already holds.',
+    text: kind === 'sink' && 'Waiting messages keep the rule and templates that accepted them.',
     action: 'Save',
-    send: (query, settings) => api.patch(objectPath(object), settings, { query }),
+    send: ({ reprocess, ...query }, settings) =>
+      reprocess
+        ? api.patch(`sinks/${segment(object.name)}`, settings, { query: { ...query, reprocess } })
+        : api.patch(objectPath(object), settings, { query }),
     done: `${capitalise(kind)} updated`,
+  });
+}
+
+/** @param {ObjectOf<'sink'>} sink */
+export function rewindSink(sink) {
+  formDialog({
+    title: 'Rewind sink',
+    text: 'It delivers its stream from this position, with the same IDs and the current rule.',
+    fields: field('from', 'Start', { required: true, hint: START_HINT }),
+    action: 'Rewind',
+    /**
+     * @param {Api.RewindRequest} values
+     * @param {boolean} force
+     */
+    submit: (values, force) => api.post(`${objectPath(sink)}/rewind`, values, { query: { force } }),
+    done: 'Sink rewound',
   });
 }
 
@@ -76,7 +100,7 @@ export function pauseOrResume(object, verb) {
       `${action} `,
       h('strong', untrusted(name)),
       '? ',
-      verb === 'pause' && PAUSE_EFFECTS[kind],
+      verb === 'pause' && PAUSE_EFFECTS[object.connector?.stream ? 'stream' : kind],
     ],
     action,
     submit: () => api.post(`${objectPath(object)}/${verb}`),
@@ -91,7 +115,7 @@ export function pauseOrResume(object, verb) {
  * @param {string} spec.title
  * @param {Child} [spec.text]
  * @param {string} spec.action
- * @param {(query: {no_test: boolean, force: boolean}, settings: Settings) =>
+ * @param {(query: {no_test: boolean, force: boolean, reprocess?: boolean}, settings: Settings) =>
  *   Promise<Api.ObjectInfo>} spec.send
  * @param {string | ((object: ?Api.ObjectInfo) => void)} spec.done
  */
@@ -102,22 +126,35 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
   const rule = ruleField(initial.sql);
   const progress = h('p.hint', { role: 'status' });
 
-  /**
-   * @param {SettingValues & {no_test: boolean, url: string}} values
-   * @param {boolean} force
-   */
-  async function submit({ no_test, url, sql = '', ...values }, force) {
+  /** @param {FormValues} values */
+  function changesIn({ no_test, reprocess, url, sql = '', ...values }) {
     /** @type {SettingValues} */
     const changes = changedValues({ ...values, url: url.trim(), sql }, initial);
     const changedOptions = options.changes(changes.url ?? undefined);
     // Even empty `options` would cause a connection test.
     if (Object.keys(changedOptions).length > 0) changes.options = changedOptions;
-    if (Object.keys(changes).length === 0) return null;
+    return changes;
+  }
+
+  function preview() {
+    const values = /** @type {FormValues} */ (valuesOf(present(progress.closest('form'))));
+    const name = segment(present(initial.name));
+    return api.post(`sinks/${name}/preview`, toSettings(changesIn(values)));
+  }
+
+  /**
+   * @param {FormValues} values
+   * @param {boolean} force
+   */
+  async function submit(values, force) {
+    const { no_test, reprocess } = values;
+    const changes = changesIn(values);
+    if (Object.keys(changes).length === 0 && !reprocess) return null;
 
     const isTested = !no_test && ['url', 'sql', 'options'].some((key) => key in changes);
     patch(progress, isTested ? 'Testing the connection…' : 'Saving…');
     try {
-      return await send({ no_test, force }, toSettings(changes));
+      return await send({ no_test, force, reprocess }, toSettings(changes));
     } catch (error) {
       selectMistake(rule, error);
       if (error instanceof ApiError && error.hint?.includes('no_test'))
@@ -139,6 +176,7 @@ async function connectorDialog(kind, initial, { send, ...dialog }) {
     }),
     options.element,
     kind === 'sink' ? sinkFields(initial, rule) : sourceFields(initial),
+    kind === 'sink' && initial.name && backlogFields(preview),
     field('no_test', 'Skip connection test', {
       type: 'checkbox',
       hint: 'Saves the settings even if the server is down. The test can take 10 seconds.',
@@ -172,7 +210,8 @@ async function loadSystems(kind) {
  * @param {HTMLElement} rule
  */
 function sinkFields(initial, rule) {
-  const fields = { topics: topicsField(initial.topics), rule };
+  const hint = 'One per line. Optional for a sink that reads a stream.';
+  const fields = { topics: topicsField(initial.topics, { required: false, hint }), rule };
   const selected = initial.sql ? 'rule' : 'topics';
   const slot = h('div', fields[selected]);
   /** @param {'topics' | 'rule'} choice */
@@ -180,14 +219,22 @@ function sinkFields(initial, rule) {
   return [
     h('div', segmented('How to select messages', SELECTIONS, selected, select)),
     slot,
+    !initial.name &&
+      foldedFields('Backfill and replay', [
+        field('stream', 'Stream', { hint: 'Read this stream instead of capturing messages.' }),
+        field('start', 'Start', { placeholder: 'latest', hint: START_HINT }),
+      ]),
     foldedFields('Limits', limitFields('sink', initial)),
   ];
 }
 
 /** @param {InitialValues} values */
-function sourceFields({ topics }) {
-  return topicsField(topics, {
-    required: false,
-    hint: 'MQTT only: the subscriptions on the other broker, one per line.',
-  });
+function sourceFields(values) {
+  return [
+    topicsField(values.topics, {
+      required: false,
+      hint: 'MQTT only: the subscriptions on the other broker, one per line.',
+    }),
+    foldedFields('Limits of the dead letters', limitFields('source', values)),
+  ];
 }

@@ -10,6 +10,7 @@ import {
   mono,
   muted,
   nodeLink,
+  notice,
   prose,
   relativeTime,
 } from './components.js';
@@ -22,6 +23,7 @@ import { OVERFLOW_LABELS } from './object-dialogs.js';
 import { objectPage, statusBadges, statusNotices } from './objects.js';
 import { publisherCards } from './publishers.js';
 import { isAdmin } from './session.js';
+import { editionsCard } from './sink-edits.js';
 import { column } from './table.js';
 
 /** @import { Fact } from './components.js' */
@@ -41,10 +43,7 @@ const EXPLANATIONS = new Map([
   ['starting', 'It is connecting, or its node has not responded.'],
   ['failing', 'It retries until it succeeds. The last error below has the cause.'],
   ['lagging', 'A waiting message has reached the alarm age. Check the target.'],
-  [
-    'dead_letters',
-    'The rule or the target rejected messages. Fix the cause, then retry or purge them.',
-  ],
+  ['dead_letters', 'Messages were rejected. Fix the cause, then retry or purge them.'],
 ]);
 
 /** @type {Column<Api.ObjectInfo>[]} */
@@ -72,10 +71,13 @@ export function connectorPage(signal, { counters, figures, actions, ...spec }) {
     actions: (object) => [actions?.(object), isAdmin() && pauseButton(object)],
     summary: (object) => [
       statusNotices(object, EXPLANATIONS),
+      object.connector?.warning &&
+        notice('warn', 'Unsafe settings', prose(capitalise(object.connector.warning))),
       figures?.(object),
       publisherCards(object),
       h('div.columns', activityCard(object, counters), settingsCard(object)),
       object.connector?.sql && card({ title: 'Rule' }, codeBlock(object.connector.sql)),
+      editionsCard(object),
     ],
   });
 }
@@ -101,6 +103,9 @@ function activityCard(object, counters) {
       [counters.skipped, count(worker?.skipped)],
       [counters.rejected, count(worker?.rejected)],
       ['Failed attempts', count(worker?.failures)],
+      object.kind === 'sink' && ['Requests in flight', count(worker?.in_flight)],
+      object.kind === 'sink' && ['Concurrency limit', count(worker?.concurrency)],
+      object.kind === 'sink' && ['Requests awaiting a retry', count(worker?.retrying)],
       ['Last error', lastError(worker)],
     ]),
   );
@@ -146,6 +151,11 @@ function firstLine(text) {
  */
 function directionFacts({ kind, name, overflow, max_age, connector }) {
   if (kind === 'source') return [['Publishes as', mono(`source:${name}`)]];
+  if (connector?.stream)
+    return [
+      ['Reads the stream', mono(connector.stream)],
+      ['Alarm age', prose(connector.alarm_age)],
+    ];
   return [
     ['When full', OVERFLOW_LABELS[overflow]],
     ['Age limit', prose(max_age)],

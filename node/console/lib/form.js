@@ -219,11 +219,8 @@ export function form({ label, fields, buttons, submit, inline }) {
     if (element.ariaBusy) return;
     element.ariaBusy = 'true';
     patch(outcome);
-    // The radio buttons of `segmented` have generated names, and report through `onchange`.
-    const controls = controlsOf(element).filter(({ name, type }) => name && type !== 'radio');
-    const values = Object.fromEntries(controls.map((control) => [control.name, valueOf(control)]));
     try {
-      await submit(/** @type {V} */ (values));
+      await submit(/** @type {V} */ (valuesOf(element)));
     } catch (error) {
       patch(outcome, errorNotice(/** @type {Failure} */ (error)));
       outcome.scrollIntoView({ block: 'nearest' });
@@ -231,6 +228,16 @@ export function form({ label, fields, buttons, submit, inline }) {
     element.ariaBusy = null;
   }
   return element;
+}
+
+/**
+ * @param {Element} element
+ * @returns {unknown}
+ */
+export function valuesOf(element) {
+  // The radio buttons of `segmented` have generated names, and report through `onchange`.
+  const controls = controlsOf(element).filter(({ name, type }) => name && type !== 'radio');
+  return Object.fromEntries(controls.map((control) => [control.name, valueOf(control)]));
 }
 
 /** @param {Element} element */

@@ -21,7 +21,8 @@ import { toast } from './toast.js';
  * @typedef {'max_bytes' | 'max_age' | 'overflow' | 'alarm_age'} Limit
  * @typedef {'ack_timeout' | 'backoff' | 'max_backoff'} Retry
  * @typedef {'ordered' | 'original_topics'} Flag
- * @typedef {Limit | Retry | 'name' | Flag | 'url' | 'sql' | 'options'} Verbatim
+ * @typedef {'stream' | 'start'} Input
+ * @typedef {Limit | Retry | 'name' | Flag | 'url' | 'sql' | 'options' | Input} Verbatim
  * @typedef {{topics?: string, max_attempts?: string, prefetch?: string}} Unparsed
  * @typedef {Pick<Api.ObjectSettings, Verbatim> & Unparsed} SettingValues
  * @typedef {Partial<ReturnType<typeof formValues>>} InitialValues
@@ -52,7 +53,7 @@ export const DEFAULTS = {
   },
   // The node chooses `overflow`, because its default depends on the cluster version.
   sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m' },
-  source: {},
+  source: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse' },
 };
 
 /**
@@ -172,13 +173,16 @@ export function deleteObject(object) {
 }
 
 /** @param {Api.ObjectInfo} object */
-function describeLoss({ kind, stats }) {
-  if (kind === 'source') return 'It stops publishing, and its position is lost.';
+function describeLoss({ kind, stats, connector }) {
+  if (kind === 'source') {
+    const all = stats ? plural(stats.messages + stats.dead_letters, 'dead letter') : 'dead letters';
+    return `It stops publishing, and its position is lost, with its ${all}.`;
+  }
   if (!stats) return 'All its messages will be lost. They cannot be counted at the moment.';
   const deadLetters = stats.dead_letters > 0 && ` and ${plural(stats.dead_letters, 'dead letter')}`;
   return [
     h('strong', plural(stats.messages, 'message'), deadLetters),
-    ' will be lost. This cannot be undone.',
+    connector?.stream ? ' will not be delivered.' : ' will be lost. This cannot be undone.',
   ];
 }
 
@@ -227,6 +231,8 @@ export function limitFields(kind, values) {
    */
   const setting = (name, label, spec) =>
     field(name, label, { required: true, value: values[name], ...spec });
+  if (values.stream)
+    return fieldRow(setting('max_bytes', 'Dead letter limit'), setting('alarm_age', 'Alarm age'));
   const policies = Object.entries(OVERFLOW_LABELS);
   const hasPolicy = Boolean(values.overflow);
   if (!hasPolicy) policies.unshift(['', 'Default']);

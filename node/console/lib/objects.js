@@ -306,7 +306,9 @@ export function keyFigures(object, messagesLabel, ownTile) {
     {
       label: 'Size',
       value: bytes(stats.bytes),
-      detail: `of ${bytes(max_bytes)}${deadLetterBudget}`,
+      detail: object.connector?.stream
+        ? 'in its stream'
+        : `of ${bytes(max_bytes)}${deadLetterBudget}`,
     },
     { label: 'Oldest', value: oldestAge(stats), detail: 'message age' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },

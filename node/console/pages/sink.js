@@ -1,6 +1,8 @@
 import { backlogBrowser, reasonColumn } from '../lib/backlog.js';
 import { linkButton } from '../lib/components.js';
+import { rewindSink } from '../lib/connector-dialogs.js';
 import { connectorPage } from '../lib/connectors.js';
+import { button } from '../lib/form.js';
 import { count } from '../lib/format.js';
 import { keyFigures } from '../lib/objects.js';
 import { isAdmin } from '../lib/session.js';
@@ -24,7 +26,11 @@ export function sinkPage(signal) {
   return connectorPage(signal, {
     kind: 'sink',
     counters: { delivered: 'Delivered', skipped: 'Skipped', rejected: 'Rejected' },
-    actions: (sink) => isAdmin() && testerLink(sink),
+    actions: (sink) =>
+      isAdmin() && [
+        testerLink(sink),
+        sink.connector?.stream && button('Rewind', () => rewindSink(sink), { admin: true }),
+      ],
     figures: (sink) => keyFigures(sink, 'Lag', deadLettersTile),
     browser: (path) => backlogBrowser(signal, path, VIEWS),
   });
@@ -37,10 +43,11 @@ function deadLettersTile(stats) {
 
 /** @param {Api.ObjectInfo} object */
 function testerLink({ topics, connector }) {
-  const filters = topics.map((filter) => JSON.stringify(filter));
+  const selected = topics.length > 0 ? topics : ['#'];
+  const filters = selected.map((filter) => JSON.stringify(filter));
   return linkButton('Test rule', 'funnel', '/rule-tester', {
     sql: connector?.sql ?? `SELECT * FROM ${filters.join(', ')}`,
-    topic: sampleTopic(topics[0]),
+    topic: sampleTopic(selected[0]),
   });
 }
 

@@ -1,6 +1,6 @@
 import { createConnector } from '../lib/connector-dialogs.js';
 import { LAST_ERROR_COLUMN, LOCATION_COLUMNS } from '../lib/connectors.js';
-import { objectListPage } from '../lib/objects.js';
+import { DEAD_LETTERS_COLUMN, objectListPage } from '../lib/objects.js';
 import { countColumn } from '../lib/table.js';
 
 /** @param {AbortSignal} signal */
@@ -14,6 +14,7 @@ export function sourcesPage(signal) {
     columns: [
       ...LOCATION_COLUMNS,
       countColumn('Published', ({ connector }) => connector?.worker?.delivered),
+      DEAD_LETTERS_COLUMN,
       LAST_ERROR_COLUMN,
     ],
   });

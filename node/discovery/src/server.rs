@@ -63,9 +63,10 @@ impl From<HttpError> for RequestError {
         match error {
             HttpError::InvalidTls(_) => Self::File(message),
             HttpError::Handshake { .. } => Self::Tls(message),
-            HttpError::InvalidUrl | HttpError::Connect { .. } | HttpError::Exchange { .. } => {
-                Self::Server(message)
-            }
+            HttpError::InvalidUrl
+            | HttpError::Connect { .. }
+            | HttpError::Blocked { .. }
+            | HttpError::Exchange { .. } => Self::Server(message),
         }
     }
 }

@@ -129,6 +129,12 @@ pub(super) enum Query {
     TestConnection(ObjectType, Box<ObjectSettings>),
     /// To a core: `(Options, String)`, the secrets and position of one of the sender's connectors
     ConnectorState { id: u64, secrets_version: u32 },
+    /// To a core: `ClientPage`, the connected clients from this ID on
+    ConnectedClients { from: String },
+    /// To a core: `ClientEpochs`
+    ClientEpochs(Vec<String>),
+    /// `()`, once the sink has stored a `connected` event for each of these clients
+    RepeatConnected { sink: u64, clients: Vec<String> },
     /// To a core: the response of `node` to `query`
     Relay { node: u64, query: Box<Self> },
 }

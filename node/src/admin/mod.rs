@@ -73,6 +73,7 @@ pub(crate) use self::messaging::retained::properties as message_properties;
 pub(crate) use self::monitoring::stats::collect as collect_stats;
 pub(crate) use self::objects::apply::apply_declarations_file;
 pub(crate) use self::objects::declarations::DeclaredObjects;
+pub(crate) use self::objects::placement::run as run_relocations;
 pub(crate) use self::objects::rules::evaluate as evaluate_rule;
 pub(crate) use self::objects::workers::start as start_workers;
 pub(crate) use self::rebalance::run as run_rebalances;

@@ -10,7 +10,7 @@ use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
 use super::monitoring::report;
-use super::objects::workers;
+use super::objects::{roll_call, workers};
 use super::{config, drain};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -103,6 +103,11 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             id,
             secrets_version,
         } => encode(&workers::stored_state(node, from, ObjectId::new(id), secrets_version).await),
+        Query::ConnectedClients { from } => encode(&roll_call::list(node, &from).await),
+        Query::ClientEpochs(clients) => encode(&roll_call::look_up(node, clients).await),
+        Query::RepeatConnected { sink, clients } => {
+            encode(&roll_call::repeat_locally(node, ObjectId::new(sink), clients).await)
+        }
         Query::Relay {
             node: target,
             query,

@@ -132,7 +132,7 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
     }
 }
 
-fn is_leader(core: &CoreNode) -> bool {
+pub(super) fn is_leader(core: &CoreNode) -> bool {
     let metrics = core.core().map(|core| core.metrics());
     metrics.is_some_and(|metrics| metrics.role == Role::Leader && !metrics.has_lost_quorum())
 }

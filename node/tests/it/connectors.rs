@@ -149,3 +149,39 @@ fn check_secrets(node: &Node) {
     let output = node.cli("sink update hook --table t");
     assert_contains(output.expect_failure(EXIT_USAGE), "no option `table`");
 }
+
+#[test]
+fn sink_backfills_from_a_stream_and_replays_with_the_same_ids() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "node", Vec::new());
+    stdout(&node, "stream create history --topic t/#");
+    publish(&node, "t/other", &[&"x".repeat(5_000)]);
+    publish(&node, "t/a", &[r#"{"n":1}"#, "poison", r#"{"n":2}"#]);
+    let mut observer = connect_v5(node.mqtt_address(), "observer");
+    observer.subscribe_to("copy/#", QoS::AtMostOnce);
+    let mut receive = || {
+        let received = observer.receive();
+        let Packet::Publish(copy) = received.packet() else {
+            panic!("expected a message");
+        };
+        serde_json::from_slice::<Value>(copy.payload).unwrap()
+    };
+    let create = format!(
+        "sink create copy --stream history --from earliest --max-bytes 1KB --to mqtt://{} \
+         --remote-prefix copy/ --sql",
+        node.mqtt_address()
+    );
+    let mut arguments: Vec<&str> = create.split(' ').collect();
+    arguments.push(r#"SELECT id, payload.n AS n FROM "t/a" WHERE payload.n > 0"#);
+    node.run_cli(&arguments).expect_success();
+    let first = [receive(), receive()];
+    assert_eq!([&first[0]["n"], &first[1]["n"]], [1, 2]);
+    wait_for_count(&node, "sink show copy", "/stats/dead_letters", 1);
+
+    stdout(&node, "sink rewind copy --from 0");
+    assert_eq!([receive(), receive()], first);
+    publish(&node, "t/a", &[r#"{"n":3}"#]);
+    assert_eq!(receive()["n"], 3);
+    wait_for_count(&node, "sink show copy", "/stats/messages", 0);
+    wait_for_count(&node, "sink show copy", "/stats/dead_letters", 1);
+}

@@ -1,7 +1,7 @@
 //! Connects the workers of sinks and sources to this node's cluster role.
 
 use futures::future::BoxFuture;
-use quorate_connectors::{Host, Unavailable, assigned_node};
+use quorate_connectors::{ClientDirectory, Host, Unavailable};
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
@@ -25,6 +25,11 @@ pub trait NodeServices: Send + Sync + 'static {
         id: ObjectId,
         secrets_version: u32,
     ) -> BoxFuture<'_, Result<ConnectorState, Unavailable>>;
+
+    /// See [`Host::clients`].
+    fn clients(&self) -> Option<&dyn ClientDirectory> {
+        None
+    }
 
     /// See [`Host::publish`].
     fn publish<'a>(
@@ -67,6 +72,10 @@ impl Host for ConnectorHost {
 
     fn cluster_time(&self) -> Timestamp {
         self.cluster.clock().now()
+    }
+
+    fn clients(&self) -> Option<&dyn ClientDirectory> {
+        self.services.clients()
     }
 
     fn request_objects(
@@ -119,7 +128,8 @@ pub fn connector_state_for(
     let object = view.catalog().get(id)?;
     let is_current = object.spec.connector()?.secrets_version == secrets_version;
     let is_assigned = peer.is_none_or(|peer| {
-        view.is_active(peer.origin()) && assigned_node(view, &object.name) == Some(peer.node)
+        view.is_active(peer.origin())
+            && view.connector_placement().node_of(object) == Some(peer.node)
     });
     if !is_current || !is_assigned {
         return None;

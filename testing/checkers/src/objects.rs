@@ -101,7 +101,7 @@ pub struct SinkDelivery {
 pub enum SinkOutcome {
     /// Status 2xx.
     Accepted,
-    /// Status 400, because of this message.
+    /// An error because of this message, which may thus become a dead letter.
     Rejected,
     /// The sink must retry. This includes the other messages of a rejected batch.
     Failed,

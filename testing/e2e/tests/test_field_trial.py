@@ -7,7 +7,7 @@ import sys
 from random import Random
 
 from quorate_e2e import ROOT
-from quorate_e2e.field_trial.incidents import ABUSES, INCIDENTS
+from quorate_e2e.field_trial.incidents import ABUSES, INCIDENTS, SINK_INCIDENTS
 from quorate_e2e.field_trial.judge import Verdict
 
 
@@ -25,12 +25,18 @@ def play_in_random_order(binary, names):
 
 
 def test_operations_hurt_no_bystander(binary):
-    names = [name for name, incident in INCIDENTS.items() if incident not in ABUSES]
+    others = ABUSES + SINK_INCIDENTS
+    names = [name for name, incident in INCIDENTS.items() if incident not in others]
     assert play_in_random_order(binary, names) == Verdict.PASSED
 
 
 def test_abuses_hurt_no_bystander(binary):
     names = [name for name, incident in INCIDENTS.items() if incident in ABUSES]
+    assert play_in_random_order(binary, names) == Verdict.PASSED
+
+
+def test_sinks_keep_flowing(binary):
+    names = [name for name, incident in INCIDENTS.items() if incident in SINK_INCIDENTS]
     assert play_in_random_order(binary, names) == Verdict.PASSED
 
 
@@ -42,4 +48,4 @@ def test_mutant_that_drops_one_reading_is_caught(binary):
     assert Verdict(result.returncode) == Verdict.FAILED
     [loss] = re.findall(r"FAILED lost: (.*)", result.stdout)
     assert "on devices/device-7/reading" in loss
-    assert loss.endswith("never reached dashboard-0, dashboard-1, database, historian")
+    assert loss.endswith("never reached dashboard-0, dashboard-1, database, historian, webhook")

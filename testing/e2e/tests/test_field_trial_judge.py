@@ -307,3 +307,11 @@ def test_abuse_is_compared_with_the_quiet_phase(script, seconds, checks):
 def test_leak_is_told_from_warming_up(values, has_grown):
     [peaks] = resources.peaks([{("core1", "memory MB"): value} for value in values]).values()
     assert resources.has_grown("memory MB", *peaks) == has_grown
+
+
+@pytest.mark.parametrize(("publisher", "checks"), [("rogue", []), ("device", ["late DELIVERY"])])
+def test_beside_a_slow_publisher_others_wait_at_most_a_second(script, publisher, checks):
+    script.harm(holds_up={"rogue"}, fault=Fault.SLOW_PUBLISHER)
+    script.publish(1, WEBHOOK, publisher=publisher)
+    script.deliver(WEBHOOK, 1, at=16.5)
+    assert script.checks() == checks

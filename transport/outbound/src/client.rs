@@ -13,11 +13,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::connector::Connector;
-use crate::error::{HttpError, flatten};
+use crate::error::{HttpError, flatten, is_tls_alert};
 use crate::proxy::Proxies;
 use crate::tls::TlsOptions;
 
@@ -35,6 +35,7 @@ pub type HttpFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, HttpError>> +
 /// keeps connecting in the background.
 pub struct HttpClient {
     pool: Arc<Pool>,
+    connect_timeout: Option<Duration>,
 }
 
 struct Pool {
@@ -69,7 +70,17 @@ impl HttpClient {
     fn with_connector(connector: Connector) -> Self {
         let idle = Mutex::default();
         let pool = Arc::new(Pool { connector, idle });
-        Self { pool }
+        Self {
+            pool,
+            connect_timeout: None,
+        }
+    }
+
+    /// Tells a server that cannot be reached from one that does not respond to a request.
+    #[must_use]
+    pub const fn with_connect_timeout(mut self, limit: Duration) -> Self {
+        self.connect_timeout = Some(limit);
+        self
     }
 
     pub fn is_proxied(&self) -> bool {
@@ -81,7 +92,7 @@ impl HttpClient {
         Box::pin(async move {
             let connection = match self.pool.reuse().await {
                 Some(connection) => connection,
-                None => self.pool.open().await?,
+                None => self.open().await?,
             };
             self.pool.release(connection);
             Ok(())
@@ -90,6 +101,12 @@ impl HttpClient {
 
     pub fn close_idle(&self) {
         self.pool.idle.lock().clear();
+    }
+
+    /// Closes the idle connections that are too old to reuse, and the oldest beyond `max_count`.
+    /// Returns how many remain.
+    pub fn trim_idle(&self, max_count: usize) -> usize {
+        self.pool.trim_idle(max_count)
     }
 
     /// Uses only the path and query of the request's URI.
@@ -104,7 +121,7 @@ impl HttpClient {
             {
                 return Ok(response);
             }
-            let connection = self.pool.open().await?;
+            let connection = self.open().await?;
             self.exchange(connection, request).await
         })
     }
@@ -122,6 +139,17 @@ impl HttpClient {
         })
     }
 
+    async fn open(&self) -> Result<Connection, HttpError> {
+        let Some(limit) = self.connect_timeout else {
+            return self.pool.open().await;
+        };
+        let result = timeout(limit, self.pool.open()).await;
+        result.map_err(|elapsed| HttpError::Connect {
+            server: self.to_string(),
+            source: elapsed.into(),
+        })?
+    }
+
     async fn exchange(
         &self,
         mut connection: Connection,
@@ -131,7 +159,7 @@ impl HttpClient {
         let response = response.map_err(|error| self.pool.exchange_error(&error))?;
         let connector = &self.pool.connector;
         if connector.is_proxy_error(response.status(), response.headers()) {
-            return Err(HttpError::Exchange {
+            return Err(HttpError::Blocked {
                 server: connector.to_string(),
                 reason: format!("the proxy responded with {}", response.status()),
             });
@@ -172,10 +200,16 @@ impl Pool {
     }
 
     fn pop_idle(&self) -> Option<Connection> {
+        self.trim_idle(usize::MAX);
+        self.idle.lock().pop().map(|(connection, _)| connection)
+    }
+
+    fn trim_idle(&self, max_count: usize) -> usize {
         let mut idle = self.idle.lock();
         let expired = idle.partition_point(|(_, since)| since.elapsed() > MAX_IDLE);
-        idle.drain(..expired);
-        idle.pop().map(|(connection, _)| connection)
+        let excess = idle.len().saturating_sub(max_count);
+        idle.drain(..expired.max(excess));
+        idle.len()
     }
 
     fn release(&self, connection: Connection) {
@@ -183,10 +217,12 @@ impl Pool {
     }
 
     fn exchange_error(&self, error: &hyper::Error) -> HttpError {
-        HttpError::Exchange {
-            server: self.connector.to_string(),
-            reason: flatten(error).to_string(),
+        let server = self.connector.to_string();
+        let reason = flatten(error).to_string();
+        if is_tls_alert(error) {
+            return HttpError::Blocked { server, reason };
         }
+        HttpError::Exchange { server, reason }
     }
 }
 

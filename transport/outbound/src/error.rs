@@ -16,9 +16,24 @@ pub enum HttpError {
     Connect { server: String, source: io::Error },
     #[error("TLS handshake with {server} failed: {source}")]
     Handshake { server: String, source: io::Error },
+    /// A proxy has responded in the server's place, or the server has sent a TLS alert, as it does
+    /// after a TLS 1.3 handshake if it refuses the client's certificate.
+    #[error("request to {server} failed: {reason}")]
+    Blocked { server: String, reason: String },
     /// The server may have acted on the request.
     #[error("request to {server} failed: {reason}")]
     Exchange { server: String, reason: String },
+}
+
+pub(crate) fn is_tls_alert(error: &(dyn Error + 'static)) -> bool {
+    iter::successors(Some(error), |&error| error.source())
+        .filter_map(|cause| {
+            cause
+                .downcast_ref::<io::Error>()?
+                .get_ref()?
+                .downcast_ref::<rustls::Error>()
+        })
+        .any(|cause| matches!(cause, rustls::Error::AlertReceived(_)))
 }
 
 /// Appends the causes, because hyper's own messages name only the phase that failed. Keeps the kind

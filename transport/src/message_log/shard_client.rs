@@ -461,9 +461,12 @@ impl ShardClient {
             | ObjectRequest::ReadSink(..)
             | ObjectRequest::AwaitSinks(_)
             | ObjectRequest::CommitSinks(_)
+            | ObjectRequest::ReadRewoundSink(..)
+            | ObjectRequest::CommitRewoundSinks(_)
             | ObjectRequest::Find(_)
             | ObjectRequest::Resolve(..)
-            | ObjectRequest::Skip(..) => READ_HEDGE,
+            | ObjectRequest::StoreDeadLetters(..)
+            | ObjectRequest::Removed(..) => READ_HEDGE,
         };
         let request = LogRequest::Objects { shard, request };
         let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);

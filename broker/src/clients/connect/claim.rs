@@ -28,7 +28,7 @@ use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::codec::UserProperties;
-use quorate_mqtt::packet::{CLUSTER_PROPERTY, Packet};
+use quorate_mqtt::packet::{CLUSTER_PROPERTY, Packet, VERSION_PROPERTY};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
@@ -807,7 +807,7 @@ impl ClaimHandler<'_> {
         let mut connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         let mut user_properties = Vec::new();
         if params.negotiated.is_connector {
-            connack.diagnostics.user_properties = self.cluster_id_property(&mut user_properties);
+            connack.diagnostics.user_properties = self.cluster_properties(&mut user_properties);
         }
         let connack = Packet::ConnAck(connack);
         trace_packet(&self.shared.tracer, TraceKind::Sent, &client, &connack);
@@ -879,13 +879,16 @@ impl ClaimHandler<'_> {
         (version >= IdRange::SINCE_VERSION).then(IdRange::default)
     }
 
-    fn cluster_id_property<'b>(&self, buffer: &'b mut Vec<u8>) -> UserProperties<'b> {
-        let mut cluster_id = None;
+    fn cluster_properties<'b>(&self, buffer: &'b mut Vec<u8>) -> UserProperties<'b> {
+        let mut properties = Vec::new();
         self.shared.control.view(&mut |view| {
-            cluster_id = view.cluster().map(|cluster| cluster.id.to_string());
+            if let Some(cluster) = view.cluster() {
+                properties.push((CLUSTER_PROPERTY, cluster.id.to_string()));
+                properties.push((VERSION_PROPERTY, view.cluster_version().to_string()));
+            }
         });
-        let property = cluster_id.as_deref().map(|id| (CLUSTER_PROPERTY, id));
-        UserProperties::build(property, buffer)
+        let pairs = properties.iter().map(|(name, value)| (*name, &**value));
+        UserProperties::build(pairs, buffer)
     }
 
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does

@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 pub(crate) use access::{Denial, Resolved, resolve};
-pub(crate) use outlet::OFFSET_PROPERTY;
 use outlet::{Outlet, OutletId};
 pub(crate) use queues::{QueueHandler, Queues};
 use quorate_model::ids::{Digest, ObjectId};

@@ -18,12 +18,6 @@ use crate::shared::Shared;
 use crate::state::session::{Sessions, Target};
 use crate::util::ids::{ConnectionKey, SessionHandle};
 
-/// The user properties that the broker adds. The first is also that of a SUBSCRIBE.
-pub(crate) const OFFSET_PROPERTY: &str = "stream-offset";
-pub(super) const TIME_PROPERTY: &str = "ts";
-pub(super) const ID_PROPERTY: &str = "message-id";
-pub(super) const ATTEMPT_PROPERTY: &str = "attempt";
-
 /// Never reused within a reactor. The first is 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OutletId(pub(super) u64);

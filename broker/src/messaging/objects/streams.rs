@@ -21,7 +21,7 @@ use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::ORIGINAL_TOPIC_PROPERTY;
+use quorate_model::object::{OFFSET_PROPERTY, ORIGINAL_TOPIC_PROPERTY, TIME_PROPERTY};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -32,7 +32,7 @@ use quorate_mqtt::session::{AckLedger, DeliveryOutcome, DeliverySource, DropReas
 use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedStream;
-use super::outlet::{self, OFFSET_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
+use super::outlet::{self, Outlet, OutletId};
 use super::reads::{Permit, ReadCost, ReadKind, ReadQueue};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::persistent::Checkpoints;

@@ -25,6 +25,7 @@ use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::proposals::ClientWill;
 use crate::messaging::forwarding::MatchedObject;
 use crate::messaging::persistent::{Append, fits_into_log};
+use crate::state::mailbox::PublishReply;
 use crate::state::turn::DueMessage;
 use crate::util::ids::PendingAckId;
 
@@ -262,6 +263,63 @@ impl PublishHandler<'_> {
             return None;
         }
         EventSubject::of(event.payload)
+    }
+
+    /// Stores a client event in `sink` alone, if that captures its topic. No subscriber gets it.
+    pub(crate) fn store_event(
+        &mut self,
+        event: &Arc<Message>,
+        sink: ObjectId,
+        reply: PublishReply,
+    ) {
+        let waiter = Waiter::Request {
+            reply,
+            is_matched: false,
+        };
+        let ack_id = self.publishes.pending_acks.add(waiter, 0);
+        let origin = PublishOrigin {
+            detached_ack: Some(ack_id),
+            ..PublishOrigin::default()
+        };
+        let event = MessageRef::from_shared(event);
+        let shared = self.shared;
+        match self.plan_event(&event, sink) {
+            Ok(None) => {}
+            Ok(objects) => {
+                let mut plan = Plan::without_delivery(RetainAction::NotRequested);
+                plan.objects = objects;
+                self.execute(&event, &origin, None, &plan, None, shared.router.read());
+            }
+            Err(_) => self.fail_with(ack_id, ReasonCode::ServerUnavailable),
+        }
+        self.confirm(ack_id);
+    }
+
+    fn plan_event(
+        &mut self,
+        event: &MessageRef<'_>,
+        sink: ObjectId,
+    ) -> Result<Option<ObjectAppend>, Refusal> {
+        let mut object = None;
+        let mut matching = Vec::new();
+        self.shared.control.view(&mut |view| {
+            if view.catalog().contains(sink) {
+                view.catalog().find_matching(event.topic, &mut matching);
+                object = Some(MatchedObject::new(view, sink));
+            }
+        });
+        let Some(object) = object.filter(|_| !self.turn.is_fenced()) else {
+            return Err(Refusal::Temporary);
+        };
+        if !matching.contains(&sink) {
+            return Ok(None);
+        }
+        // Unlike the original event, this one can be refused, and so leaves the reserve alone.
+        let origin = PublishOrigin {
+            is_request: true,
+            ..PublishOrigin::default()
+        };
+        self.plan_objects(event, &origin, None, vec![object])
     }
 
     /// Publishes a delayed message, or holds it back if its author may no longer do so. Dropping

@@ -35,7 +35,7 @@ use pending::{
     Wait, requests_retained,
 };
 use quorate_model::ids::Revision;
-use quorate_model::object::subscribed_filter;
+use quorate_model::object::{OFFSET_PROPERTY, subscribed_filter};
 use quorate_model::retained::QoS;
 use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
@@ -54,7 +54,6 @@ use slices::{Change, FILTERS_PER_SLICE, Remainder};
 use crate::internode::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::LocalDelivery;
-use crate::messaging::objects::OFFSET_PROPERTY;
 use crate::messaging::retained::{ReplayHandler, Replays};
 use crate::shared::Shared;
 use crate::state::connection::Connections;

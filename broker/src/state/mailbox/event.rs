@@ -137,6 +137,12 @@ pub(crate) enum ReactorEvent {
         client: ClientId,
         reply: oneshot::Sender<bool>,
     },
+    /// Store the client's `connected` event in this sink alone. The reply is whether there was one.
+    RepeatConnected {
+        client: ClientId,
+        sink: ObjectId,
+        reply: PublishReply,
+    },
     /// New connections lack room in the pool: close some that are sheddable.
     ShedConnections(Pool),
     /// Close this connection, whose room in the pool has gone to a smaller principal.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
-use quorate_model::object::{Catalog, Holding, Object, Overflow, Publisher};
+use quorate_model::object::{Catalog, Holding, Object, ObjectKind, Overflow, Publisher};
 
 use super::holders::{Cuts, Largest, Tally};
 use super::ledger::{Ledger, PageBudget};
@@ -211,6 +211,8 @@ impl Part {
 
     pub(super) fn bytes(self, id: ObjectId, tables: &ObjectTables) -> u64 {
         match self {
+            // They count towards the limit of the sink's stream.
+            Self::Waiting if tables.attachment(id).is_some() => 0,
             Self::Waiting => tables.waiting(id).bytes,
             Self::DeadLetters => tables.dead_letters(id).bytes,
         }
@@ -233,6 +235,8 @@ impl Part {
         let limit = object.spec.max_bytes;
         let held = match (self, object.spec.overflow) {
             (Self::Waiting, Overflow::Refuse) => return 0,
+            // Such a source leaves further messages on its server instead.
+            (_, Overflow::Refuse) if object.spec.kind() == ObjectKind::Source => return 0,
             (Self::Waiting, Overflow::DropOldest) => tables.waiting(object.id).bytes,
             (Self::DeadLetters, _) => ledger.counted_weight(),
         };

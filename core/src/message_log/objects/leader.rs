@@ -1,10 +1,10 @@
 //! The periodic work of the object shard's leader. Each step does the following, in this order, so
 //! that no acknowledged message counts against a limit:
 //!
-//! 1. It commits what the consumers have done.
+//! 1. It commits what the consumers have done, and starts or rewinds the sinks of streams.
 //! 2. It counts who holds the objects that are filling, and removes what exceeds a limit.
 //! 3. It commits the statuses and usages that have changed to the metadata group.
-//! 4. It removes the rows of deleted objects.
+//! 4. It removes the rows of deleted objects, and the editions of sinks that no message needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
 use quorate_model::object::{
-    Catalog, CatalogCommand, Holding, Object, ObjectStatus, ObjectUsage, Overflow,
+    Catalog, CatalogCommand, Holding, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow,
 };
 use quorate_model::quota::Quotas;
 use quorate_model::state::ClusterState;
@@ -23,8 +23,10 @@ use quorate_model::state::command::Command;
 use tokio::time::Instant;
 
 use super::accounts::{self, Accounts, Evictions, Part};
+use super::editions;
 use super::ledger::Ledger;
 use super::limits::{self, Removal};
+use super::rewinds;
 use super::snapshot::ObjectSnapshot;
 use super::usage::{self, Holders, Reporter};
 use super::v3;
@@ -41,8 +43,6 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 const DROP_ALARM_TIME: Duration = Duration::from_secs(600);
 /// A request to the shard takes no more commands once they concern this many rows.
 const ROWS_PER_REQUEST: usize = 4_096;
-/// Acks beyond a queue's cursor share a command if they are at most this many offsets apart.
-const MAX_ACK_DISTANCE: u64 = 16_384;
 const STATUSES_PER_STEP: usize = 1_024;
 const USAGES_PER_STEP: usize = 32;
 
@@ -57,6 +57,7 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             dropped_at: BTreeMap::new(),
             accounts: Arc::default(),
             reporter: Reporter::default(),
+            edition_review: None,
         };
         let mut failures = FailureStreak::default();
         while shard.replica.leader_term().is_some() {
@@ -91,6 +92,7 @@ struct Leader<'a> {
     /// Shared only with the blocking task that the current step awaits.
     accounts: Arc<Mutex<Accounts>>,
     reporter: Reporter,
+    edition_review: Option<(Instant, editions::Review)>,
 }
 
 /// A step's reads are bounded, so that checkpoints do not wait for a large object.
@@ -136,6 +138,10 @@ impl Settings {
         }
         let object = self.catalog.get(id)?;
         let mut status = limits::status(object, tables, current, now);
+        if object.spec.kind() == ObjectKind::Source {
+            // It has no publishers to refuse.
+            return Some(status);
+        }
         if self.is_v3 {
             status.fill = v3::fill(object, tables, current.fill);
         } else if object.spec.overflow == Overflow::Refuse {
@@ -213,6 +219,7 @@ impl Leader<'_> {
         };
         // A part that fails must not keep a full object from refusing messages.
         let checkpointed = self.checkpoint(term).await;
+        let checkpointed = checkpointed.and(self.rewind_sinks().await);
         let total_bytes = self.shard.total_bytes();
         let is_reviewed = self
             .last_review
@@ -231,6 +238,7 @@ impl Leader<'_> {
         }
         self.report_usages(&changed).await?;
         self.forget_deleted().await?;
+        self.prune_editions().await?;
         checkpointed?;
         let remaining = counted?.max(removed?);
         if remaining == Remaining::Work {
@@ -248,13 +256,7 @@ impl Leader<'_> {
             let build = move || {
                 let mut commands = snapshot.checkpoints(&collected.objects)?;
                 for (id, acked) in &collected.acked_ahead {
-                    // An eviction visits all messages from its first to its last.
-                    let runs =
-                        acked.chunk_by(|one, next| next.get() - one.get() <= MAX_ACK_DISTANCE);
-                    for run in runs.flat_map(|run| run.chunks(ObjectTables::ROWS_PER_COMMAND)) {
-                        let eviction = Box::new(snapshot.eviction(*id, run)?);
-                        commands.push((*id, ObjectCommand::Evict(eviction)));
-                    }
+                    commands.extend(snapshot.settlements(*id, acked, &BTreeMap::new())?);
                 }
                 Ok::<_, IndexError>(commands)
             };
@@ -262,6 +264,30 @@ impl Leader<'_> {
         }
         fetch::on_outcomes_committed(core, self.shard, term, &outcomes).await;
         Ok(())
+    }
+
+    async fn rewind_sinks(&self) -> Result<(), RetentionError> {
+        loop {
+            let commands = rewinds::commands(self.log.peers.core(), self.shard).await?;
+            if commands.is_empty() || self.shard.replica.leader_term().is_none() {
+                return Ok(());
+            }
+            self.commit(commands).await?;
+        }
+    }
+
+    /// Raises the alarm of each sink that has lost messages to its stream's limits since `before`.
+    fn note_overtaken_sinks(&mut self, before: &ObjectTables) {
+        let after = self.shard.objects();
+        for id in before.changed_ids(&after) {
+            let [old, new] = [before, &after].map(|tables| {
+                let stats = tables.stats(id);
+                stats.dropped + stats.expired
+            });
+            if new > old && after.attachment(id).is_some() {
+                self.dropped_at.insert(id, Instant::now());
+            }
+        }
     }
 
     async fn count_holders(&self) -> Result<Remaining, RetentionError> {
@@ -326,6 +352,7 @@ impl Leader<'_> {
             }
         }
         self.commit(evictions.commands).await?;
+        self.note_overtaken_sinks(&tables);
         *self.accounts.lock() = accounts;
         Ok(Remaining::work_if(evictions.has_more))
     }
@@ -347,6 +374,9 @@ impl Leader<'_> {
             .filter(|object| !changed.contains(&object.id));
         let mut commands = Vec::from_iter(delayed);
         for object in urgent.chain(others) {
+            if object.spec.kind() == ObjectKind::Source {
+                continue;
+            }
             let id = object.id;
             let old = catalog.usage(id);
             let status = catalog.status(id);
@@ -411,6 +441,30 @@ impl Leader<'_> {
                 self.shard.offload(name).await
             }
         }
+    }
+
+    async fn prune_editions(&mut self) -> Result<(), RetentionError> {
+        if let Some((at, _)) = &self.edition_review
+            && at.elapsed() < editions::REVIEW_INTERVAL
+        {
+            return Ok(());
+        }
+        let (_, previous) = self.edition_review.take().unzip();
+        let core = self.log.peers.core();
+        let catalog = core.read_local(Settings::of).catalog;
+        let has_editions = |object: &Object| !object.spec.earlier_editions().is_empty();
+        if !catalog.connectors().any(has_editions) {
+            return Ok(());
+        }
+        let snapshot = ObjectSnapshot::of(self.shard)?;
+        let review = move || previous.unwrap_or_default().next(&catalog, &snapshot);
+        let (review, commands) = self.shard.offload(review).await?;
+        self.edition_review = Some((Instant::now(), review));
+        if !commands.is_empty() {
+            let commands = commands.into_iter().map(Box::new).map(Command::Catalog);
+            tokio::time::timeout(METADATA_TIMEOUT, core.propose_many(commands.collect())).await??;
+        }
+        Ok(())
     }
 
     async fn forget_deleted(&self) -> Result<(), RetentionError> {
@@ -496,7 +550,11 @@ impl Leader<'_> {
                     ObjectCommand::Remove { pending, .. } | ObjectCommand::Retry(pending) => {
                         pending.len()
                     }
+                    ObjectCommand::MarkAppended(rows) => rows.len(),
                     ObjectCommand::Evict(eviction) => eviction.pending.len() + eviction.gaps.len(),
+                    ObjectCommand::Rewind(_) | ObjectCommand::RewoundCheckpoint(..) => {
+                        ROWS_PER_REQUEST
+                    }
                     ObjectCommand::Resolve(..) | ObjectCommand::Forget => {
                         tables.pending_count(id) as usize
                     }

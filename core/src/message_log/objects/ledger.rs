@@ -173,12 +173,10 @@ impl Ledger {
         budget: &mut PageBudget,
     ) -> Result<(), IndexError> {
         let progress = snapshot.progress(self.id);
-        let (end, held) = match self.selection {
-            Selection::DeadLetters => (progress.cursor.offset, 0),
-            Selection::Waiting | Selection::Retries => {
-                let held = snapshot.tables.waiting(self.id).bytes;
-                (snapshot.end(&progress).offset, held)
-            }
+        let end = snapshot.end(&progress).offset;
+        let held = match self.selection {
+            Selection::DeadLetters => 0,
+            Selection::Waiting | Selection::Retries => snapshot.tables.waiting(self.id).bytes,
         };
         let span_weight = (self.limit.max(held) / SPANS).min(MAX_SPAN_WEIGHT);
         let mut from = self.counted_end();

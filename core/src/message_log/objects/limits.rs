@@ -59,7 +59,8 @@ pub(super) fn by_age(object: &Object, tables: &ObjectTables, now: Timestamp) -> 
     let cutoff = now.minus_millis(max_age_ms);
     let rows = || tables.pending_from(object.id, Offset::default());
     let at_cursor = (progress.after_cursor().messages > 0).then_some(progress.cursor.time);
-    let oldest = rows().next().map(|(_, row)| row.time).or(at_cursor)?;
+    let times = [rows().next().map(|(_, row)| row.time), at_cursor];
+    let oldest = times.into_iter().flatten().min()?;
     if cutoff.millis_since(oldest) <= MAX_AGE_SLACK_MS.min(max_age_ms / 100) {
         return None;
     }

@@ -17,7 +17,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::{timeout, timeout_at};
 
 use super::snapshot::{HeldMessage, ObjectSnapshot, SeekTarget};
-use super::{search, sinks};
+use super::{rewinds, search, sinks, sources};
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
 use crate::message_log::server::LogServer;
@@ -92,13 +92,27 @@ pub(in crate::message_log) async fn serve(
             let batch = sinks::read(core, shard, *sink, *from).await?;
             Ok(ObjectResponse::ReadSink(batch))
         }
+        ObjectRequest::ReadRewoundSink(count, sink, from) => {
+            rewinds::wait(shard, *sink, *count).await?;
+            let batch = sinks::read(core, shard, *sink, *from).await?;
+            Ok(ObjectResponse::ReadSink(batch))
+        }
         ObjectRequest::AwaitSinks(ends) => {
             let ready = sinks::wait(core, shard, ends).await?;
             Ok(ObjectResponse::AwaitSinks(ready))
         }
         ObjectRequest::CommitSinks(outcomes) => {
+            let outcomes = outcomes.iter().map(|sink| (0, sink.clone())).collect();
             sinks::commit(log, shard, outcomes).await?;
             Ok(ObjectResponse::CommitSinks)
+        }
+        ObjectRequest::CommitRewoundSinks(outcomes) => {
+            sinks::commit(log, shard, outcomes.clone()).await?;
+            Ok(ObjectResponse::CommitSinks)
+        }
+        ObjectRequest::StoreDeadLetters(source, batch) => {
+            let is_stored = sources::store_dead_letters(log, shard, *source, batch).await?;
+            Ok(ObjectResponse::StoreDeadLetters { is_stored })
         }
         ObjectRequest::Find(request) => {
             let listing = search::find(log, shard, Search::clone(request)).await?;
@@ -108,9 +122,9 @@ pub(in crate::message_log) async fn serve(
             let resolution = search::resolve(log, shard, *action, Search::clone(request)).await?;
             Ok(ObjectResponse::Resolve(resolution))
         }
-        ObjectRequest::Skip(sink, offsets) => {
-            sinks::skip(log, shard, *sink, offsets.clone()).await?;
-            Ok(ObjectResponse::Skip)
+        ObjectRequest::Removed(sink, offsets) => {
+            let removed = sinks::removed(core, shard, *sink, offsets.clone()).await?;
+            Ok(ObjectResponse::Removed(removed))
         }
     }
 }
@@ -141,7 +155,7 @@ pub(super) async fn catch_up(core: &Core, shard: &Shard) -> Result<(), FeedRefus
     }
 }
 
-fn in_cluster_time(core: &Core, start: StreamStart) -> StreamStart {
+pub(super) fn in_cluster_time(core: &Core, start: StreamStart) -> StreamStart {
     let StreamStart::Time(time) = start else {
         return start;
     };

@@ -1,11 +1,12 @@
-//! Serves the workers of sinks on any replica of the object shard. A sink has one reader, which takes
-//! its messages in order, so a core keeps nothing for it between two requests.
+//! Serves the workers of sinks on any replica of the object shard. A core keeps nothing for a
+//! worker between two requests.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use quorate_model::message_log::objects::{
-    Amount, Failure, ObjectCommand, ObjectOutcomes, ObjectTables, Pending, SinkBatch, message_size,
+    Amount, Failure, ObjectOutcomes, ObjectTables, Pending, SinkBatch, message_size,
 };
 use quorate_model::message_log::{ShardCommand, Urgency};
 use quorate_model::object::ObjectKind;
@@ -19,14 +20,13 @@ use crate::message_log::index::IndexError;
 use crate::message_log::server::LogServer;
 use crate::state::core::Core;
 
+const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BATCH: Amount = Amount {
     messages: SinkBatch::MAX_MESSAGES as u64,
     bytes: 1 << 20,
 };
 /// Bounds the memory of a sink that makes dead letters faster than the leader removes them.
 const MAX_UNEVICTED_DEAD_LETTERS: u64 = 3 * ObjectTables::MAX_PENDING;
-/// Far more than the entries of one batch, even after a compaction has moved its messages.
-const MAX_VERIFIED_BYTES: usize = 256 << 20;
 
 pub(super) async fn read(
     core: &Core,
@@ -100,79 +100,43 @@ pub(super) async fn wait(
     Ok(wait_for_objects(core, shard, &ends).await)
 }
 
-pub(super) async fn skip(
-    log: &LogServer,
+/// A replica that lags only reports fewer messages, unless a rewind has brought some back.
+pub(super) async fn removed(
+    core: &Core,
     shard: &Shard,
     sink: ObjectId,
-    offsets: Vec<Offset>,
-) -> Result<(), FeedRefusal> {
-    let core = log.peers.core();
-    check_version(core)?;
-    if offsets.len() > SinkBatch::MAX_MESSAGES as usize || !offsets.is_sorted() {
-        return Err(FeedRefusal::malformed("too many offsets, or not in order"));
+    mut offsets: Vec<Offset>,
+) -> Result<Vec<Offset>, FeedRefusal> {
+    if offsets.len() > SinkBatch::MAX_CHECKED {
+        return Err(FeedRefusal::malformed("too many offsets in a request"));
     }
-    let kind = core.read_local(|state| Some(state.view().catalog().get(sink)?.spec.kind()));
-    if kind != Some(ObjectKind::Sink) {
-        return Err(FeedRefusal::unavailable("this core knows no such sink"));
+    if shard.objects().attachment(sink).is_some() {
+        catch_up(core, shard).await?;
     }
-    // The worker may have read from a replica that is ahead of this one.
-    catch_up(core, shard).await?;
-    if shard.objects().gap_count(sink) >= ObjectTables::MAX_GAPS {
-        return Ok(());
+    let tables = shard.objects();
+    if tables.progress(sink).is_none() {
+        return Ok(Vec::new());
     }
-    let mut eviction = query(shard, move |_, snapshot| {
-        snapshot.eviction(sink, of_one_batch(snapshot, sink, &offsets)?)
-    })
-    .await?;
-    eviction.pending.clear();
-    if eviction.gaps.is_empty() {
-        return Ok(());
-    }
-    let command = ObjectCommand::Evict(Box::new(eviction));
-    let commands = vec![ShardCommand::Object(sink, Box::new(command))];
-    let written = log.write(shard.number, commands, Urgency::Immediate).await;
-    written.map(drop).map_err(FeedRefusal::unavailable)
+    let check = move || {
+        offsets.retain(|offset| !tables.holds_any(sink, *offset, *offset));
+        Ok::<_, IndexError>(offsets)
+    };
+    shard.offload(check).await.map_err(FeedRefusal::unavailable)
 }
 
-/// Leaves out the `offsets` that no read can have returned together with the first, because an
-/// eviction visits all messages between them.
-fn of_one_batch<'a>(
-    snapshot: &ObjectSnapshot,
-    sink: ObjectId,
-    offsets: &'a [Offset],
-) -> Result<&'a [Offset], IndexError> {
-    let Some((first, last)) = offsets.first().zip(offsets.last()) else {
-        return Ok(offsets);
-    };
-    let mut end = snapshot.progress(sink).cursor.offset.max(*first);
-    let mut rest = Amount {
-        bytes: u64::MAX,
-        ..MAX_BATCH
-    };
-    while rest.messages > 0 && end <= *last {
-        let held = snapshot.offsets_from(sink, end, rest)?;
-        let Some(newest) = held.last() else {
-            break;
-        };
-        end = newest.next();
-        rest.messages -= held.len() as u64;
-    }
-    Ok(&offsets[..offsets.partition_point(|offset| *offset < end)])
-}
-
+/// Each sink comes with the number of rewinds that its worker knows of.
 pub(super) async fn commit(
     log: &LogServer,
     shard: &Shard,
-    outcomes: &[ObjectOutcomes],
+    mut outcomes: Vec<(u32, ObjectOutcomes)>,
 ) -> Result<(), FeedRefusal> {
     let core = log.peers.core();
     let catalog = core.read_local(|state| state.view().catalog().clone());
-    let mut outcomes = outcomes.to_vec();
-    outcomes.retain(|sink| !catalog.is_deleted(sink.id));
+    outcomes.retain(|(_, sink)| !catalog.is_deleted(sink.id));
     let mut rows = 0;
-    for sink in &outcomes {
+    for (_, sink) in &outcomes {
         let kind = catalog.get(sink.id).map(|object| object.spec.kind());
-        if kind != Some(ObjectKind::Sink) {
+        if !matches!(kind, Some(ObjectKind::Sink | ObjectKind::Source)) {
             return Err(FeedRefusal::unavailable("this core knows no such sink"));
         }
         if !sink.unacked.iter().all(|(_, row)| is_sink_row(row)) {
@@ -188,18 +152,77 @@ pub(super) async fn commit(
     }
     // The worker may have read from a replica that is ahead of this one.
     catch_up(core, shard).await?;
+    let mut supports_gaps = check_version(core).is_ok();
+    if !supports_gaps && outcomes.iter().any(|(_, sink)| !sink.unacked.is_empty()) {
+        // The worker may know of the finalization already. Its cursor would later pass a dead letter
+        // that was left out here.
+        let read = core.read_with_timeout(METADATA_TIMEOUT, |state| state.view().cluster_version());
+        supports_gaps = read.await.map_err(FeedRefusal::unavailable)?.value >= 4;
+    }
     let checkpoints = query(shard, move |shard, snapshot| {
-        let verify = |sink| verify_outcomes(shard, &snapshot.tables, sink);
-        let verified: Result<Vec<_>, _> = outcomes.iter().map(verify).collect();
-        snapshot.checkpoints(&verified?)
+        let mut commands = Vec::new();
+        for (rewinds, sink) in &outcomes {
+            if *rewinds != snapshot.tables.rewinds(sink.id) {
+                continue;
+            }
+            let mut verified = verify_outcomes(shard, &snapshot.tables, sink)?;
+            let ahead = take_ahead(&snapshot.tables, &mut verified);
+            commands.extend(snapshot.checkpoints(&[verified])?);
+            if supports_gaps {
+                let Ahead {
+                    settled,
+                    dead_letters,
+                } = &ahead;
+                commands.extend(snapshot.settlements(sink.id, settled, dead_letters)?);
+            }
+        }
+        Ok(commands)
     })
     .await?;
+    if checkpoints.is_empty() {
+        return Ok(());
+    }
     let commands = checkpoints
         .into_iter()
         .map(|(id, command)| ShardCommand::Object(id, Box::new(command)))
         .collect();
     let written = log.write(shard.number, commands, Urgency::Immediate).await;
     written.map(drop).map_err(FeedRefusal::unavailable)
+}
+
+/// The outcomes that a checkpoint's cursor does not reach.
+struct Ahead {
+    /// Ascending, and including the dead letters.
+    settled: Vec<Offset>,
+    dead_letters: BTreeMap<Offset, Pending>,
+}
+
+/// Leaves in `outcomes` what its cursor passes, and what concerns pending messages.
+fn take_ahead(tables: &ObjectTables, outcomes: &mut ObjectOutcomes) -> Ahead {
+    let id = outcomes.id;
+    let stored_cursor = tables.progress(id).map(|progress| progress.cursor.offset);
+    let cursor = outcomes.cursor.max(stored_cursor.unwrap_or_default());
+    let is_ahead = |offset: Offset| offset >= cursor && tables.pending(id, offset).is_none();
+    let rows = outcomes
+        .unacked
+        .extract_if(.., |(offset, _)| is_ahead(*offset));
+    let dead_letters: BTreeMap<_, _> = rows.filter(|(_, row)| row.is_dead_letter()).collect();
+    let mut settled: Vec<Offset> = dead_letters.keys().copied().collect();
+    // Without its gap, a delivered message is only repeated by the next worker.
+    if tables.gap_count(id) < ObjectTables::MAX_GAPS {
+        settled.extend(outcomes.acked.iter().filter(|offset| is_ahead(**offset)));
+    }
+    settled.sort_unstable();
+    settled.dedup();
+    // Only an operator or a limit may remove a dead letter.
+    outcomes.acked.retain(|offset| {
+        let row = tables.pending(id, *offset);
+        row.is_some_and(|row| !row.is_dead_letter())
+    });
+    Ahead {
+        settled,
+        dead_letters,
+    }
 }
 
 /// A worker reports only dead letters, and messages that it has yet to attempt.
@@ -229,9 +252,10 @@ fn verify_outcomes(
     let mut rows: BTreeMap<Offset, Pending> = rows.filter(|(offset, _)| is_held(*offset)).collect();
     let stored = rows.range(..shard.end_offset());
     let offsets: Vec<Offset> = stored.map(|(offset, _)| *offset).collect();
-    let key = id.key();
+    let key = tables.logged_for(id).key();
     let mut unacked = Vec::with_capacity(offsets.len());
-    shard.read_messages_while(&offsets, MAX_VERIFIED_BYTES, |message| {
+    // Each row can be in another entry, so only their number bounds the work.
+    shard.read_messages_while(&offsets, usize::MAX, |message| {
         let is_own = message
             .filters
             .object_keys()
@@ -247,15 +271,10 @@ fn verify_outcomes(
         // Unless the row is forged, a new snapshot shows that its message has been removed.
         return Err(IndexError::Outdated);
     }
-    // Only an operator or a limit may remove a dead letter.
-    let is_retry = |offset: &Offset| {
-        let row = tables.pending(id, *offset);
-        row.is_some_and(|row| !row.is_dead_letter())
-    };
     Ok(ObjectOutcomes {
         id,
         cursor: reported.cursor,
         unacked,
-        acked: reported.acked.iter().copied().filter(is_retry).collect(),
+        acked: reported.acked.clone(),
     })
 }

@@ -5,13 +5,14 @@
 //! number on every replica. Whole blocks are counted from their totals in memory, and only the
 //! postings of the first and the last are read.
 
+use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::ops::Range;
 
 use quorate_model::ids::{ObjectId, Offset, Revision, Timestamp};
 use quorate_model::message_log::objects::{
     Amount, Eviction, Gap, ObjectCheckpoint, ObjectCommand, ObjectCursor, ObjectOutcomes,
-    ObjectTables, Place, Progress, Selection,
+    ObjectTables, Pending, Place, Progress, Selection,
 };
 use quorate_model::message_log::{BacklogSize, FetchedMessage};
 use quorate_model::state::ReadPosition;
@@ -27,6 +28,9 @@ const PAGE: Amount = Amount {
 const PAGE_SCANNED_BYTES: usize = 8 << 20;
 /// The most blocks whose postings one call of `held_from` loads.
 const MAX_BLOCKS: usize = 16;
+/// An eviction visits all messages from its first to its last, so two that are more offsets apart
+/// than this do not share one.
+const MAX_RUN_DISTANCE: u64 = 16_384;
 
 /// The objects and the index at the same entry. Its methods may wait for the disk.
 pub(super) struct ObjectSnapshot {
@@ -140,7 +144,7 @@ impl ObjectSnapshot {
         let last_gap = self.last_gap_before(id, target);
         let from = last_gap.map_or(progress.cursor.place(), |gap| gap.end);
         let start = from.offset;
-        let subscription = subscription(id, start);
+        let subscription = subscription(self.tables.logged_for(id), start);
         let mut walk = self.walk(id, from);
         for extent in self.index.extents_after(start) {
             let matches = extent.matches(&subscription);
@@ -225,10 +229,13 @@ impl ObjectSnapshot {
         offsets: &[Offset],
     ) -> Result<Eviction, IndexError> {
         let cursor = self.progress(id).cursor;
-        let (pending, later) = offsets.split_at(offsets.partition_point(|at| *at < cursor.offset));
+        let is_pending =
+            |at: &Offset| *at < cursor.offset || self.tables.pending(id, *at).is_some();
+        let (pending, later): (Vec<_>, Vec<_>) = offsets.iter().copied().partition(is_pending);
         let mut eviction = Eviction {
-            pending: pending.to_vec(),
+            pending,
             cursor,
+            rewinds: self.tables.rewinds(id),
             ..Eviction::default()
         };
         let Some((first, last)) = later.first().zip(later.last()) else {
@@ -264,6 +271,26 @@ impl ObjectSnapshot {
         Ok(eviction)
     }
 
+    /// The commands that commit what has been `settled` beyond the object's cursor, in ascending
+    /// order. Those of the messages that have a row in `dead_letters` stay.
+    pub(super) fn settlements(
+        &self,
+        id: ObjectId,
+        settled: &[Offset],
+        dead_letters: &BTreeMap<Offset, Pending>,
+    ) -> Result<Vec<(ObjectId, ObjectCommand)>, IndexError> {
+        let mut commands = Vec::new();
+        let runs = settled.chunk_by(|one, next| next.get() - one.get() <= MAX_RUN_DISTANCE);
+        for run in runs.flat_map(|run| run.chunks(ObjectTables::ROWS_PER_COMMAND)) {
+            let mut eviction = self.eviction(id, run)?;
+            for (offset, row) in dead_letters.range(run[0]..=run[run.len() - 1]) {
+                eviction.dead_letters.push((*offset, row.clone()));
+            }
+            commands.push((id, ObjectCommand::Evict(Box::new(eviction))));
+        }
+        Ok(commands)
+    }
+
     /// The commands that commit `outcomes`.
     pub(super) fn checkpoints(
         &self,
@@ -276,7 +303,11 @@ impl ObjectSnapshot {
                 unacked: object.unacked.clone(),
                 acked: object.acked.clone(),
             };
-            commands.push((object.id, ObjectCommand::Checkpoint(checkpoint)));
+            let command = match self.tables.rewinds(object.id) {
+                0 => ObjectCommand::Checkpoint(checkpoint),
+                rewinds => ObjectCommand::RewoundCheckpoint(rewinds, Box::new(checkpoint)),
+            };
+            commands.push((object.id, command));
         }
         Ok(commands)
     }
@@ -306,7 +337,7 @@ impl ObjectSnapshot {
         from: Place,
         limit: Amount,
     ) -> Result<Vec<HeldMessage>, IndexError> {
-        let subscription = subscription(id, from.offset);
+        let subscription = subscription(self.tables.logged_for(id), from.offset);
         let mut walk = self.walk(id, from);
         let mut held = Vec::new();
         let mut found = Amount::default();
@@ -360,10 +391,18 @@ impl ObjectSnapshot {
             return Ok(offsets);
         }
         let progress = self.progress(id);
-        if offsets.len() < count && progress.after_cursor().messages > 0 {
-            let from = from.max(progress.cursor.offset);
-            offsets.extend(self.offsets_from(id, from, limit)?);
+        let cursor = progress.cursor.offset;
+        let retries_end = offsets.last().copied().filter(|_| offsets.len() == count);
+        if retries_end.is_some_and(|last| last < cursor) || progress.after_cursor().messages == 0 {
+            return Ok(offsets);
         }
+        // Retries can be in gaps, so the two lists interleave. Each may have been cut short.
+        let later = self.offsets_from(id, from.max(cursor), limit)?;
+        let ends = [retries_end, later.last().copied()];
+        let end = ends.into_iter().flatten().min().unwrap_or(Offset::MAX);
+        offsets.extend(later);
+        offsets.retain(|offset| *offset <= end);
+        offsets.sort_unstable();
         Ok(offsets)
     }
 

@@ -48,7 +48,7 @@ impl Reporter {
         now: Instant,
     ) -> Option<u64> {
         let spec = &object.spec;
-        let bytes = tables.waiting(object.id).bytes;
+        let bytes = Part::Waiting.bytes(object.id, tables);
         let is_meant_to_fill =
             spec.kind() == ObjectKind::Stream && spec.overflow == Overflow::DropOldest;
         if is_meant_to_fill || !Forecast::is_needed(bytes, spec.max_bytes) {

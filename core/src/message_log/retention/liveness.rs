@@ -75,7 +75,8 @@ impl<'a> Liveness<'a> {
         let (first, last) = offsets.into_inner();
         filters.iter().any(|filter| {
             if let Some(id) = ObjectId::from_key(filter.as_str()) {
-                return self.objects.holds_any(id, first, last);
+                let mut holders = [id].into_iter().chain(self.objects.sinks_of(id));
+                return holders.any(|holder| self.objects.holds_any(holder, first, last));
             }
             let subscribers = self.filters.entry(filter.clone());
             let subscribers = subscribers.or_insert_with(|| FilterSubscribers {
@@ -209,9 +210,11 @@ fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
             return size.stored_bytes;
         }
         bytes += held * size.stored_bytes / size.bytes;
-        let rows = objects.pending_from(id, list.totals.first);
-        for (_, row) in rows.take_while(|(offset, _)| *offset <= last) {
-            bytes += u64::from(row.bytes) + overhead;
+        for holder in [id].into_iter().chain(objects.sinks_of(id)) {
+            let rows = objects.pending_from(holder, list.totals.first);
+            for (_, row) in rows.take_while(|(offset, _)| *offset <= last) {
+                bytes += u64::from(row.bytes) + overhead;
+            }
         }
     }
     bytes.min(size.stored_bytes)

@@ -202,6 +202,16 @@ impl Gaps {
         }
     }
 
+    /// Replaces the gaps of `id` with the pages of `other` that end after `offset`. Both objects
+    /// then share their memory.
+    pub(super) fn replace(&mut self, id: ObjectId, other: ObjectId, offset: Offset) {
+        self.forget(id, usize::MAX);
+        let pages = self.pages.clone();
+        for ((_, key), page) in pages.range((other, offset.next())..=(other, Offset::MAX)) {
+            self.set_page(id, *key, Some(Arc::clone(page)));
+        }
+    }
+
     /// Includes the last page that ends at or before `offset`.
     fn previous_page(&self, id: ObjectId, offset: Offset) -> Bound<Offset> {
         match self.pages.last_up_to(&(id, offset)) {

@@ -12,18 +12,23 @@
 //!
 //! - `rows`: an object's progress, and a pending message.
 //! - `gaps`: the messages that have been removed after a cursor.
+//! - `stream_sinks`: which sinks read which streams.
 //! - `tables`: those rows for all objects, and the commands that change them.
 //! - `requests`: reads and listings.
+//! - `dead_letter`: what a source could not publish.
 //! - `delayed_clients`: which clients of a principal have the most delayed messages.
 
+mod dead_letter;
 mod delayed_clients;
 mod gaps;
 mod requests;
 mod rows;
+mod stream_sinks;
 mod tables;
 #[cfg(test)]
 mod tests;
 
+pub use dead_letter::DeadLetter;
 pub use delayed_clients::DelayedHolder;
 pub use gaps::{Gap, Place};
 pub use requests::{
@@ -32,6 +37,7 @@ pub use requests::{
     StreamPosition, StreamRead,
 };
 pub use rows::{Amount, Failure, ObjectCursor, Pending, Progress, message_size};
+pub use stream_sinks::{Attachment, Rewind};
 pub(super) use tables::Appended;
 pub use tables::{
     Eviction, ObjectCheckpoint, ObjectCommand, ObjectRow, ObjectTables, PendingAction,

@@ -4,6 +4,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use super::dead_letter::DeadLetter;
 use super::rows::{Amount, Pending};
 use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use crate::message_log::Author;
@@ -31,9 +32,15 @@ pub enum ObjectRequest {
     Find(Box<Search>),
     /// Retries or purges one page of the messages that match.
     Resolve(BulkAction, Box<Search>),
-    /// Frees up to [`SinkBatch::MAX_MESSAGES`] messages after a sink's cursor, which its rule
-    /// excludes. The offsets ascend. Repeating the request is harmless.
-    Skip(ObjectId, Vec<Offset>),
+    /// Asks which of up to [`SinkBatch::MAX_CHECKED`] of its messages a sink no longer holds.
+    Removed(ObjectId, Vec<Offset>),
+    /// Adds to a source's dead letters, unless they are full. Repeating the request adds copies.
+    StoreDeadLetters(ObjectId, Vec<DeadLetter>),
+    /// `ReadSink`, once the replica has attached the sink and applied this many rewinds.
+    ReadRewoundSink(u32, ObjectId, Option<Offset>),
+    /// `CommitSinks`, with the number of rewinds that each worker knows of in place of zero. The
+    /// outcomes of a sink that has had another number are ignored.
+    CommitRewoundSinks(Vec<(u32, ObjectOutcomes)>),
 }
 
 /// The size of `ObjectRequest` is part of the format, so `List` must remain its largest variant.
@@ -52,7 +59,10 @@ pub enum ObjectResponse {
     CommitSinks,
     Find(Listing),
     Resolve(Resolution),
-    Skip,
+    Removed(Vec<Offset>),
+    StoreDeadLetters {
+        is_stored: bool,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -70,9 +80,11 @@ pub struct SinkBatch {
 
 impl SinkBatch {
     pub const MAX_MESSAGES: u32 = 2_048;
+    pub const MAX_CHECKED: usize = 8_192;
 }
 
-/// What the consumers of one object have done. The fields are as in `ObjectCheckpoint`.
+/// What the consumers of one object have done. The fields are as in `ObjectCheckpoint`. From
+/// cluster version 4 on, a sink may also list acks and dead letters beyond `cursor`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectOutcomes {
     pub id: ObjectId,

@@ -42,7 +42,7 @@ pub struct Progress {
     pub(super) jumps: Vec<(u64, StreamOffset)>,
 }
 
-/// A message before its object's cursor that has not been acknowledged.
+/// A message before its object's cursor, or in a gap, that has not been acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Pending {
     pub time: Timestamp,
@@ -66,7 +66,7 @@ pub enum Failure {
     NotAuthorized,
     /// Its Message Expiry Interval has passed, so no further attempt can succeed.
     Expired,
-    /// A sink's rule or target has rejected it for this reason.
+    /// A sink could not deliver it, or a source could not publish it, for this reason.
     Sink(#[rkyv(with = Text)] Arc<str>),
 }
 

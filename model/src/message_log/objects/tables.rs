@@ -1,7 +1,8 @@
 //! The progress and the pending messages of all objects.
 //!
 //! A deposed leader's command can commit after its successor's. That is safe, because no command
-//! moves a cursor back or brings back a message that is done.
+//! moves a cursor back or brings back a message that is done. A rewind does, and therefore fences
+//! the commands that were built before it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use super::requests::ObjectStats;
 use super::rows::{
     Amount, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
 };
+use super::stream_sinks::{Attachment, Rewind, StreamSinks};
 use crate::ids::{Digest, ObjectId, Offset, StreamOffset, Timestamp};
 use crate::message_log::record::Record;
 use crate::object::Catalog;
@@ -39,7 +41,9 @@ pub struct ObjectTables {
     progress: Table<ProgressRows>,
     /// Each is after its object's cursor.
     gaps: Gaps,
-    /// Each is before its object's cursor. The remaining fields are derived from these rows.
+    stream_sinks: StreamSinks,
+    /// Each is before its object's cursor, or in a gap. The remaining fields are derived from these
+    /// rows.
     pending: Table<PendingRows>,
     /// Each row is in one of these two. The second has the delayed messages that await a retry.
     by_due: DueIndex,
@@ -65,6 +69,7 @@ pub enum ObjectRow {
     Progress(ObjectId, Option<Progress>),
     Pending(ObjectId, Offset, Option<Pending>),
     Gaps(ObjectId, Offset, Option<Vec<u8>>),
+    Attachment(ObjectId, Option<Attachment>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -85,6 +90,13 @@ pub enum ObjectCommand {
     Evict(Box<Eviction>),
     /// Makes those of these messages due that are dead letters.
     Retry(Vec<Offset>),
+    /// Gives these rows to the messages that the preceding `Append` has added to a source.
+    MarkAppended(Vec<Pending>),
+    /// Also attaches a new sink to its stream. It must be repeated until the sink has the new
+    /// attachment, because it first removes pending rows.
+    Rewind(Box<Rewind>),
+    /// The checkpoint of a sink that has had this many rewinds.
+    RewoundCheckpoint(u32, Box<ObjectCheckpoint>),
 }
 
 /// Removes messages wherever they are.
@@ -94,8 +106,12 @@ pub struct Eviction {
     /// Where the cursor is afterwards, unless it has moved on.
     pub cursor: ObjectCursor,
     pub gaps: Vec<Gap>,
-    /// A limit removes them, and not an operator or a sink's rule, so they count as dropped.
+    /// Messages in `gaps` that stay, with these rows.
+    pub dead_letters: Vec<(Offset, Pending)>,
+    /// A limit removes them, and not an operator or a consumer, so they count as dropped.
     pub is_drop: bool,
+    /// It has no effect unless the object has had this many rewinds.
+    pub rewinds: u32,
 }
 
 /// What an object's consumers have done since its previous checkpoint.
@@ -118,7 +134,10 @@ pub enum PendingAction {
 
 /// The progress of the objects that one `Append` adds to, so that each row is written once.
 #[derive(Default)]
-pub(in crate::message_log) struct Appended(BTreeMap<ObjectId, Progress>);
+pub(in crate::message_log) struct Appended {
+    progress: BTreeMap<ObjectId, Progress>,
+    time: Timestamp,
+}
 
 impl ObjectTables {
     /// The most pending messages that one command other than a checkpoint visits.
@@ -140,6 +159,31 @@ impl ObjectTables {
     /// The objects that have had a message.
     pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
         self.progress.iter().map(|(id, _)| *id)
+    }
+
+    /// `None` unless this is a sink that reads a stream.
+    pub fn attachment(&self, id: ObjectId) -> Option<Attachment> {
+        self.stream_sinks.rows.get(&id).copied()
+    }
+
+    pub fn rewinds(&self, id: ObjectId) -> u32 {
+        self.attachment(id).map_or(0, |row| row.rewinds)
+    }
+
+    /// Whether the sink reads its stream, and has had at least this many rewinds.
+    pub fn is_attached(&self, id: ObjectId, rewinds: u32) -> bool {
+        self.attachment(id)
+            .is_some_and(|row| row.rewinds >= rewinds)
+    }
+
+    /// The object whose key the messages of `id` are logged for.
+    pub fn logged_for(&self, id: ObjectId) -> ObjectId {
+        self.attachment(id).map_or(id, |row| row.stream)
+    }
+
+    /// The sinks that read a stream. They keep their pending messages beyond its limits.
+    pub fn sinks_of(&self, stream: ObjectId) -> impl Iterator<Item = ObjectId> {
+        self.stream_sinks.of(stream)
     }
 
     /// The objects whose progress differs in `later`, a modified clone.
@@ -185,6 +229,11 @@ impl ObjectTables {
         keys.chain(retries).map(|(_, _, offset)| *offset)
     }
 
+    /// The pending messages of all objects.
+    pub fn pending_rows(&self) -> usize {
+        self.pending.len()
+    }
+
     pub fn pending_count(&self, id: ObjectId) -> u64 {
         self.totals(id).all.messages
     }
@@ -225,9 +274,14 @@ impl ObjectTables {
         self.gaps.last_up_to(id, offset)
     }
 
-    /// Whether a message of the object is in a gap.
+    /// Whether a message of the object is in a gap, and not pending.
     pub fn is_removed(&self, id: ObjectId, offset: Offset) -> bool {
-        self.next_held(id, offset) > offset
+        self.next_held(id, offset) > offset && self.pending(id, offset).is_none()
+    }
+
+    /// Whether a message of the object is before its cursor, or in a gap.
+    fn is_passed(&self, id: ObjectId, progress: &Progress, offset: Offset) -> bool {
+        offset < progress.cursor.offset || self.next_held(id, offset) > offset
     }
 
     /// Returns `from`, or the end of the gap that contains it.
@@ -293,10 +347,10 @@ impl ObjectTables {
         let totals = self.totals(id);
         let after_cursor = self.held_after_cursor(id, progress);
         let first_pending = self.retriable_from(id, Offset::default()).next();
-        let oldest = match first_pending.and_then(|offset| self.pending(id, offset)) {
-            Some(pending) => Some(pending.time),
-            None => (after_cursor.messages > 0).then_some(progress.cursor.time),
-        };
+        let first_pending = first_pending.and_then(|offset| self.pending(id, offset));
+        let at_cursor = (after_cursor.messages > 0).then_some(progress.cursor.time);
+        let times = [first_pending.map(|row| row.time), at_cursor];
+        let oldest = times.into_iter().flatten().min();
         ObjectStats {
             held: after_cursor + totals.all,
             dead_letters: totals.dead_letters.messages,
@@ -357,7 +411,8 @@ impl ObjectTables {
         for id in message.filters.object_keys().filter_map(ObjectId::from_key) {
             let bytes = message_size(message.topic, message.body);
             let stored = || self.progress(id).cloned().unwrap_or_default();
-            let progress = appended.0.entry(id).or_insert_with(stored);
+            appended.time = time;
+            let progress = appended.progress.entry(id).or_insert_with(stored);
             if progress.after_cursor().messages == 0 {
                 progress.cursor.offset = offset;
                 progress.cursor.time = time;
@@ -385,7 +440,17 @@ impl ObjectTables {
     }
 
     pub(in crate::message_log) fn finish_append(&mut self, appended: Appended) {
-        self.progress.extend(appended.0);
+        for (stream, grown) in &appended.progress {
+            for sink in self.stream_sinks.of(*stream) {
+                let mut progress = self.progress.get(&sink).cloned().unwrap_or_default();
+                if progress.after_cursor().messages == 0 {
+                    progress.cursor.time = appended.time;
+                }
+                progress.appended = grown.appended;
+                self.progress.insert(sink, progress);
+            }
+        }
+        self.progress.extend(appended.progress);
     }
 
     /// For [`ObjectCommand::Resolve`], returns the number of messages and where to continue.
@@ -395,15 +460,30 @@ impl ObjectTables {
         command: &ObjectCommand,
         time: Timestamp,
     ) -> Option<(u32, Offset)> {
-        let mut progress = self.progress(id)?.clone();
+        let mut progress = match command {
+            ObjectCommand::Rewind(_) => self.progress(id).cloned().unwrap_or_default(),
+            _ => self.progress(id)?.clone(),
+        };
+        if self.is_fenced(id, command) {
+            return None;
+        }
+        self.remove_from_sinks(id, command);
         match command {
+            ObjectCommand::Rewind(rewind) => self.rewind(id, &mut progress, rewind),
+            ObjectCommand::RewoundCheckpoint(_, checkpoint) => {
+                self.checkpoint(id, &mut progress, checkpoint);
+            }
             ObjectCommand::Checkpoint(checkpoint) => self.checkpoint(id, &mut progress, checkpoint),
             ObjectCommand::Remove {
                 pending,
                 cursor,
                 is_expiry,
             } => {
-                let mut removed = self.advance(id, &mut progress, *cursor);
+                let mut removed = 0;
+                // A stream sink's own limit is for dead letters, and `cursor` may predate a rewind.
+                if self.attachment(id).is_none() {
+                    removed = self.advance(id, &mut progress, *cursor);
+                }
                 for offset in pending {
                     removed += u64::from(self.set_pending(id, *offset, None).is_some());
                 }
@@ -421,6 +501,7 @@ impl ObjectTables {
                 return None;
             }
             ObjectCommand::Evict(eviction) => self.evict(id, &mut progress, eviction),
+            ObjectCommand::MarkAppended(rows) => self.mark_appended(id, &mut progress, rows),
             ObjectCommand::Retry(offsets) => {
                 for offset in offsets {
                     let row = self.pending(id, *offset).filter(|row| row.is_dead_letter());
@@ -432,6 +513,70 @@ impl ObjectTables {
         }
         self.progress.insert(id, progress);
         None
+    }
+
+    fn is_fenced(&self, id: ObjectId, command: &ObjectCommand) -> bool {
+        match command {
+            ObjectCommand::Checkpoint(_) => self.rewinds(id) != 0,
+            ObjectCommand::RewoundCheckpoint(rewinds, _) => self.rewinds(id) != *rewinds,
+            ObjectCommand::Evict(eviction) => self.rewinds(id) != eviction.rewinds,
+            ObjectCommand::Rewind(rewind) => self.is_attached(id, rewind.attachment.rewinds),
+            _ => false,
+        }
+    }
+
+    /// The sinks of a stream lose, and count, the waiting messages that `command` removes from it.
+    fn remove_from_sinks(&mut self, stream: ObjectId, command: &ObjectCommand) {
+        let sinks: Vec<ObjectId> = self.sinks_of(stream).collect();
+        for sink in sinks {
+            let mut progress = self.progress(sink).cloned().unwrap_or_default();
+            match command {
+                ObjectCommand::Remove {
+                    cursor, is_expiry, ..
+                } => {
+                    let removed = self.advance(sink, &mut progress, *cursor);
+                    if *is_expiry {
+                        progress.expired += removed;
+                    } else {
+                        progress.dropped += removed;
+                    }
+                }
+                ObjectCommand::Evict(eviction) => {
+                    let mut waiting = Eviction::clone(eviction);
+                    waiting.pending.clear();
+                    self.evict(sink, &mut progress, &waiting);
+                }
+                _ => return,
+            }
+            self.progress.insert(sink, progress);
+        }
+    }
+
+    fn rewind(&mut self, id: ObjectId, progress: &mut Progress, rewind: &Rewind) {
+        let stream = rewind.attachment.stream;
+        let kept = self.progress(stream).cloned().unwrap_or_default();
+        let mut cursor = rewind.cursor;
+        if cursor.passed.messages < kept.cursor.passed.messages {
+            cursor = kept.cursor;
+        }
+        // A pending message that the stream has lost stays pending, in the stream's gap.
+        let replayed: Vec<Offset> = self
+            .pending_from(id, cursor.offset)
+            .map(|(offset, _)| offset)
+            .filter(|offset| !self.is_removed(stream, *offset))
+            .take(Self::ROWS_PER_COMMAND)
+            .collect();
+        for offset in &replayed {
+            self.set_pending(id, *offset, None);
+        }
+        if replayed.len() == Self::ROWS_PER_COMMAND {
+            return;
+        }
+        progress.cursor = cursor;
+        progress.appended = kept.appended;
+        self.gaps.replace(id, stream, cursor.offset);
+        self.pass_gaps(id, progress);
+        self.stream_sinks.set(id, Some(rewind.attachment));
     }
 
     fn checkpoint(&mut self, id: ObjectId, progress: &mut Progress, checkpoint: &ObjectCheckpoint) {
@@ -454,7 +599,24 @@ impl ObjectTables {
         }
     }
 
+    /// A source has no other messages after its cursor, so their offsets are consecutive.
+    fn mark_appended(&mut self, id: ObjectId, progress: &mut Progress, rows: &[Pending]) {
+        if progress.after_cursor().messages != rows.len() as u64 {
+            return;
+        }
+        let cursor = &mut progress.cursor;
+        for mut row in rows.iter().cloned() {
+            row.time = cursor.time;
+            self.set_pending(id, cursor.offset, Some(row));
+            cursor.offset = cursor.offset.next();
+        }
+        cursor.passed = progress.appended;
+    }
+
     fn evict(&mut self, id: ObjectId, progress: &mut Progress, eviction: &Eviction) {
+        // A message may have been removed while it was being delivered.
+        let mut dead_letters: Vec<_> = eviction.dead_letters.iter().collect();
+        dead_letters.retain(|(offset, _)| !self.is_passed(id, progress, *offset));
         let mut removed = self.advance(id, progress, eviction.cursor);
         for offset in &eviction.pending {
             removed += u64::from(self.set_pending(id, *offset, None).is_some());
@@ -472,6 +634,11 @@ impl ObjectTables {
         removed += (held - self.held_after_cursor(id, progress)).messages;
         if eviction.is_drop {
             progress.dropped += removed;
+        }
+        for (offset, row) in dead_letters {
+            if self.is_passed(id, progress, *offset) {
+                self.set_pending(id, *offset, Some(row.clone()));
+            }
         }
     }
 
@@ -532,6 +699,7 @@ impl ObjectTables {
         self.gaps.forget(id, Self::ROWS_PER_COMMAND);
         if self.pending_count(id) == 0 && self.gap_count(id) == 0 {
             self.progress.remove(&id);
+            self.stream_sinks.set(id, None);
         }
     }
 
@@ -623,7 +791,10 @@ impl ObjectTables {
             |((id, key), page): (_, Arc<[u8]>)| ObjectRow::Gaps(id, key, Some(page.to_vec()));
         let gaps = row_batches(&self.gaps.pages);
         let gaps = gaps.map(move |rows| rows.into_iter().map(to_gaps).collect());
-        progress.chain(pending).chain(gaps)
+        let to_attachment = |(id, row)| ObjectRow::Attachment(id, Some(row));
+        let sinks = row_batches(&self.stream_sinks.rows);
+        let sinks = sinks.map(move |rows| rows.into_iter().map(to_attachment).collect());
+        progress.chain(pending).chain(gaps).chain(sinks)
     }
 
     pub(in crate::message_log) fn changes_to(&self, later: &Self) -> Vec<ObjectRow> {
@@ -637,6 +808,9 @@ impl ObjectTables {
         for ((id, key), page) in self.gaps.pages.changes_to(&later.gaps.pages) {
             rows.push(ObjectRow::Gaps(id, key, page.map(|page| page.to_vec())));
         }
+        for (id, row) in self.stream_sinks.rows.changes_to(&later.stream_sinks.rows) {
+            rows.push(ObjectRow::Attachment(id, row));
+        }
         rows
     }
 
@@ -648,6 +822,7 @@ impl ObjectTables {
                 ObjectRow::Pending(id, offset, pending) => {
                     _ = self.set_pending(id, offset, pending);
                 }
+                ObjectRow::Attachment(id, row) => self.stream_sinks.set(id, row),
                 ObjectRow::Gaps(id, key, page) => self.gaps.set_page(id, key, page.map(Arc::from)),
             }
         }
@@ -657,13 +832,21 @@ impl ObjectTables {
     /// seen messages that the copy lacks, so each stream continues beyond the offsets that those
     /// can have had, also in an earlier restore from the same copy.
     pub fn rebuild(&mut self, catalog: &Catalog, time: Timestamp) {
-        let unknown: Vec<ObjectId> = self.ids().filter(|id| !catalog.contains(*id)).collect();
+        // The rows can be newer than the catalog, and lack a stream that was being deleted.
+        let appended = |id| self.stats(id).appended;
+        let is_known = |id| catalog.contains(id) && appended(id) == appended(self.logged_for(id));
+        let unknown: Vec<ObjectId> = self.ids().filter(|id| !is_known(*id)).collect();
         for id in unknown {
             while self.progress.contains(&id) {
                 self.forget(id);
             }
         }
         for object in catalog.iter() {
+            if let Some((mut row, input)) = self.attachment(object.id).zip(object.spec.input()) {
+                // A rewind that the catalog lacks would fence every worker.
+                row.rewinds = row.rewinds.min(input.rewinds);
+                self.stream_sinks.set(object.id, Some(row));
+            }
             let mut progress = self.progress(object.id).cloned().unwrap_or_default();
             let age_ms = time.millis_since(object.created);
             let earlier_jumps = progress.jumps.len() as u64 * MIN_RESTORE_JUMP;
@@ -680,12 +863,14 @@ impl ObjectTables {
     pub(in crate::message_log) fn digest(&self) -> Digest {
         let rows = self.progress.digest().with(self.pending.digest());
         rows.with(self.gaps.pages.digest())
+            .with(self.stream_sinks.rows.digest())
     }
 
     pub(in crate::message_log) fn validate(&self) {
         self.progress.validate();
         self.pending.validate();
         self.gaps.pages.validate();
+        self.stream_sinks.rows.validate();
         for (id, progress) in self.progress.iter() {
             let mut previous = progress.cursor.place();
             for gap in self.gaps.after(*id, Offset::default()) {
@@ -696,10 +881,10 @@ impl ObjectTables {
         let indexed = self.by_due.len() + self.delayed_retries.len();
         assert_eq!(indexed, self.pending.len());
         for ((id, offset), _) in self.pending.iter() {
-            let cursor = self.progress(*id).map(|progress| progress.cursor.offset);
+            let is_passed = |progress| self.is_passed(*id, progress, *offset);
             assert!(
-                Some(*offset) < cursor,
-                "pending message {offset} is not before its cursor"
+                self.progress(*id).is_some_and(is_passed),
+                "pending message {offset} is neither before its cursor nor in a gap"
             );
         }
     }

@@ -7,7 +7,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::ids::{ObjectId, Offset, Timestamp};
 use crate::message_log::{Addressees, LoggedFor, StoredMessage};
-use crate::object::{Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
+use crate::object::{
+    Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options, StreamInput, StreamStart,
+};
 use crate::samples::filter;
 
 const ID: ObjectId = ObjectId::new(1);
@@ -60,10 +62,14 @@ fn checkpoint(tables: &mut ObjectTables, cursor: u64, unacked: &[(u64, Pending)]
 }
 
 fn held(tables: &ObjectTables) -> Vec<u64> {
-    let offsets = (0..tables.stats(ID).appended).map(Offset::new);
-    let held = offsets.filter(|offset| tables.holds_any(ID, *offset, *offset));
+    held_by(tables, ID)
+}
+
+fn held_by(tables: &ObjectTables, id: ObjectId) -> Vec<u64> {
+    let offsets = (0..tables.stats(id).appended).map(Offset::new);
+    let held = offsets.filter(|offset| tables.holds_any(id, *offset, *offset));
     let held: Vec<u64> = held.map(Offset::get).collect();
-    assert_eq!(tables.stats(ID).held.bytes, held.len() as u64);
+    assert_eq!(tables.stats(id).held.bytes, held.len() as u64);
     held
 }
 
@@ -249,4 +255,142 @@ fn delayed_message_is_attempted_before_the_retries_that_were_due_earlier() {
     assert_eq!(due(&tables), [1, 0]);
     tables.apply_rows(vec![row(0, None)]);
     assert_eq!(due(&tables), [1]);
+}
+
+const SINK: ObjectId = ObjectId::new(2);
+
+fn cursor_at(ordinal: u64) -> ObjectCursor {
+    ObjectCursor {
+        offset: Offset::new(ordinal),
+        passed: place(ordinal).passed,
+        time: NOW,
+    }
+}
+
+fn rewind(tables: &mut ObjectTables, rewinds: u32, ordinal: u64) {
+    let rewind = Rewind {
+        attachment: Attachment {
+            stream: ID,
+            rewinds,
+        },
+        cursor: cursor_at(ordinal),
+    };
+    tables.execute(SINK, &ObjectCommand::Rewind(Box::new(rewind)), NOW);
+    tables.validate();
+}
+
+fn deliver(tables: &mut ObjectTables, rewinds: u32, cursor: u64, dead: &[u64]) {
+    let checkpoint = ObjectCheckpoint {
+        cursor: cursor_at(cursor),
+        unacked: dead.iter().map(|at| (Offset::new(*at), DEAD)).collect(),
+        acked: Vec::new(),
+    };
+    let command = match rewinds {
+        0 => ObjectCommand::Checkpoint(checkpoint),
+        _ => ObjectCommand::RewoundCheckpoint(rewinds, Box::new(checkpoint)),
+    };
+    tables.execute(SINK, &command, NOW);
+    tables.validate();
+}
+
+fn expiry(cursor: u64) -> ObjectCommand {
+    ObjectCommand::Remove {
+        pending: Vec::new(),
+        cursor: cursor_at(cursor),
+        is_expiry: true,
+    }
+}
+
+#[test]
+fn stream_sink_counts_what_its_stream_removes_and_keeps_its_dead_letters() {
+    let mut tables = ObjectTables::default();
+    append(&mut tables, 8);
+    evict(&mut tables, &[(6, 7)]);
+    rewind(&mut tables, 0, 0);
+    append(&mut tables, 2);
+    deliver(&mut tables, 0, 4, &[0, 2, 3]);
+    evict(&mut tables, &[(3, 5), (8, 9)]);
+    tables.execute(ID, &expiry(1), NOW);
+    assert_eq!(held_by(&tables, SINK), [0, 2, 3, 5, 7, 9]);
+
+    rewind(&mut tables, 1, 0);
+    assert_eq!(held_by(&tables, SINK), [0, 1, 2, 3, 5, 7, 9]);
+    tables.execute(ID, &expiry(7), NOW);
+    assert_eq!(held_by(&tables, SINK), [0, 3, 7, 9]);
+    let stats = tables.stats(SINK);
+    assert_eq!(
+        (stats.dropped, stats.expired, stats.dead_letters),
+        (2, 3, 2)
+    );
+}
+
+#[test]
+fn commands_from_before_a_rewind_skip_nothing() {
+    let mut tables = ObjectTables::default();
+    rewind(&mut tables, 0, 0);
+    append(&mut tables, 4);
+    for rewinds in [0, 1] {
+        deliver(&mut tables, rewinds, 3, &[]);
+        assert_eq!(held_by(&tables, SINK), [3]);
+        rewind(&mut tables, rewinds + 1, 1);
+        deliver(&mut tables, rewinds, 4, &[]);
+        let eviction = Eviction {
+            cursor: cursor_at(3),
+            rewinds,
+            ..Eviction::default()
+        };
+        tables.execute(SINK, &ObjectCommand::Evict(Box::new(eviction)), NOW);
+        tables.execute(SINK, &expiry(3), NOW);
+        rewind(&mut tables, rewinds, 4);
+        assert_eq!(held_by(&tables, SINK), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn rewind_removes_many_dead_letters_in_several_commands() {
+    let count = ObjectTables::ROWS_PER_COMMAND as u64 + 1;
+    let mut tables = ObjectTables::default();
+    append(&mut tables, count);
+    rewind(&mut tables, 0, 0);
+    deliver(&mut tables, 0, count, &Vec::from_iter(0..count));
+    for is_last in [false, true] {
+        rewind(&mut tables, 1, 0);
+        assert_eq!(tables.is_attached(SINK, 1), is_last);
+    }
+    assert_eq!(tables.stats(SINK), tables.stats(ID));
+}
+
+#[test]
+fn restored_stream_sink_continues_although_the_catalog_lacks_its_rewind() {
+    let name = ObjectName::new("s").unwrap();
+    let mut sink = ObjectSpec::new(ObjectKind::Sink, Vec::new());
+    sink.sink_mut().unwrap().input = Some(StreamInput {
+        stream: name.clone(),
+        start: StreamStart::Earliest,
+        rewinds: 0,
+    });
+    let mut catalog = Catalog::default();
+    for spec in [ObjectSpec::new(ObjectKind::Stream, vec![filter("t")]), sink] {
+        let create = CatalogCommand::Create {
+            name: name.clone(),
+            spec,
+            secrets: Options::default(),
+        };
+        catalog.apply(catalog.decide(create, NOW).unwrap());
+    }
+    assert!(
+        catalog
+            .decide(CatalogCommand::Delete { id: ID }, NOW)
+            .is_err()
+    );
+    let mut original = ObjectTables::default();
+    append(&mut original, 3);
+    rewind(&mut original, 1, 1);
+    let mut tables = ObjectTables::default();
+    tables.apply_rows(original.row_batches().flatten().collect());
+    assert_eq!(tables.digest(), original.digest());
+    tables.rebuild(&catalog, NOW);
+    append(&mut tables, 1);
+    deliver(&mut tables, 0, 2, &[]);
+    assert_eq!(held_by(&tables, SINK), [2, 3]);
 }

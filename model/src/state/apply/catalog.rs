@@ -16,12 +16,15 @@ pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> Com
     match &change {
         CatalogChange::ObjectSet(object) if object.spec.connector().is_some() => {
             let mut state = connectors.get(&object.id).cloned().unwrap_or_default();
-            state.secrets = command.secrets().cloned().unwrap_or_default();
+            if let Some(secrets) = command.secrets() {
+                state.secrets = secrets.clone();
+            }
             connectors.insert(object.id, state);
         }
         CatalogChange::ObjectRemoved(id) => _ = connectors.remove(id),
         CatalogChange::ObjectSet(_)
         | CatalogChange::StatusSet(..)
+        | CatalogChange::Relocated(..)
         | CatalogChange::UsageSet(..) => {}
     }
     tx.emit(Change::Catalog(Box::new(change)));

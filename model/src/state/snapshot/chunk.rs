@@ -27,7 +27,7 @@ use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
-use crate::object::{ConnectorState, Object, ObjectStatus, ObjectUsage, Options};
+use crate::object::{ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Relocation};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
@@ -116,6 +116,7 @@ pub(in crate::state) enum Chunk {
         rows: Vec<(UserName, Revision)>,
     },
     ObjectUsages(Vec<(ObjectId, ObjectUsage)>),
+    Relocations(Vec<(ObjectId, Relocation)>),
 }
 
 /// The parts of the state that are not tables.

@@ -162,6 +162,17 @@ fn client_search_counts_matches_on_all_pages() {
 }
 
 #[test]
+fn offline_and_orphaned_clients_have_no_connection() {
+    let owners = cluster_with_sessions().state.owners_snapshot();
+    let mut connected = Vec::new();
+    for (id, owner) in owners.connections("") {
+        assert_eq!(owners.connection(&id), owner);
+        connected.extend(owner.map(|_| id));
+    }
+    assert_eq!(connected, [client("Sensor-1"), client("c")]);
+}
+
+#[test]
 fn session_searches_find_sessions_that_no_node_holds() {
     let state = cluster_with_sessions().state;
     let sessions = state.sessions_snapshot();

@@ -6,7 +6,7 @@ use super::*;
 use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
 use crate::ids::ObjectId;
-use crate::object::ConnectorState;
+use crate::object::{CatalogCommand, ConnectorState, ObjectKind, ObjectName, ObjectSpec, Options};
 use crate::quota::Quotas;
 use crate::state::rebuild::{Rebuild, RebuildKind};
 
@@ -116,6 +116,20 @@ fn restore_skips_only_the_revisions_that_there_was_time_for() {
         restore_after(0) > 1_000_000_000,
         "a wrong clock proves nothing"
     );
+}
+
+#[test]
+fn restore_that_tracks_presence_passes_the_epochs_of_an_earlier_recovery() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let mut source = failed_cluster();
+    source.run(Command::Catalog(Box::new(CatalogCommand::Create {
+        name: ObjectName::new("events").unwrap(),
+        spec: ObjectSpec::new(ObjectKind::Stream, vec![filter("$SYS/brokers/#")]).into_v3(),
+        secrets: Options::default(),
+    })));
+    source.state.progress.time = Timestamp::new(NOW_MS);
+    let restored = rebuild_from(source.state, RebuildKind::Restore, NOW_MS + 2_000);
+    assert!(restored.revision() > recover(NOW_MS + 1_000).revision());
 }
 
 #[test]

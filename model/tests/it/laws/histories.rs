@@ -525,6 +525,11 @@ fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
         create,
         set_status,
         set_usage,
+        (id(), 1..=5_u64).prop_map(|(id, to)| CatalogCommand::Relocate {
+            id,
+            from: NodeId::new(1),
+            to: NodeId::new(to),
+        }),
         id().prop_map(|id| CatalogCommand::Delete { id })
     ]
 }

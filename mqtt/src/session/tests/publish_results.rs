@@ -210,6 +210,17 @@ fn message_of_a_sink_does_not_overtake_one_that_exceeded_a_quota() {
 }
 
 #[test]
+fn sink_may_exceed_the_receive_maximum_of_a_device() {
+    let buffer = Box::leak(Box::default());
+    let properties = UserProperties::build([(CLUSTER_PROPERTY, "other")], buffer);
+    let mut client = open_with_connect(|connect| connect.user_properties = properties);
+    for packet_id in 1..=1_100 {
+        let trace = client.publish("a", 1, packet_id);
+        assert!(!trace.contains("close"), "{trace}");
+    }
+}
+
+#[test]
 fn temporary_failure_does_not_close_the_next_connection() {
     let mut client = v5().open();
     client.publish("a", 1, 1);

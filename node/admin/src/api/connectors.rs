@@ -46,6 +46,67 @@ pub struct TestOptions {
     pub no_test: bool,
 }
 
+/// Options for updating a sink.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpdateOptions {
+    /// Do not test the connection first
+    pub no_test: bool,
+    /// Apply the rule and templates to the waiting messages too, even if no setting changes
+    pub reprocess: bool,
+}
+
+impl From<TestOptions> for UpdateOptions {
+    fn from(TestOptions { no_test }: TestOptions) -> Self {
+        Self {
+            no_test,
+            reprocess: false,
+        }
+    }
+}
+
+/// The settings that a sink keeps for the messages that it accepted before an edit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EditionInfo {
+    /// The time of the edit, in RFC 3339 format.
+    pub replaced: String,
+    /// The topic filters.
+    pub topics: Vec<String>,
+    /// The rule; null if there was none.
+    pub sql: Option<String>,
+    /// The path of the URL; null if the current one applies.
+    pub path: Option<String>,
+    /// The options that shape a message, such as `body` or `table`.
+    pub options: BTreeMap<String, String>,
+}
+
+/// What changed settings would make of a sink's waiting messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EditPreview {
+    /// The settings that change, such as `max_age = "1d"`.
+    pub settings: Vec<String>,
+    /// Total number of waiting messages.
+    pub waiting: u64,
+    /// Why they would get the new outcome even without `reprocess`; null if they keep the old one.
+    pub reprocess_reason: Option<String>,
+    /// Up to 10 of them, oldest first.
+    pub messages: Vec<MessagePreview>,
+}
+
+/// The outcomes of one message. With a `body` template, an output is that body. It is cut at 4 KiB.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MessagePreview {
+    /// Its ID among the sink's messages.
+    pub id: String,
+    /// Topic name.
+    pub topic: String,
+    /// With the rule that it has now.
+    pub old: RuleTestResult,
+    /// With the changed settings.
+    pub new: RuleTestResult,
+}
+
 /// The settings and state of a sink or source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConnectorInfo {
@@ -57,12 +118,28 @@ pub struct ConnectorInfo {
     pub options: BTreeMap<String, String>,
     /// Age of an undelivered message that raises an alarm, or `off`.
     pub alarm_age: String,
+    /// A sink's earlier editions, oldest first. Each stays until no message needs it.
+    #[serde(default)]
+    pub editions: Vec<EditionInfo>,
     /// Whether an operator has paused it.
     pub paused: bool,
     /// The node that runs it; null if no node serves clients.
     pub node: Option<String>,
     /// What that node reports; null if it did not respond, or has yet to start the worker.
     pub worker: Option<WorkerInfo>,
+    /// What is unsafe about its settings; null if nothing is.
+    #[serde(default)]
+    pub warning: Option<String>,
+    /// The stream that a sink reads; null if it captures messages itself.
+    pub stream: Option<String>,
+}
+
+/// Where a sink continues in its stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RewindRequest {
+    /// `earliest`, `latest`, an offset, a time in RFC 3339 format, or an age such as `15m`.
+    pub from: String,
 }
 
 /// How a sink or source is doing. The counts restart when it moves to another node.
@@ -78,10 +155,19 @@ pub struct WorkerInfo {
     pub delivered: u64,
     /// Messages that the rule or the loop guard has excluded.
     pub skipped: u64,
-    /// Messages that a sink has made dead letters, or that a source has discarded.
+    /// Messages that it has made dead letters, or that a source has discarded.
     pub rejected: u64,
     /// Failed attempts, which were retried.
     pub failures: u64,
+    /// A sink's requests that await a response. For a source, 1 while it waits for Quorate.
+    #[serde(default)]
+    pub in_flight: u64,
+    /// How many requests a sink currently allows in flight. It adapts to the target.
+    #[serde(default)]
+    pub concurrency: u64,
+    /// A sink's failed requests that await a retry.
+    #[serde(default)]
+    pub retrying: u64,
 }
 
 /// `starting`, `running`, `failing` (and retrying) or `paused`.

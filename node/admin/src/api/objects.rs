@@ -52,8 +52,8 @@ pub struct ObjectSettings {
     pub max_bytes: Option<SizeSetting>,
     /// Age at which a message is removed, or `off`. Default: `7d` for streams, otherwise `off`.
     pub max_age: Option<String>,
-    /// Default: `refuse` for queues, otherwise `drop-oldest`. Before cluster version 4, also
-    /// `refuse` for sinks.
+    /// Default: `refuse` for queues and sources, otherwise `drop-oldest`. Before cluster version 4,
+    /// also `refuse` for sinks.
     pub overflow: Option<OverflowPolicy>,
     /// Streams and queues: whether messages arrive on their original topics, even if those do not
     /// match the subscribed filter (default false). A file that omits it leaves it as it is.
@@ -78,6 +78,13 @@ pub struct ObjectSettings {
     #[serde(alias = "to", alias = "from")]
     #[schema(value_type = Option<String>)]
     pub url: Option<Secret>,
+    /// Sinks only: the stream to read, instead of capturing messages. Fixed after creation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
+    /// With `stream`: where a new sink starts. `earliest`, `latest` (the default), an offset or a
+    /// time in RFC 3339 format. A file does not move an existing sink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
     /// Sinks only: the rule that selects and reshapes the messages. An empty string removes it.
     pub sql: Option<String>,
     /// Sinks and sources only: the options that `/api/v1/connector-kinds` lists. An empty string
@@ -97,7 +104,7 @@ pub struct ObjectPage {
     pub next: Option<String>,
 }
 
-/// A stream, queue, sink or source. The limits do not apply to a source.
+/// A stream, queue, sink or source. A source's limits apply to its dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ObjectInfo {
     /// An ID that is never reused, even if the name is.
@@ -125,7 +132,7 @@ pub struct ObjectInfo {
     /// Any of `paused`, `failing`, `starting`, `filling`, `full`, `dropping`, `lagging` and
     /// `dead_letters`; empty if it needs no attention.
     pub status: Vec<String>,
-    /// What it holds; null for a source, or if the message log did not respond.
+    /// What it holds; null if the message log did not respond.
     pub stats: Option<ObjectStatistics>,
     /// Estimated seconds until it reaches its size limit; null unless it is `filling`.
     pub full_in_secs: Option<u64>,

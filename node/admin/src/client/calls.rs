@@ -625,11 +625,25 @@ impl AdminClient {
         kind: ObjectType,
         name: &str,
         settings: &ObjectSettings,
-        test: TestOptions,
+        options: UpdateOptions,
     ) -> Result<ObjectInfo, ClientError> {
         let body = serde_json::to_vec(settings).map_err(|error| self.invalid_response(error))?;
-        let path = with_test_options(object_path(kind, name), test);
+        let parameters = [
+            ("no_test", options.no_test.then_some("true")),
+            ("reprocess", options.reprocess.then_some("true")),
+        ];
+        let path = with_parameters(object_path(kind, name), &parameters);
         self.call(Method::PATCH, &path, body, WRITE_TIMEOUT).await
+    }
+
+    pub async fn preview_sink_update(
+        &self,
+        name: &str,
+        settings: &ObjectSettings,
+    ) -> Result<EditPreview, ClientError> {
+        let body = serde_json::to_vec(settings).map_err(|error| self.invalid_response(error))?;
+        let path = format!("{}/preview", object_path(ObjectType::Sink, name));
+        self.call(Method::POST, &path, body, WRITE_TIMEOUT).await
     }
 
     pub async fn delete_object(&self, kind: ObjectType, name: &str) -> Result<(), ClientError> {
@@ -646,6 +660,15 @@ impl AdminClient {
         let action = if is_paused { "pause" } else { "resume" };
         let path = format!("{}/{action}", object_path(kind, name));
         self.post(&path, &NoParameters {}).await
+    }
+
+    pub async fn rewind_sink(
+        &self,
+        name: &str,
+        request: &RewindRequest,
+    ) -> Result<ObjectInfo, ClientError> {
+        let path = format!("{}/rewind", object_path(ObjectType::Sink, name));
+        self.post(&path, request).await
     }
 
     pub async fn read_stream(

@@ -300,7 +300,9 @@ impl AdminClient {
             }
             HttpError::Connect { source, .. } => self.target.connect_error(source),
             HttpError::Handshake { source, .. } => ClientError::Handshake { target, source },
-            HttpError::Exchange { reason, .. } => ClientError::InvalidResponse { target, reason },
+            HttpError::Blocked { reason, .. } | HttpError::Exchange { reason, .. } => {
+                ClientError::InvalidResponse { target, reason }
+            }
             HttpError::InvalidUrl | HttpError::InvalidTls(_) => usage_error(error),
         }
     }

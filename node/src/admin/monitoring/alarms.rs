@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_admin::api::Severity::{Critical, Warning};
 use quorate_admin::api::{Alarm, DiskAlarm, LinkState, NodeState, Quorum, Topology, TopologyNode};
+use quorate_model::object::NO_KAFKA_SUFFIX;
 
 use super::alarm::alarm;
 use super::report::Report;
@@ -156,7 +157,7 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     let versions: BTreeSet<&str> = topology
         .nodes
         .iter()
-        .map(|node| node.version.as_str())
+        .map(|node| node.version.trim_end_matches(NO_KAFKA_SUFFIX))
         .collect();
     if versions.len() > 1 {
         alarms.push(alarm(

@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::{Alarm, Severity};
 use quorate_connectors::{State, Status};
 use quorate_model::object::Object;
+use quorate_model::state::view::ClusterView;
 
 use super::alarm::alarm;
 use super::scrape::Scrape;
@@ -18,9 +19,9 @@ const ALARM_DELAY: Duration = Duration::from_secs(15);
 const MAX_ALARMS: usize = 10;
 
 /// A metric's name, help text and value.
-type Counter = (&'static str, &'static str, fn(&Status) -> u64);
+type Metric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const COUNTERS: [Counter; 4] = [
+const COUNTERS: [Metric; 4] = [
     (
         "quorate_connector_delivered_total",
         "Total messages that a sink's target has accepted, or that a source has published.",
@@ -33,13 +34,31 @@ const COUNTERS: [Counter; 4] = [
     ),
     (
         "quorate_connector_rejected_total",
-        "Total messages that a sink has made dead letters, or that a source has discarded.",
+        "Total messages that a sink or source has made dead letters, or a source has discarded.",
         |status| status.rejected,
     ),
     (
         "quorate_connector_failures_total",
         "Total failed attempts of a sink or source, which were retried.",
         |status| status.failures,
+    ),
+];
+
+const SINK_GAUGES: [Metric; 3] = [
+    (
+        "quorate_connector_requests_in_flight",
+        "Requests of a sink that await a response.",
+        |status| status.in_flight,
+    ),
+    (
+        "quorate_connector_concurrency_limit",
+        "Requests that a sink currently allows in flight.",
+        |status| status.concurrency,
+    ),
+    (
+        "quorate_connector_requests_retrying",
+        "Failed requests of a sink that await a retry.",
+        |status| status.retrying,
     ),
 ];
 
@@ -65,6 +84,32 @@ pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
     alarms
 }
 
+/// These connectors have no worker that could report them.
+pub(super) fn unsupported_alarms(node: &LocalNode) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    let Ok(placement) = node.view(ClusterView::connector_placement) else {
+        return alarms;
+    };
+    for Object { name, spec, .. } in placement.catalog().connectors() {
+        let is_paused = spec
+            .connector()
+            .is_some_and(|connector| connector.is_paused);
+        if placement.is_unsupported(spec) && !is_paused && alarms.len() < MAX_ALARMS {
+            let kind = spec.kind();
+            alarms.push(
+                alarm(
+                    "connector_failing",
+                    Severity::Warning,
+                    format!("The {kind} \"{name}\" has no serving node with Kafka support"),
+                    "Use a released package or image, or build with `--features kafka`.",
+                )
+                .about(format!("{kind} {name}")),
+            );
+        }
+    }
+    alarms
+}
+
 pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     let mut rows = Vec::new();
     for (object, status) in node.worker_statuses() {
@@ -81,6 +126,12 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         rows.iter()
             .map(|(labels, status)| (labels.as_slice(), ConstGauge::new(is_failing(status)))),
     );
+    for (name, help, value) in SINK_GAUGES {
+        let series = rows
+            .iter()
+            .map(|(labels, status)| (labels.as_slice(), ConstGauge::new(value(status) as i64)));
+        scrape.family(name, help, series);
+    }
     for (name, help, value) in COUNTERS {
         let series = rows
             .iter()

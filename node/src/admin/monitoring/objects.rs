@@ -151,6 +151,13 @@ fn make_room(object: &Object) -> String {
     let name = &object.name;
     if object.spec.policy().is_some() {
         format!("Add consumers, or raise its limits with `quorate queue update {name}`.")
+    } else if object.spec.kind() == ObjectKind::Source {
+        format!("Retry or purge the messages in `quorate source dead-letters {name}`.")
+    } else if let Some(stream) = object.spec.input_stream() {
+        format!(
+            "Restore its target, or raise the limits with `quorate stream update {stream}`. The \
+             sink's own `--max-bytes` limits its dead letters."
+        )
     } else if object.spec.kind() == ObjectKind::Sink {
         format!("Restore its target, or raise its limits with `quorate sink update {name}`.")
     } else {
@@ -301,7 +308,7 @@ const GAUGES: [Metric; 8] = [
     ),
     (
         "quorate_object_dead_letters",
-        "Number of dead letters in a queue or sink.",
+        "Number of dead letters in a queue, sink or source.",
         |row| row.stats.dead_letters,
     ),
     (
@@ -364,16 +371,14 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
     let now = node.cluster.clock().now();
     let mut rows = Vec::new();
     for object in catalog.iter() {
-        if object.spec.kind() == ObjectKind::Source {
-            continue;
-        }
         let stats = tables.stats(object.id);
+        let limited = catalog.stream_of(&object.spec).unwrap_or(object);
         rows.push(Row {
             labels: [
                 ("kind", object.spec.kind().to_string()),
                 ("name", object.name.to_string()),
             ],
-            max_bytes: object.spec.max_bytes,
+            max_bytes: limited.spec.max_bytes,
             age_ms: stats.oldest.map_or(0, |oldest| now.millis_since(oldest)),
             stats,
             status: catalog.status(object.id),

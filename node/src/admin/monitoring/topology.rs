@@ -18,6 +18,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::alarms;
+use super::connectors::unsupported_alarms;
 use super::objects::{self, Publishers};
 use super::report::Report;
 use crate::admin::cluster::role_names;
@@ -117,6 +118,7 @@ impl Survey {
         let all_alarms = |publishers| {
             let mut alarms = node_alarms.clone();
             alarms.extend(objects::alarms(node, publishers));
+            alarms.extend(unsupported_alarms(node));
             alarms.sort_by_key(|alarm| alarm.severity);
             alarms
         };

@@ -12,14 +12,14 @@ use quorate_model::state::reply::Reply;
 use utoipa_axum::routes;
 
 use super::declarations::{Change, DeclaredObjects};
-use super::{catalog, loss};
+use super::{catalog, edits, loss, stream_sinks};
 use crate::admin::access::{blocking, confirm};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
 use crate::admin::local_node::{HandlerState, LocalNode, Router, log_change};
 
 /// Keeps a Raft entry within its limit even if every change is of the largest size.
-const MAX_BATCH_CHANGES: usize = 24;
+const MAX_BATCH_CHANGES: usize = 20;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -83,14 +83,16 @@ async fn apply(
 ) -> Result<ApplyPlan, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
-    let plan = declared.plan(before.iter(), &secrets, options.prune, version)?;
+    let mut plan = declared.plan(before.iter(), &secrets, options.prune, version)?;
+    stream_sinks::resolve_declared_starts(node, &before, &mut plan.changes).await?;
     if options.dry_run {
         return Ok(plan.into_info());
     }
     if !declared.discard_messages {
         discard::check(caller, loss::of_changes(node, &before, &plan.changes)).await?;
     }
-    for batch in plan.changes.chunks(MAX_BATCH_CHANGES) {
+    for batch in plan.changes.chunks_mut(MAX_BATCH_CHANGES) {
+        edits::set_boundaries(node, batch).await?;
         commit(node, caller, batch).await?;
     }
     // Only the outcome counts: a change is also rejected if another core has applied the same file.

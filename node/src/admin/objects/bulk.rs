@@ -149,8 +149,10 @@ impl Operation {
     const fn audit_action(self, kind: ObjectKind) -> &'static str {
         match (self, kind) {
             (Self::RetryDeadLetters, ObjectKind::Sink) => "sink.retry",
+            (Self::RetryDeadLetters, ObjectKind::Source) => "source.retry",
             (Self::RetryDeadLetters, _) => "queue.retry",
             (_, ObjectKind::Sink) => "sink.purge",
+            (_, ObjectKind::Source) => "source.purge",
             (_, ObjectKind::Stream) => "stream.purge",
             _ => "queue.purge",
         }

@@ -9,17 +9,18 @@ use std::time::Duration;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
     Code, ConnectorInfo, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics,
-    Problem, TestOptions, WorkerInfo, WorkerState,
+    Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
+use quorate_connectors::escaping;
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
 use quorate_model::object::{
-    Catalog, CatalogCommand, Object, ObjectKind, ObjectStatus, ObjectUsage,
+    Catalog, CatalogCommand, CatalogRejection, Object, ObjectKind, ObjectStatus, ObjectUsage,
 };
 use quorate_model::state::command::Command;
 use tokio::time::timeout;
 
 use super::declarations::{Change, StoredSecrets};
-use super::{loss, messages, publishers, settings, workers};
+use super::{edits, loss, messages, placement, publishers, settings, stream_sinks, workers};
 use crate::admin::access::confirm;
 use crate::admin::caller::Caller;
 use crate::admin::discard;
@@ -104,9 +105,7 @@ async fn describe(node: &LocalNode, catalog: &Catalog, objects: &[&Object]) -> V
     let mut stats = stats.into_iter();
     let mut infos = Vec::new();
     for object in objects {
-        let stats = stats
-            .next()
-            .filter(|_| object.spec.kind() != ObjectKind::Source);
+        let stats = stats.next();
         let connector = connector_info(node, object, workers.remove(&object.id.get()));
         infos.push(object_info(node, catalog, object, stats, connector));
     }
@@ -121,18 +120,26 @@ pub(super) async fn create(
     test: TestOptions,
 ) -> Result<ObjectInfo, Problem> {
     let (name, declaration) = settings::parse_new(kind, settings)?;
-    let spec = declaration.into_new(cluster_version(node).await?);
-    let change = Change::create(name.clone(), spec)?;
+    let version = cluster_version(node).await?;
+    let spec = declaration.into_new(version);
+    let change = Change::create(name.clone(), spec, version)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
     let exists = local(node)?.find(kind, &name).is_some();
+    let mut needed_move = None;
     if !test.no_test
         && !exists
         && let CatalogCommand::Create { spec, secrets, .. } = &change.command
     {
-        workers::test_connection(node, &name, spec, secrets).await?;
+        needed_move = placement::test_connection(node, &name, spec, secrets).await?;
     }
     commit(node, caller, change).await?;
     let object = find(&local(node)?, kind, name.as_str())?;
+    if let Some(input) = object.spec.input() {
+        stream_sinks::await_start(node, object.id, input).await?;
+    }
+    if let Some(needed) = needed_move {
+        placement::relocate(node, &object, needed).await;
+    }
     workers::reconcile(node, &object).await;
     show(node, kind, name.as_str()).await
 }
@@ -143,27 +150,35 @@ pub(super) async fn update(
     kind: ObjectKind,
     name: &str,
     settings: &ObjectSettings,
-    test: TestOptions,
+    options: impl Into<UpdateOptions>,
 ) -> Result<ObjectInfo, Problem> {
+    let options = options.into();
     if settings.name.as_deref().is_some_and(|new| new != name) {
         return Err(Problem::usage(format!("a {kind} cannot be renamed")));
     }
     let (catalog, stored) = current_with_secrets(node).await?;
     let object = find(&catalog, kind, name)?;
     let draft = settings::merge(object.spec.clone(), settings)?;
-    let change = Change::update(&object, draft, &stored)?;
+    let version = cluster_version(node).await?;
+    let mut change = Change::update(&object, draft, &stored, version)?;
+    edits::plan(&mut change, options.reprocess, version)?;
     let changes = slice::from_ref(&change);
     discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;
     // The limits must be adjustable while the target is down.
     let affects_connection =
         settings.url.is_some() || settings.sql.is_some() || settings.options.is_some();
-    if !test.no_test
+    let mut needed_move = None;
+    if !options.no_test
         && affects_connection
         && let CatalogCommand::Update { spec, secrets, .. } = &change.command
     {
-        workers::test_connection(node, &object.name, spec, secrets).await?;
+        needed_move = placement::test_connection(node, &object.name, spec, secrets).await?;
     }
+    edits::set_boundaries(node, slice::from_mut(&mut change)).await?;
     commit(node, caller, change).await?;
+    if let Some(needed) = needed_move {
+        placement::relocate(node, &object, needed).await;
+    }
     workers::reconcile(node, &object).await;
     show(node, kind, name).await
 }
@@ -197,7 +212,7 @@ pub(super) async fn set_paused(
     show(node, kind, name).await
 }
 
-/// Retries or purges the dead letter `id` of a queue or sink, or else all.
+/// Retries or purges the dead letter `id` of a queue, sink or source, or else all.
 pub(super) async fn resolve(
     node: &LocalNode,
     caller: &Caller,
@@ -227,6 +242,10 @@ pub(super) async fn delete(
 ) -> Result<(), Problem> {
     let catalog = current(node).await?;
     let object = find(&catalog, kind, name)?;
+    if let Some(sink) = catalog.sinks_of(&object).next() {
+        let error = CatalogRejection::StreamInUse(sink.name.clone());
+        return Err(Problem::new(Code::Conflict, error.to_string()));
+    }
     let change = Change::delete(&object);
     let changes = slice::from_ref(&change);
     discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;
@@ -308,17 +327,21 @@ fn connector_info(
     worker: Option<WorkerInfo>,
 ) -> Option<ConnectorInfo> {
     let connector = object.spec.connector()?;
-    let options = connector.options.iter();
+    let options = escaping::explicit_options(connector);
     Some(ConnectorInfo {
         url: connector.url.clone(),
         sql: connector.sql.clone(),
         options: options
+            .iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
         alarm_age: settings::format_age(connector.alarm_age_ms),
+        editions: edits::edition_infos(node, &object.spec),
         paused: connector.is_paused,
-        node: workers::node_of(node, &object.name).map(node.node_names()),
+        stream: object.spec.input_stream().map(ToString::to_string),
+        node: workers::node_of(node, object).map(node.node_names()),
         worker,
+        warning: escaping::warning(connector).map(str::to_owned),
     })
 }
 

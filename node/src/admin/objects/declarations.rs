@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 
 use quorate_admin::api::{ApplyPlan, ChangeAction, Code, ObjectSettings, PlannedChange, Problem};
 use quorate_connectors::definition::{MASK, has_masks};
+use quorate_connectors::escaping;
 use quorate_model::ids::ObjectId;
 use quorate_model::object::{
-    CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, Object, ObjectKind, ObjectName,
-    ObjectSpec, Options,
+    CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM, Object,
+    ObjectKind, ObjectName, ObjectSpec, Options,
 };
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::edits::{self, Backlog};
 use super::settings::{Declaration, defaults, differences, kind_info, parse_new, seal};
+use super::stream_sinks;
 
 /// Bounds the parser's memory, and leaves over 1 KB for each of `MAX_OBJECTS`.
 const MAX_FILE_BYTES: usize = 16 << 20;
@@ -43,6 +46,7 @@ struct Tables {
 pub(super) struct Change {
     pub(super) command: CatalogCommand,
     pub(super) info: PlannedChange,
+    pub(super) backlog: Backlog,
 }
 
 #[derive(Debug, Default)]
@@ -122,21 +126,27 @@ impl DeclaredObjects {
         let mut missing = self.objects.clone();
         let specs = missing.values().map(|draft| &draft.spec);
         let mut connectors = specs.filter_map(ObjectSpec::connector).count();
+        let declared = self.objects.iter();
+        let mut resulting: BTreeMap<_, _> = declared
+            .map(|(key, draft)| (key.clone(), &draft.spec))
+            .collect();
         for object in existing {
             match missing.remove(&key(object)) {
                 Some(draft) => {
                     let draft = draft.into_update_of(&object.spec);
-                    let change = Change::update(object, draft, secrets);
-                    let change = change.map_err(|problem| about(&key(object), problem))?;
+                    let change = Change::update(object, draft, secrets, cluster_version);
+                    let mut change = change.map_err(|problem| about(&key(object), problem))?;
                     if change.info.settings.is_empty() {
                         plan.unchanged += 1;
                     } else {
+                        edits::plan(&mut change, false, cluster_version)?;
                         plan.changes.push(change);
                     }
                 }
                 None if prunes => plan.changes.push(Change::delete(object)),
                 None => {
                     plan.undeclared += 1;
+                    resulting.insert(key(object), &object.spec);
                     connectors += usize::from(object.spec.connector().is_some());
                 }
             }
@@ -146,13 +156,43 @@ impl DeclaredObjects {
         {
             return Err(Problem::usage(CatalogRejection::TooMany));
         }
+        check_inputs(&resulting, cluster_version)?;
+        // A stream can be deleted only after its sinks.
+        plan.changes.sort_by_key(|Change { info, .. }| {
+            info.action == ChangeAction::Delete && info.kind == kind_info(ObjectKind::Stream)
+        });
         for (key, draft) in missing {
-            let change = Change::create(key.1.clone(), draft.into_new(cluster_version));
+            let spec = draft.into_new(cluster_version);
+            let change = Change::create(key.1.clone(), spec, cluster_version);
             plan.changes
                 .push(change.map_err(|problem| about(&key, problem))?);
         }
         Ok(plan)
     }
+}
+
+/// Fails unless each sink among `objects` can read the stream that it names.
+fn check_inputs(
+    objects: &BTreeMap<(ObjectKind, ObjectName), &ObjectSpec>,
+    cluster_version: u16,
+) -> Result<(), Problem> {
+    let mut sinks = BTreeMap::<&ObjectName, usize>::new();
+    for (key, spec) in objects {
+        let Some(stream) = spec.input_stream() else {
+            continue;
+        };
+        stream_sinks::check_version(cluster_version)?;
+        if !objects.contains_key(&(ObjectKind::Stream, stream.clone())) {
+            let error = format!("declare its stream `{stream}` too");
+            return Err(about(key, Problem::usage(error)));
+        }
+        let count = sinks.entry(stream).or_default();
+        *count += 1;
+        if *count > MAX_SINKS_PER_STREAM {
+            return Err(about(key, Problem::usage(CatalogRejection::TooManySinks)));
+        }
+    }
+    Ok(())
 }
 
 fn key(object: &Object) -> (ObjectKind, ObjectName) {
@@ -180,10 +220,16 @@ impl Plan {
 }
 
 impl Change {
-    pub(super) fn create(name: ObjectName, mut spec: ObjectSpec) -> Result<Self, Problem> {
+    pub(super) fn create(
+        name: ObjectName,
+        mut spec: ObjectSpec,
+        cluster_version: u16,
+    ) -> Result<Self, Problem> {
+        escaping::resolve(&mut spec, None, cluster_version).map_err(Problem::usage)?;
         let secrets = seal(&mut spec, &Options::default())?;
         Ok(Self {
             info: describe(ChangeAction::Create, &name, &defaults(spec.kind()), &spec),
+            backlog: Backlog::Unaffected,
             command: CatalogCommand::Create {
                 name,
                 spec,
@@ -197,7 +243,10 @@ impl Change {
         object: &Object,
         mut spec: ObjectSpec,
         stored: &StoredSecrets,
+        cluster_version: u16,
     ) -> Result<Self, Problem> {
+        escaping::resolve(&mut spec, Some(&object.spec), cluster_version)
+            .map_err(Problem::usage)?;
         let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
         if order(&spec) != order(&object.spec) {
             return Err(Problem::new(
@@ -205,10 +254,19 @@ impl Change {
                 CatalogRejection::FixedSetting.to_string(),
             ));
         }
+        if spec.input_stream() != object.spec.input_stream() {
+            let error = CatalogRejection::FixedStream;
+            return Err(Problem::new(Code::Conflict, error.to_string()));
+        }
+        if let Some((new, old)) = spec.input_mut().zip(object.spec.input()) {
+            new.clone_from(old);
+        }
         if let Some((new, old)) = spec.connector_mut().zip(object.spec.connector()) {
             new.is_paused = old.is_paused;
             new.secrets_version = old.secrets_version;
         }
+        // `edits::plan` restores the editions, if they fit the new settings.
+        spec.prune_editions(|_| true);
         let stored = stored.get(&object.id).cloned().unwrap_or_default();
         let secrets = seal(&mut spec, &stored)?;
         let mut info = describe(ChangeAction::Update, &object.name, &object.spec, &spec);
@@ -223,7 +281,11 @@ impl Change {
             spec,
             secrets,
         };
-        Ok(Self { command, info })
+        Ok(Self {
+            command,
+            info,
+            backlog: Backlog::Unaffected,
+        })
     }
 
     pub(super) fn delete(object: &Object) -> Self {
@@ -234,6 +296,7 @@ impl Change {
                 &object.spec,
                 &object.spec,
             ),
+            backlog: Backlog::Unaffected,
             command: CatalogCommand::Delete { id: object.id },
         }
     }
@@ -369,6 +432,34 @@ mod tests {
         assert!(is_unchanged(3, &dropping, plain) && is_unchanged(3, &dropping, &dropping));
         assert!(is_unchanged(4, &refusing, plain) && is_unchanged(4, plain, &dropping));
         assert!(!is_unchanged(4, plain, &refusing));
+    }
+
+    #[test]
+    fn file_keeps_the_rule_of_waiting_messages_once_the_upgrade_is_finalized() {
+        let file = |topic: &str| {
+            let rule = format!("SELECT * FROM \"{topic}\"");
+            let text = format!("[[sink]]\nname = 'a'\nurl = 'http://h'\nsql = '{rule}'");
+            DeclaredObjects::parse(&text).unwrap()
+        };
+        let ((_, name), draft) = file("old").objects.pop_first().unwrap();
+        let sink = Object {
+            id: ObjectId::new(1),
+            name,
+            created: Timestamp::new(0),
+            spec: draft.into_new(3),
+        };
+        for version in [3, 4] {
+            let plan = file("new").plan([&sink], &StoredSecrets::new(), false, version);
+            let change = plan.unwrap().changes.remove(0);
+            let CatalogCommand::Update { spec, .. } = change.command else {
+                panic!("expected an update");
+            };
+            let asks = matches!(change.backlog, Backlog::Reprocessed(_));
+            assert_eq!(
+                [asks, spec.is_v3(), spec.earlier_editions().is_empty()],
+                [version == 3; 3]
+            );
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
 
 use super::declarations::Change;
+use super::edits::Backlog;
 use super::messages::{self, malformed_response};
 use crate::admin::discard::{Loss, uncounted};
 use crate::admin::local_node::LocalNode;
@@ -32,15 +33,14 @@ pub(super) async fn of_changes(
             CatalogCommand::Update { id, spec, .. } => (*id, Some(spec)),
             CatalogCommand::Delete { id } => (*id, None),
             CatalogCommand::Create { .. }
+            | CatalogCommand::PruneEditions { .. }
             | CatalogCommand::SetStatus { .. }
+            | CatalogCommand::Relocate { .. }
             | CatalogCommand::SetUsage { .. } => continue,
         };
-        // A source holds no messages.
-        if let Some(object) = catalog.get(id)
-            && object.spec.kind() != ObjectKind::Source
-        {
+        if let Some(object) = catalog.get(id) {
             let loss = match new {
-                Some(spec) => of_update(node, object, spec).await?,
+                Some(spec) => of_update(node, object, spec, &change.backlog).await?,
                 None => of_deletion(node, object).await?,
             };
             total.include(loss);
@@ -65,16 +65,23 @@ async fn of_deletion(node: &LocalNode, object: &Object) -> Result<Loss, Problem>
     }))
 }
 
-async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Result<Loss, Problem> {
+async fn of_update(
+    node: &LocalNode,
+    object: &Object,
+    new: &ObjectSpec,
+    backlog: &Backlog,
+) -> Result<Loss, Problem> {
     let old = &object.spec;
     let lowers_size = kept_bytes(new) < kept_bytes(old);
     // From version 4 on, `max_bytes` also limits the dead letters of an object that refuses.
     let has_dead_letter_budget = node.view(|view| view.cluster_version() >= 4)?;
-    let lowers_dead_letter_size = has_dead_letter_budget && new.max_bytes < old.max_bytes;
+    let keeps_dead_letters = new.kind() == ObjectKind::Source && new.overflow == Overflow::Refuse;
+    let lowers_dead_letter_size =
+        has_dead_letter_budget && !keeps_dead_letters && new.max_bytes < old.max_bytes;
     let lower_age_ms = new
         .max_age_ms
         .filter(|age| *age < old.max_age_ms.unwrap_or(u64::MAX));
-    let alters = transformation(new) != transformation(old);
+    let alters = matches!(backlog, Backlog::Reprocessed(_));
     if !lowers_size && !lowers_dead_letter_size && lower_age_ms.is_none() && !alters {
         return Ok(Loss::default());
     }
@@ -101,10 +108,10 @@ async fn of_update(node: &LocalNode, object: &Object, new: &ObjectSpec) -> Resul
     let mut loss = Loss::new(removed, |messages| {
         format!("the new limits discard about {messages} of {label}")
     });
-    if alters {
+    if let Backlog::Reprocessed(reason) = backlog {
         let waiting = (held.messages - stats.dead_letters).saturating_sub(removed);
         loss.include(Loss::new(waiting, |messages| {
-            format!("{label} holds {messages}, which the new rule or body may skip or alter")
+            format!("{label} holds {messages}, which the new rule may skip or alter ({reason})")
         }));
     }
     Ok(loss)
@@ -174,17 +181,14 @@ fn is_too_narrow(subscribed: &str, queue: &ObjectSpec) -> bool {
 }
 
 /// The size above which the object drops messages.
-const fn kept_bytes(spec: &ObjectSpec) -> u64 {
+fn kept_bytes(spec: &ObjectSpec) -> u64 {
+    if spec.input().is_some() {
+        return u64::MAX;
+    }
     match spec.overflow {
         Overflow::DropOldest => spec.max_bytes,
         Overflow::Refuse => u64::MAX,
     }
-}
-
-/// The rule and the template that decide what a sink delivers of a message.
-fn transformation(spec: &ObjectSpec) -> Option<(Option<&str>, Option<&str>)> {
-    let connector = spec.connector()?;
-    Some((connector.sql.as_deref(), connector.options.get("body")))
 }
 
 /// Counts all dead letters if the first of them is too old, and likewise the retries. The

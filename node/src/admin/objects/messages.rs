@@ -280,9 +280,12 @@ pub(super) async fn resolve(
     };
     let kind = node.view(|view| Some(view.catalog().get(object)?.spec.kind()))?;
     let is_sink = kind == Some(ObjectKind::Sink);
+    let is_source = kind == Some(ObjectKind::Source);
     let audit_action = match action {
         PendingAction::RetryDeadLetters if is_sink => "sink.retry",
         PendingAction::PurgeDeadLetters if is_sink => "sink.purge",
+        PendingAction::RetryDeadLetters if is_source => "source.retry",
+        PendingAction::PurgeDeadLetters if is_source => "source.purge",
         PendingAction::RetryDeadLetters => "queue.retry",
         PendingAction::PurgeDeadLetters => "queue.purge",
         PendingAction::CancelDelayed => "delayed.cancel",

@@ -3,9 +3,13 @@
 //!
 //! - `streams`, `queues`, `sinks`, `sources`, `rules`, `delayed`, `apply`: the endpoints.
 //! - `catalog`: lists, creates, updates and deletes objects of any kind.
+//! - `stream_sinks`: starts and rewinds the sinks that read a stream.
 //! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
+//! - `placement`: moves a sink or source to a node that can reach its server.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
+//! - `roll_call`: tells a sink's worker which clients are connected.
 //! - `held_back`: counts the delayed messages that a change of rights holds back.
+//! - `edits`: lets a sink's waiting messages keep their rule, and previews an edit on them.
 //! - `loss`: counts the messages that a change would discard.
 //! - `messages`: reads and changes the object shard.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
@@ -16,15 +20,19 @@ mod bulk;
 mod catalog;
 pub(super) mod declarations;
 mod delayed;
+mod edits;
 pub(super) mod held_back;
 mod loss;
 pub(super) mod messages;
+pub(super) mod placement;
 pub(super) mod publishers;
 mod queues;
+pub(super) mod roll_call;
 pub(super) mod rules;
 mod settings;
 mod sinks;
 mod sources;
+mod stream_sinks;
 mod streams;
 pub(super) mod workers;
 

@@ -57,6 +57,10 @@ pub(crate) fn evaluate(test: &RuleTest, node: &str) -> Result<RuleTestResult, Pr
     };
     let outcome = quorate_connectors::test_rule(&test.sql, sample);
     let outcome = outcome.map_err(|error| Problem::usage(format!("invalid rule: {error}")))?;
+    Ok(result_info(outcome))
+}
+
+pub(super) fn result_info(outcome: RuleOutcome) -> RuleTestResult {
     let (outcome, output, reason) = match outcome {
         RuleOutcome::Output(json) => ("output", Some(json), None),
         RuleOutcome::OtherTopic => (
@@ -71,11 +75,11 @@ pub(crate) fn evaluate(test: &RuleTest, node: &str) -> Result<RuleTestResult, Pr
         ),
         RuleOutcome::DeadLetter(reason) => ("dead_letter", None, Some(reason)),
     };
-    Ok(RuleTestResult {
+    RuleTestResult {
         outcome: outcome.to_owned(),
         output,
         reason,
-    })
+    }
 }
 
 /// List the kinds of sink and source, with their options.

@@ -10,10 +10,10 @@ use quorate_admin::api::{
     SizeSetting,
 };
 use quorate_conf::{ByteSize, HumanDuration, HumanDurationError};
-use quorate_connectors::{captured_filters, definition};
+use quorate_connectors::{captured_filters, definition, escaping};
 use quorate_model::object::{
     ConnectorSpec, ConsumerSettings, DeliveryPolicy, ObjectKind, ObjectName, ObjectSpec, Options,
-    Overflow,
+    Overflow, StreamInput, StreamStart,
 };
 use quorate_model::topic::filter::TopicFilter;
 use toml::Value;
@@ -44,8 +44,12 @@ pub(super) struct Declaration {
 
 impl Declaration {
     pub(super) fn of(spec: &ObjectSpec) -> Self {
+        let mut explicit = spec.clone();
+        if let Some(connector) = explicit.connector_mut() {
+            connector.options = escaping::explicit_options(connector);
+        }
         Self {
-            spec: spec.clone(),
+            spec: explicit,
             given: ConsumerSettings {
                 original_topics: spec.original_topics(),
                 prefetch: spec.prefetch(),
@@ -117,6 +121,7 @@ pub(super) fn merge(
 ) -> Result<ObjectSpec, Problem> {
     let kind = spec.kind();
     reject_foreign_settings(kind, settings)?;
+    merge_input(&mut spec, settings)?;
     if let Some(topics) = &settings.topics {
         spec.topics = parse_topics(kind, topics)?;
     }
@@ -152,6 +157,36 @@ pub(super) fn merge(
     }
     spec.check().map_err(Problem::usage)?;
     Ok(spec)
+}
+
+fn merge_input(spec: &mut ObjectSpec, settings: &ObjectSettings) -> Result<(), Problem> {
+    if settings.start.is_some() && (settings.stream.is_none() || spec.input().is_some()) {
+        let hint = "add --stream, or move an existing sink with `quorate sink rewind`";
+        return Err(Problem::usage("only a new sink of a stream takes a start").with_hint(hint));
+    }
+    if let Some(name) = &settings.stream
+        && let Some(sink) = spec.sink_mut()
+    {
+        let start = match &settings.start {
+            Some(text) => text
+                .parse()
+                .map_err(|error| invalid("start", text, error))?,
+            None => StreamStart::Latest,
+        };
+        sink.input = Some(StreamInput {
+            stream: parse_name(name)?,
+            start,
+            rewinds: 0,
+        });
+    }
+    let has_age_limit = settings.max_age.as_deref().is_some_and(|age| age != OFF);
+    let refuses = settings.overflow == Some(OverflowPolicy::Refuse);
+    if spec.input().is_some() && (has_age_limit || refuses) {
+        return Err(Problem::usage(
+            "this sink's messages wait in its stream; set `max_age` and `overflow` there",
+        ));
+    }
+    Ok(())
 }
 
 /// Validates a draft, masks its secrets and returns them.
@@ -208,6 +243,7 @@ pub(super) fn connection_settings(spec: &ObjectSpec, secrets: &Options) -> Optio
         url: Some(Secret::new(connector.url.clone())),
         sql: connector.sql.clone(),
         options: Some(options),
+        stream: spec.input_stream().map(ToString::to_string),
         ..ObjectSettings::default()
     })
 }
@@ -238,11 +274,7 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
     let subscribed = (&[Stream, Queue][..], "streams and queues");
     let consumed = (&[Queue, Sink][..], "queues and sinks");
     let connectors = (&[Sink, Source][..], "sinks and sources");
-    let stored = (&[Stream, Queue, Sink][..], "streams, queues and sinks");
     for (key, is_given, (kinds, names)) in [
-        ("max_bytes", settings.max_bytes.is_some(), stored),
-        ("max_age", settings.max_age.is_some(), stored),
-        ("overflow", settings.overflow.is_some(), stored),
         (
             "original_topics",
             settings.original_topics.is_some(),
@@ -258,6 +290,8 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
         ("url", settings.url.is_some(), connectors),
         ("options", settings.options.is_some(), connectors),
         ("sql", settings.sql.is_some(), sinks),
+        ("stream", settings.stream.is_some(), sinks),
+        ("start", settings.start.is_some(), sinks),
     ] {
         if is_given && !kinds.contains(&kind) {
             return Err(Problem::usage(format!("`{key}` applies only to {names}")));
@@ -381,6 +415,9 @@ fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
         ("max_age", format_age(spec.max_age_ms).into()),
         ("overflow", overflow_info(spec.overflow).to_string().into()),
     ];
+    if let Some(stream) = spec.input_stream() {
+        values.push(("stream", stream.as_str().into()));
+    }
     if let Some(original_topics) = spec.original_topics() {
         values.push(("original_topics", original_topics.into()));
     }

@@ -4,8 +4,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    BulkQuery, BulkResult, DiscardOptions, MessageCount, MessageSelector, ObjectInfo, ObjectPage,
-    ObjectSettings, Problem, StoredMessagePage, TestOptions,
+    BulkQuery, BulkResult, DiscardOptions, EditPreview, MessageCount, MessageSelector, ObjectInfo,
+    ObjectPage, ObjectSettings, Problem, RewindRequest, StoredMessagePage, TestOptions,
+    UpdateOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
@@ -15,7 +16,9 @@ use utoipa_axum::routes;
 
 use super::bulk::{self, Operation};
 use super::catalog;
+use super::edits;
 use super::messages;
+use super::stream_sinks;
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
 use crate::admin::search::Search;
@@ -24,8 +27,10 @@ pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_sinks, create_sink))
         .routes(routes!(show_sink, update_sink, delete_sink))
+        .routes(routes!(preview_sink_update))
         .routes(routes!(pause_sink))
         .routes(routes!(resume_sink))
+        .routes(routes!(rewind_sink))
         .routes(routes!(list_sink_messages, purge_sink_messages))
         .routes(routes!(list_sink_dead_letters, purge_sink_dead_letters))
         .routes(routes!(purge_sink_dead_letter))
@@ -60,8 +65,9 @@ async fn create_sink(
     State(node): HandlerState,
     caller: Caller,
     QueryParams(test): QueryParams<TestOptions>,
-    JsonBody(settings): JsonBody<ObjectSettings>,
+    JsonBody(mut settings): JsonBody<ObjectSettings>,
 ) -> Result<(StatusCode, Json<ObjectInfo>), Problem> {
+    stream_sinks::resolve_start(&node, &mut settings).await?;
     let info = catalog::create(&node, &caller, Sink, &settings, test).await?;
     Ok((StatusCode::CREATED, Json(info)))
 }
@@ -79,10 +85,10 @@ async fn show_sink(
     catalog::show(&node, Sink, &name).await.map(Json)
 }
 
-/// Change some of a sink's settings. They also apply to the messages that it holds.
+/// Change some of a sink's settings. Waiting messages keep the rule that accepted them.
 #[utoipa::path(
     patch, path = "/api/v1/sinks/{name}", tag = "sinks and sources",
-    params(("name" = String, Path, description = "Sink name"), TestOptions, DiscardOptions),
+    params(("name" = String, Path, description = "Sink name"), UpdateOptions, DiscardOptions),
     request_body = ObjectSettings,
     responses((status = OK, body = ObjectInfo), Problem)
 )]
@@ -90,11 +96,26 @@ async fn update_sink(
     State(node): HandlerState,
     caller: Caller,
     PathParam(name): PathParam<String>,
-    QueryParams(test): QueryParams<TestOptions>,
+    QueryParams(options): QueryParams<UpdateOptions>,
     JsonBody(settings): JsonBody<ObjectSettings>,
 ) -> Result<Json<ObjectInfo>, Problem> {
-    let info = catalog::update(&node, &caller, Sink, &name, &settings, test).await?;
+    let info = catalog::update(&node, &caller, Sink, &name, &settings, options).await?;
     Ok(Json(info))
+}
+
+/// Try changed settings on a sink's oldest waiting messages. Nothing is changed or sent.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/preview", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name")),
+    request_body = ObjectSettings,
+    responses((status = OK, body = EditPreview), Problem)
+)]
+async fn preview_sink_update(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    JsonBody(settings): JsonBody<ObjectSettings>,
+) -> Result<Json<EditPreview>, Problem> {
+    edits::preview(&node, &name, &settings).await.map(Json)
 }
 
 /// Delete a sink. One that holds messages needs `force`.
@@ -139,6 +160,25 @@ async fn resume_sink(
     PathParam(name): PathParam<String>,
 ) -> Result<Json<ObjectInfo>, Problem> {
     let info = catalog::set_paused(&node, &caller, Sink, &name, false).await?;
+    Ok(Json(info))
+}
+
+/// Deliver a sink's stream from another position, with the same IDs and the current rule.
+///
+/// Skipping undelivered messages needs `force`.
+#[utoipa::path(
+    post, path = "/api/v1/sinks/{name}/rewind", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Sink name"), DiscardOptions),
+    request_body = RewindRequest,
+    responses((status = OK, body = ObjectInfo), Problem)
+)]
+async fn rewind_sink(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    JsonBody(request): JsonBody<RewindRequest>,
+) -> Result<Json<ObjectInfo>, Problem> {
+    let info = stream_sinks::rewind(&node, &caller, &name, &request.from).await?;
     Ok(Json(info))
 }
 

@@ -4,13 +4,17 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    DiscardOptions, ObjectInfo, ObjectPage, ObjectSettings, Problem, TestOptions,
+    BulkQuery, BulkResult, DiscardOptions, MessageCount, MessageSelector, ObjectInfo, ObjectPage,
+    ObjectSettings, Problem, StoredMessagePage, TestOptions,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_model::message_log::objects::PendingAction::{PurgeDeadLetters, RetryDeadLetters};
+use quorate_model::message_log::objects::Selection;
 use quorate_model::object::ObjectKind::Source;
 use utoipa_axum::routes;
 
-use super::catalog;
+use super::bulk::{self, Operation};
+use super::{catalog, messages};
 use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, Router};
 use crate::admin::search::Search;
@@ -21,6 +25,12 @@ pub(super) fn router() -> Router {
         .routes(routes!(show_source, update_source, delete_source))
         .routes(routes!(pause_source))
         .routes(routes!(resume_source))
+        .routes(routes!(list_source_dead_letters, purge_source_dead_letters))
+        .routes(routes!(purge_source_dead_letter))
+        .routes(routes!(retry_source_dead_letters))
+        .routes(routes!(retry_source_dead_letter))
+        .routes(routes!(purge_matching_source_dead_letters))
+        .routes(routes!(retry_matching_source_dead_letters))
 }
 
 /// List sources, sorted by name.
@@ -85,7 +95,7 @@ async fn update_source(
     Ok(Json(info))
 }
 
-/// Delete a source and its position.
+/// Delete a source and its position. One that has dead letters needs `force`.
 #[utoipa::path(
     delete, path = "/api/v1/sources/{name}", tag = "sinks and sources",
     params(("name" = String, Path, description = "Source name"), DiscardOptions),
@@ -128,4 +138,142 @@ async fn resume_source(
 ) -> Result<Json<ObjectInfo>, Problem> {
     let info = catalog::set_paused(&node, &caller, Source, &name, false).await?;
     Ok(Json(info))
+}
+
+/// List the messages that a source could not publish.
+#[utoipa::path(
+    get, path = "/api/v1/sources/{name}/dead-letters", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Source name"), MessageSelector, PageRequest),
+    responses((status = OK, body = StoredMessagePage), Problem)
+)]
+async fn list_source_dead_letters(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
+    page: PageRequest,
+) -> Result<Json<StoredMessagePage>, Problem> {
+    let source = catalog::find(&catalog::local(&node)?, Source, &name)?;
+    let page = messages::find(&node, source.id, Selection::DeadLetters, selector, &page).await?;
+    Ok(Json(page))
+}
+
+/// Publish all of a source's dead letters again.
+#[utoipa::path(
+    post, path = "/api/v1/sources/{name}/dead-letters/retry", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Source name")),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_source_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
+) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
+    let count = catalog::resolve(&node, &caller, Source, &name, RetryDeadLetters, None).await?;
+    Ok(Json(count))
+}
+
+/// Publish one dead letter again.
+#[utoipa::path(
+    post, path = "/api/v1/sources/{name}/dead-letters/{id}/retry", tag = "sinks and sources",
+    params(
+        ("name" = String, Path, description = "Source name"),
+        ("id" = String, Path, description = "Message ID"),
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn retry_source_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count =
+        catalog::resolve(&node, &caller, Source, &name, RetryDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
+}
+
+/// Delete all of a source's dead letters.
+#[utoipa::path(
+    delete, path = "/api/v1/sources/{name}/dead-letters", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Source name"), DiscardOptions),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_source_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(selector): QueryParams<MessageSelector>,
+) -> Result<Json<MessageCount>, Problem> {
+    bulk::check_selects_all(&selector)?;
+    let count = catalog::resolve(&node, &caller, Source, &name, PurgeDeadLetters, None).await?;
+    Ok(Json(count))
+}
+
+/// Delete one dead letter.
+#[utoipa::path(
+    delete, path = "/api/v1/sources/{name}/dead-letters/{id}", tag = "sinks and sources",
+    params(
+        ("name" = String, Path, description = "Source name"),
+        ("id" = String, Path, description = "Message ID"),
+        DiscardOptions,
+    ),
+    responses((status = OK, body = MessageCount), Problem)
+)]
+async fn purge_source_dead_letter(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam((name, id)): PathParam<(String, String)>,
+) -> Result<Json<MessageCount>, Problem> {
+    let count =
+        catalog::resolve(&node, &caller, Source, &name, PurgeDeadLetters, Some(&id)).await?;
+    Ok(Json(count))
+}
+
+/// Publish those of a source's dead letters again that have a given reason.
+#[utoipa::path(
+    post, path = "/api/v1/sources/{name}/dead-letters/matching/retry", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Source name"), BulkQuery),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn retry_matching_source_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Source,
+        &name,
+        Operation::RetryDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
+}
+
+/// Delete those of a source's dead letters that have a given reason.
+#[utoipa::path(
+    delete, path = "/api/v1/sources/{name}/dead-letters/matching", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Source name"), BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn purge_matching_source_dead_letters(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    let result = bulk::run(
+        &node,
+        &caller,
+        Source,
+        &name,
+        Operation::PurgeDeadLetters,
+        query,
+    )
+    .await?;
+    Ok(Json(result))
 }

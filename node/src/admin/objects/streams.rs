@@ -142,9 +142,7 @@ async fn read_stream(
     if skips {
         position = seek(&node, stream, StreamStart::Earliest).await?;
     }
-    let position = position.map_err(|error| {
-        Problem::usage(error).with_hint("start from that offset, `earliest` or `latest`")
-    })?;
+    let position = position.map_err(outside_stream)?;
     let mut page = read_page(&node, stream, position, topics, limit, query.wait).await?;
     page.skipped |= skips;
     Ok(Json(page))
@@ -183,7 +181,7 @@ fn parse_plain_filter(text: &str) -> Result<TopicFilter, Problem> {
 }
 
 /// `now` is the time of day.
-fn parse_start(text: &str, now: Timestamp) -> Result<StreamStart, Problem> {
+pub(super) fn parse_start(text: &str, now: Timestamp) -> Result<StreamStart, Problem> {
     if let Ok(age) = text.parse::<HumanDuration>() {
         let age_ms = age.get().as_millis() as u64;
         return Ok(StreamStart::Time(now.minus_millis(age_ms)));
@@ -194,7 +192,11 @@ fn parse_start(text: &str, now: Timestamp) -> Result<StreamStart, Problem> {
     })
 }
 
-async fn seek(
+pub(super) fn outside_stream(error: SeekError) -> Problem {
+    Problem::usage(error).with_hint("start from that offset, `earliest` or `latest`")
+}
+
+pub(super) async fn seek(
     node: &LocalNode,
     stream: ObjectId,
     start: StreamStart,

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
-use quorate_connectors::{NetworkOpener, State, Status, Unavailable, Workers, assigned_node};
+use quorate_connectors::{ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers};
 use quorate_model::ids::{NodeId, ObjectId};
-use quorate_model::object::{ConnectorState, Object, ObjectName, ObjectSpec, Options};
+use quorate_model::object::{ConnectorState, Object, Options};
+use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_transport::KnownPeer;
@@ -22,7 +23,7 @@ use crate::admin::members::Query;
 use crate::process::{connector_socket_limit, open_file_limit};
 
 /// Exceeds the time that a worker's node takes for a connection test, or waits for the worker.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
 struct Services(Arc<LocalNode>);
 
@@ -40,6 +41,10 @@ pub(crate) fn start(node: &Arc<LocalNode>, runtime: &Handle) {
 }
 
 impl NodeServices for Services {
+    fn clients(&self) -> Option<&dyn ClientDirectory> {
+        Some(&*self.0)
+    }
+
     fn load_state(
         &self,
         id: ObjectId,
@@ -86,9 +91,11 @@ pub(in crate::admin) async fn stored_state(
         .ok_or_else(|| try_again("it has been changed, or has moved to another node"))
 }
 
-/// `None` if no node serves clients.
-pub(super) fn node_of(node: &LocalNode, name: &ObjectName) -> Option<NodeId> {
-    node.view(|view| assigned_node(view, name)).ok()?
+/// `None` if no serving node can run the connector.
+pub(super) fn node_of(node: &LocalNode, connector: &Object) -> Option<NodeId> {
+    node.view(ClusterView::connector_placement)
+        .ok()?
+        .node_of(connector)
 }
 
 /// Leaves out the connectors whose nodes do not respond.
@@ -97,7 +104,7 @@ pub(super) async fn statuses(node: &LocalNode, objects: &[&Object]) -> BTreeMap<
         .iter()
         .filter(|object| object.spec.connector().is_some());
     let nodes: BTreeSet<NodeId> = connectors
-        .filter_map(|object| node_of(node, &object.name))
+        .filter_map(|object| node_of(node, object))
         .collect();
     let members = node.members.select(|member| nodes.contains(&member.id));
     let responses = node
@@ -136,6 +143,9 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
         skipped: status.skipped,
         rejected: status.rejected,
         failures: status.failures,
+        in_flight: status.in_flight,
+        concurrency: status.concurrency,
+        retrying: status.retrying,
     }
 }
 
@@ -143,7 +153,7 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
 /// and a paused sink sends nothing more.
 pub(super) async fn reconcile(node: &LocalNode, object: &Object) {
     if object.spec.connector().is_some()
-        && let Some(assigned) = node_of(node, &object.name)
+        && let Some(assigned) = node_of(node, object)
     {
         let query = Query::ReconcileWorker {
             id: object.id.get(),
@@ -163,30 +173,6 @@ pub(in crate::admin) async fn reconcile_locally(
 ) -> Result<(), Problem> {
     local_workers(node)?.reconcile(id).await;
     Ok(())
-}
-
-/// Connects from the node that will run the connector, whose network may differ from this one's.
-pub(super) async fn test_connection(
-    node: &LocalNode,
-    name: &ObjectName,
-    spec: &ObjectSpec,
-    secrets: &Options,
-) -> Result<(), Problem> {
-    let Some(settings) = settings::connection_settings(spec, secrets) else {
-        return Ok(());
-    };
-    let query = Query::TestConnection(settings::kind_info(spec.kind()), Box::new(settings));
-    let result = match node_of(node, name) {
-        Some(assigned) => node.members.ask_once(assigned, &query, QUERY_TIMEOUT).await,
-        None => Err(Problem::new(Code::Unavailable, "no node serves clients")),
-    };
-    result.map_err(|problem| {
-        Problem::new(
-            problem.code,
-            format!("the connection test failed: {}", problem.error),
-        )
-        .with_hint("correct the settings, or pass --no-test (`no_test=true` in the API)")
-    })
 }
 
 /// Serves `Query::TestConnection`.

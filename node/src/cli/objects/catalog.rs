@@ -3,8 +3,9 @@
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use quorate_admin::api::{
-    ConnectorInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType, OverflowPolicy,
-    PublisherShare, SizeSetting, SubscriberQuery, TestOptions, WorkerState,
+    ConnectorInfo, EditionInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType,
+    OverflowPolicy, PublisherShare, RewindRequest, SizeSetting, SubscriberQuery, TestOptions,
+    UpdateOptions, WorkerState,
 };
 use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -54,7 +55,7 @@ pub(in crate::cli) struct SubscribableArgs {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Overflow {
+pub(super) enum Overflow {
     DropOldest,
     Refuse,
 }
@@ -76,16 +77,22 @@ pub(in crate::cli) struct DeleteArgs {
     pub(super) consent: Consent,
 }
 
+impl Overflow {
+    pub(super) const fn policy(self) -> OverflowPolicy {
+        match self {
+            Self::DropOldest => OverflowPolicy::DropOldest,
+            Self::Refuse => OverflowPolicy::Refuse,
+        }
+    }
+}
+
 impl SettingArgs {
     pub(super) fn into_settings(self) -> ObjectSettings {
         ObjectSettings {
             topics: self.topic,
             max_bytes: self.max_bytes.map(SizeSetting::Text),
             max_age: self.max_age,
-            overflow: self.overflow.map(|overflow| match overflow {
-                Overflow::DropOldest => OverflowPolicy::DropOldest,
-                Overflow::Refuse => OverflowPolicy::Refuse,
-            }),
+            overflow: self.overflow.map(Overflow::policy),
             ..ObjectSettings::default()
         }
     }
@@ -116,7 +123,8 @@ impl Catalog<'_> {
     ) -> Result<(), Failure> {
         let kind = self.kind;
         let name = &args.name;
-        if settings.topics.is_none() && settings.sql.is_none() && kind != ObjectType::Source {
+        let has_topics = settings.topics.is_some() || settings.sql.is_some();
+        if !has_topics && settings.stream.is_none() && kind != ObjectType::Source {
             let error = format!("a {kind} needs a topic filter to capture");
             return Err(Failure::usage(error, "add --topic FILTER"));
         }
@@ -143,23 +151,42 @@ impl Catalog<'_> {
         &self,
         args: NameArgs,
         settings: ObjectSettings,
-        test: TestOptions,
+        options: impl Into<UpdateOptions>,
         consent: Consent,
     ) -> Result<(), Failure> {
+        let options = options.into();
         let kind = self.kind;
         let name = &args.name;
-        if settings == ObjectSettings::default() {
+        if settings == ObjectSettings::default() && !options.reprocess {
             let hint = format!("run `quorate {kind} update --help` to see the settings");
             return Err(Failure::usage("no setting to change", hint));
         }
         let send =
-            async |client: &AdminClient| client.update_object(kind, name, &settings, test).await;
+            async |client: &AdminClient| client.update_object(kind, name, &settings, options).await;
         let info = consent.request(self.client, self.output, send).await?;
         self.warn_if_failing(&info);
         if settings.original_topics == Some(true) {
             self.output.warning(ORIGINAL_TOPICS);
         }
-        let text = format!("updated {kind} {name}");
+        let mut text = format!("updated {kind} {name}");
+        let may_reshape =
+            settings.topics.is_some() || settings.sql.is_some() || settings.options.is_some();
+        if may_reshape && has_backlog_with_editions(&info) {
+            text.push_str("; waiting messages keep their rule, unless you pass --reprocess");
+        }
+        self.output.outcome(args.json, &info, &text)
+    }
+
+    pub(super) async fn rewind(
+        &self,
+        args: NameArgs,
+        request: &RewindRequest,
+        consent: Consent,
+    ) -> Result<(), Failure> {
+        let send = async |client: &AdminClient| client.rewind_sink(&args.name, request).await;
+        let info = consent.request(self.client, self.output, send).await?;
+        self.warn_if_failing(&info);
+        let text = format!("rewound sink {}", args.name);
         self.output.outcome(args.json, &info, &text)
     }
 
@@ -210,7 +237,7 @@ impl Catalog<'_> {
         let table = table(self.kind, &page.items);
         let if_empty = format!("no {}s", self.kind);
         self.output.list(args.page.json, &page, &table, &if_empty)?;
-        if self.kind != ObjectType::Source && page.items.iter().any(|info| info.stats.is_none()) {
+        if page.items.iter().any(|info| info.stats.is_none()) {
             self.output.warning(NO_STATISTICS);
         }
         args.page
@@ -223,8 +250,8 @@ impl Catalog<'_> {
         let mut lines = setting_lines(&info);
         lines.push(("status", status(&info)));
         match &info.stats {
+            Some(stats) if self.kind == ObjectType::Source => lines.extend(source_lines(stats)),
             Some(stats) => lines.extend(statistics_lines(stats)),
-            None if self.kind == ObjectType::Source => {}
             None => self.output.warning(NO_STATISTICS),
         }
         lines.extend(usage_lines(&info));
@@ -253,9 +280,21 @@ impl Catalog<'_> {
     }
 }
 
+/// Ignores the messages that a healthy sink has in flight.
+fn has_backlog_with_editions(info: &ObjectInfo) -> bool {
+    const BACKLOG_AGE_MS: u64 = 5_000;
+    let oldest_age_ms = info.stats.and_then(|stats| stats.oldest_age_ms);
+    let Some((connector, age_ms)) = info.connector.as_ref().zip(oldest_age_ms) else {
+        return false;
+    };
+    !connector.editions.is_empty() && (connector.paused || age_ms >= BACKLOG_AGE_MS)
+}
+
 fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
     let mut table = Table::new(items).left("NAME", |info| &info.name);
-    if kind != ObjectType::Source {
+    if kind == ObjectType::Source {
+        table = table.right("DEAD", statistic(|stats| stats.dead_letters.to_string()));
+    } else {
         let heading = if kind == ObjectType::Sink {
             "LAG"
         } else {
@@ -270,7 +309,10 @@ fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
                 "SIZE",
                 statistic(|stats| HumanBytes(stats.bytes).to_string()),
             )
-            .right("LIMIT", |info| HumanBytes(info.max_bytes))
+            .right("LIMIT", |info| {
+                let has_limit = stream_of(info).is_none();
+                Cell::optional(has_limit.then(|| HumanBytes(info.max_bytes).to_string()))
+            })
             .right("OLDEST", statistic(oldest_age));
     }
     table = table.left("STATUS", |info| {
@@ -294,7 +336,20 @@ fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
                 Cell::optional(info.connector.as_ref().map(|connector| &connector.url))
             });
     }
-    table.left("TOPICS", |info| info.topics.join(", "))
+    table.left("TOPICS", topics)
+}
+
+fn stream_of(info: &ObjectInfo) -> Option<&str> {
+    info.connector.as_ref()?.stream.as_deref()
+}
+
+fn topics(info: &ObjectInfo) -> String {
+    let filters = info.topics.join(", ");
+    match stream_of(info) {
+        Some(stream) if filters.is_empty() => format!("all of stream {stream}"),
+        Some(stream) => format!("{filters} of stream {stream}"),
+        None => filters,
+    }
 }
 
 fn statistic(text: fn(&ObjectStatistics) -> String) -> impl Fn(&ObjectInfo) -> Cell {
@@ -320,19 +375,24 @@ fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
         ("name", info.name.clone()),
         ("ID", info.id.to_string()),
         ("created", info.created.clone()),
-        ("topics", info.topics.join(", ")),
+        ("topics", topics(info)),
     ];
     if let Some(connector) = &info.connector {
         lines.extend(connector_lines(connector));
     }
+    if stream_of(info).is_some() {
+        let limit = HumanBytes(info.max_bytes);
+        lines.push(("max bytes", format!("{limit} of dead letters")));
+    } else {
+        lines.extend([
+            ("max bytes", HumanBytes(info.max_bytes).to_string()),
+            ("max age", info.max_age.clone()),
+            ("overflow", info.overflow.to_string()),
+        ]);
+    }
     if info.kind == ObjectType::Source {
         return lines;
     }
-    lines.extend([
-        ("max bytes", HumanBytes(info.max_bytes).to_string()),
-        ("max age", info.max_age.clone()),
-        ("overflow", info.overflow.to_string()),
-    ]);
     if let Some(connector) = &info.connector {
         lines.push(("alarm age", connector.alarm_age.clone()));
     }
@@ -381,6 +441,16 @@ fn statistics_lines(stats: &ObjectStatistics) -> Vec<(&'static str, String)> {
     lines
 }
 
+fn source_lines(stats: &ObjectStatistics) -> [(&'static str, String); 5] {
+    [
+        ("dead letters", stats.dead_letters.to_string()),
+        ("to retry", stats.messages.to_string()),
+        ("size", HumanBytes(stats.bytes).to_string()),
+        ("dropped", stats.dropped.to_string()),
+        ("expired", stats.expired.to_string()),
+    ]
+}
+
 fn usage_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     if let Some(seconds) = info.full_in_secs {
@@ -422,7 +492,25 @@ fn connector_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
         };
         lines.push((name, text));
     }
+    for edition in &connector.editions {
+        lines.push(("earlier rule", describe_edition(edition)));
+    }
+    if let Some(warning) = &connector.warning {
+        lines.push(("warning", warning.clone()));
+    }
     lines
+}
+
+fn describe_edition(edition: &EditionInfo) -> String {
+    let mut parts = vec![match &edition.sql {
+        Some(sql) => sql.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+        None => edition.topics.join(", "),
+    }];
+    parts.extend(edition.path.iter().map(|path| format!("path {path}")));
+    for (name, value) in &edition.options {
+        parts.push(format!("{name} {value}"));
+    }
+    format!("until {}: {}", edition.replaced, parts.join("; "))
 }
 
 fn worker_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
@@ -439,6 +527,13 @@ fn worker_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
         ("rejected", worker.rejected.to_string()),
         ("failures", worker.failures.to_string()),
     ]);
+    if worker.concurrency > 0 {
+        lines.extend([
+            ("in flight", worker.in_flight.to_string()),
+            ("concurrency", worker.concurrency.to_string()),
+            ("retrying", worker.retrying.to_string()),
+        ]);
+    }
     if let Some((time, error)) = worker
         .last_error_at
         .as_ref()

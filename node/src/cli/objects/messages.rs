@@ -38,7 +38,7 @@ pub(in crate::cli) struct MessageArgs {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("action").conflicts_with_all(["from", "limit"])))]
 pub(in crate::cli) struct DeadLetterArgs {
-    /// Name of the queue or sink
+    /// Name of the queue, sink or source
     name: String,
     /// Deliver them again
     #[arg(long, group = "action")]

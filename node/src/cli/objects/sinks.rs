@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use quorate_admin::api::{
-    ObjectSettings, ObjectType, PayloadEncoding, RuleTest, Secret, TestOptions,
+    EditPreview, ObjectSettings, ObjectType, PayloadEncoding, RewindRequest, RuleTest,
+    RuleTestResult, Secret, TestOptions, UpdateOptions,
 };
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
@@ -17,18 +18,34 @@ use crate::terminal::{Failure, Output};
 pub(in crate::cli) enum SinkCommand {
     /// Create a sink, which delivers messages to a webhook, PostgreSQL, Kafka or an MQTT broker
     #[command(
-        override_usage = "quorate sink create <NAME> <--topic <FILTER>...|--sql <RULE>> \
-                                --to <URL> [OPTIONS]"
+        override_usage = "quorate sink create <NAME> <--topic <FILTER>...|--sql <RULE>|\
+                                --stream <STREAM>> --to <URL> [OPTIONS]"
     )]
-    Create(SinkArgs),
+    Create {
+        /// Stream to read instead of capturing messages; --topic or --sql then select from it
+        #[arg(long)]
+        stream: Option<String>,
+        /// Where to start in the stream: earliest, latest, an offset, a time, or an age such as 2h
+        /// [default: latest]
+        #[arg(long, value_name = "START", requires = "stream")]
+        from: Option<String>,
+        #[command(flatten)]
+        args: SinkArgs,
+    },
     /// List sinks
     List(ListArgs),
     /// Show a sink's settings, lag and last error
     Show(NameArgs),
-    /// Change the given settings of a sink; they also apply to the messages that wait
+    /// Change the given settings of a sink; waiting messages keep the rule that accepted them
     Update {
         #[command(flatten)]
         args: SinkArgs,
+        /// Apply the rule and templates to the waiting messages too; needs no other change
+        #[arg(long)]
+        reprocess: bool,
+        /// Show the old and new outcomes of the oldest waiting messages, and change nothing
+        #[arg(long)]
+        preview: bool,
         #[command(flatten)]
         consent: Consent,
     },
@@ -38,6 +55,16 @@ pub(in crate::cli) enum SinkCommand {
     Pause(NameArgs),
     /// Continue delivering
     Resume(NameArgs),
+    /// Deliver a sink's stream from another position, with the same IDs and the current rule
+    Rewind {
+        #[command(flatten)]
+        target: NameArgs,
+        /// Where to continue: earliest, latest, an offset, a time, or an age such as 2h
+        #[arg(long, value_name = "START")]
+        from: String,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// List a sink's undelivered messages
     Messages(MessageArgs),
     /// Delete one publisher's undelivered messages
@@ -129,23 +156,71 @@ pub(in crate::cli) async fn run(
         output,
     };
     match command {
-        SinkCommand::Create(args) => {
-            let (target, settings, test) = args.into_parts()?;
+        SinkCommand::Create { stream, from, args } => {
+            let (target, mut settings, test) = args.into_parts()?;
+            settings.stream = stream;
+            settings.start = from;
             sinks.create(target, settings, test).await
         }
-        SinkCommand::Update { args, consent } => {
+        SinkCommand::Update {
+            args,
+            reprocess,
+            preview,
+            consent,
+        } => {
             let (target, settings, test) = args.into_parts()?;
-            sinks.update(target, settings, test, consent).await
+            if preview {
+                let preview = sinks.client.preview_sink_update(&target.name, &settings);
+                return print_preview(&preview.await?, target.json, output);
+            }
+            let options = UpdateOptions {
+                reprocess,
+                ..test.into()
+            };
+            sinks.update(target, settings, options, consent).await
         }
         SinkCommand::List(args) => sinks.list(args).await,
         SinkCommand::Show(args) => sinks.show(args).await,
         SinkCommand::Delete(args) => sinks.delete(args).await,
         SinkCommand::Pause(args) => sinks.set_paused(args, true).await,
         SinkCommand::Resume(args) => sinks.set_paused(args, false).await,
+        SinkCommand::Rewind {
+            target,
+            from,
+            consent,
+        } => sinks.rewind(target, &RewindRequest { from }, consent).await,
         SinkCommand::Messages(args) => messages::list(&sinks, &args).await,
         SinkCommand::Purge(args) => messages::purge(&sinks, &args).await,
         SinkCommand::DeadLetters(args) => messages::dead_letters(&sinks, &args).await,
         SinkCommand::Test(_) => unreachable!("a test needs no client, and has run above"),
+    }
+}
+
+fn print_preview(preview: &EditPreview, json: bool, output: &Output) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for message in &preview.messages {
+        lines.extend([
+            ("topic", message.topic.clone()),
+            ("  old", describe_outcome(&message.old)),
+            ("  new", describe_outcome(&message.new)),
+        ]);
+    }
+    let waiting = preview.waiting;
+    let effect = match &preview.reprocess_reason {
+        _ if waiting == 0 => String::from("pause the sink to collect some messages"),
+        Some(reason) => format!("the new outcome would apply, because {reason}"),
+        None => String::from("the new outcome applies only with --reprocess"),
+    };
+    lines.push(("waiting", format!("{waiting}; {effect}")));
+    output.details(json, preview, &lines)
+}
+
+fn describe_outcome(result: &RuleTestResult) -> String {
+    let reason = result.reason.as_deref().unwrap_or_default();
+    match &result.output {
+        Some(output) => output.clone(),
+        None if result.outcome == "dead_letter" => format!("dead letter: {reason}"),
+        None => format!("skipped: {reason}"),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use clap::{Args, Subcommand};
 use quorate_admin::AdminClient;
-use quorate_admin::api::{ObjectSettings, ObjectType, Secret, TestOptions};
+use quorate_admin::api::{ObjectSettings, ObjectType, Secret, SizeSetting, TestOptions};
 
-use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs};
+use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, Overflow};
 use super::connector_flags::SourceFlags;
+use super::messages::{self, DeadLetterArgs};
 use crate::cli::prompt::{Consent, confirm};
 use crate::terminal::{Failure, Output};
 
@@ -19,13 +20,20 @@ pub(in crate::cli) enum SourceCommand {
     /// Show a source's settings and last error
     Show(NameArgs),
     /// Change the given settings of a source
-    Update(SourceArgs),
-    /// Delete a source and its position
+    Update {
+        #[command(flatten)]
+        args: SourceArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Delete a source, its position and its dead letters
     Delete(DeleteArgs),
     /// Disconnect, and leave the messages on the server
     Pause(NameArgs),
     /// Continue where the source has stopped
     Resume(NameArgs),
+    /// List, retry, export or purge the messages that could not be published
+    DeadLetters(DeadLetterArgs),
 }
 
 #[derive(Debug, Args)]
@@ -38,6 +46,15 @@ pub(in crate::cli) struct SourceArgs {
     /// Topic filters to subscribe to on the MQTT broker; an update replaces all of them
     #[arg(short, long, value_name = "FILTER", num_args = 1..)]
     topic: Option<Vec<String>>,
+    /// Size limit of the dead letters [initially: 1GB]
+    #[arg(long, value_name = "SIZE")]
+    max_bytes: Option<String>,
+    /// Age at which dead letters are removed, or off [initially: off]
+    #[arg(long, value_name = "DURATION")]
+    max_age: Option<String>,
+    /// What to do when the dead letters are full; refuse makes the source wait [initially: refuse]
+    #[arg(long, value_name = "POLICY")]
+    overflow: Option<Overflow>,
     /// Do not test the connection first
     #[arg(long)]
     no_test: bool,
@@ -50,6 +67,9 @@ impl SourceArgs {
         let settings = ObjectSettings {
             url: self.from.map(Secret::new),
             topics: self.topic,
+            max_bytes: self.max_bytes.map(SizeSetting::Text),
+            max_age: self.max_age,
+            overflow: self.overflow.map(Overflow::policy),
             options: self.options.into_options()?,
             ..ObjectSettings::default()
         };
@@ -78,11 +98,9 @@ pub(in crate::cli) async fn run(
             let (target, settings, test) = args.into_parts()?;
             sources.create(target, settings, test).await
         }
-        SourceCommand::Update(args) => {
+        SourceCommand::Update { args, consent } => {
             let (target, settings, test) = args.into_parts()?;
-            sources
-                .update(target, settings, test, Consent::default())
-                .await
+            sources.update(target, settings, test, consent).await
         }
         SourceCommand::List(args) => sources.list(args).await,
         SourceCommand::Show(args) => sources.show(args).await,
@@ -97,5 +115,6 @@ pub(in crate::cli) async fn run(
         }
         SourceCommand::Pause(args) => sources.set_paused(args, true).await,
         SourceCommand::Resume(args) => sources.set_paused(args, false).await,
+        SourceCommand::DeadLetters(args) => messages::dead_letters(&sources, &args).await,
     }
 }

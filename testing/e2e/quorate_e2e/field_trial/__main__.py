@@ -29,7 +29,7 @@ EXAMPLES = 5
 
 
 def parse_arguments():
-    listing = [f"  {name:18}{incident.__doc__}" for name, incident in INCIDENTS.items()]
+    listing = [f"  {name:20}{incident.__doc__}" for name, incident in INCIDENTS.items()]
     parser = argparse.ArgumentParser(
         prog="testing/e2e/python -m quorate_e2e.field_trial",
         description=__doc__,

@@ -14,7 +14,6 @@ from quorate_e2e.servers import Webhook
 
 # All that the devices send and are sent. No consumer of the workload has the rogue's topics.
 FLEET_FILTER = "devices/+/+"
-FLEET_TOPIC = re.compile(r"devices/[^/]+/[^/]+")
 # The name of the sink that an incident adds, and so of its consumer in the ledger.
 EXPORT = "export"
 
@@ -96,20 +95,26 @@ class Archive:
 class Capture:
     """Makes an object that exists only during an incident a consumer of the fleet's messages."""
 
-    def __init__(self, trial, consumer):
+    def __init__(self, trial, consumer, last_level="[^/]+"):
         self.trial = trial
+        self.topics = re.compile(f"devices/[^/]+/{last_level}")
         self.consumer = consumer
         self.start = monotonic()
 
+    def messages(self):
+        """Those so far that the object has had to store."""
+        now = monotonic()
+        matching = (
+            each for each in self.trial.ledger.messages if self.topics.fullmatch(each.topic)
+        )
+        return [each for each in matching if each.sent > self.start and each.acknowledged < now]
+
     def end(self):
-        """Returns the numbers of the messages so far that the object has had to store."""
-        owed = set()
-        for message in list(self.trial.ledger.messages):
-            is_captured = message.sent > self.start and FLEET_TOPIC.fullmatch(message.topic)
-            if is_captured and message.acknowledged < monotonic():
-                message.consumers = (*message.consumers, self.consumer)
-                owed.add(message.number)
-        return owed
+        """Makes the object owe its messages so far, and returns their numbers."""
+        messages = self.messages()
+        for message in messages:
+            message.consumers = (*message.consumers, self.consumer)
+        return {message.number for message in messages}
 
     def record(self, owed, arrivals):
         """Takes the number and time of each message that the object has delivered."""
@@ -138,12 +143,26 @@ def fleet_stream(trial, name, *options):
     trial.administer("stream", "delete", name, "--yes")
 
 
+def fleet_rule(condition):
+    return f'SELECT payload.number AS number FROM "{FLEET_FILTER}" WHERE {condition}'
+
+
+def parse_batch(body):
+    """Takes one record a line, or a JSON array, whose records lose the ID that the sink added."""
+    if body.startswith(b"["):
+        records = json.loads(body)
+        for record in records:
+            del record["id"]
+        return records
+    return [json.loads(line) for line in body.splitlines()]
+
+
 class Export:
     """A sink that selects from the fleet's messages, and its own webhook."""
 
-    def __init__(self, trial, condition, *options):
+    def __init__(self, trial, rule, *options):
         self.trial = trial
-        self.rule = f'SELECT payload.number AS number FROM "{FLEET_FILTER}" WHERE {condition}'
+        self.rule = rule
         self.options = ["--batch-size=100", "--max-backoff=1s", *options]
         self.webhook = Webhook()
 
@@ -157,9 +176,13 @@ class Export:
         self.trial.administer("sink", "delete", EXPORT, "--yes")
         self.webhook.stop()
 
+    def records(self):
+        return [row for each in list(self.webhook.requests) for row in parse_batch(each.body)]
+
     def arrivals(self):
-        requests = list(self.webhook.requests)
-        return [(row["number"], each.time) for each in requests for row in json.loads(each.body)]
+        for request in list(self.webhook.requests):
+            for record in parse_batch(request.body):
+                yield record.get("number"), request.time
 
     def collect(self, capture, owed):
         """Waits for the messages with the numbers `owed`, and records those that have arrived."""
@@ -170,11 +193,28 @@ class Export:
 def schedule_command(trial, client, device, seconds, is_wanted):
     """Publishes a delayed command. The device is owed a wanted one, and must not get another."""
     consumers = [device.name] if is_wanted else []
-    number = next(trial.workload.numbers)
-    message = Message(number, client.client_id, device.topic_filter, consumers, monotonic())
-    message.transmissions = 1
-    trial.ledger.messages.append(message)
-    payload = json.dumps({"number": number}).encode()
+    message = prepare(trial, client, device.topic_filter, consumers)
+    payload = json.dumps({"number": message.number}).encode()
     client.publish(f"$delayed/{seconds}/{device.topic_filter}", payload)
     # Its delivery is timed from when it is due.
     message.acknowledged = monotonic() + seconds
+
+
+def prepare(trial, client, topic, consumers):
+    """Enters a message of a blocking client in the ledger, so that it is judged."""
+    number = next(trial.workload.numbers)
+    message = Message(number, client.client_id, topic, consumers, monotonic(), transmissions=1)
+    trial.ledger.messages.append(message)
+    return message
+
+
+def upload(client, messages, **fields):
+    """Sends all prepared messages before it reads a PUBACK."""
+    packets = []
+    for message in messages:
+        payload = json.dumps({"number": message.number, **fields}).encode()
+        packets.append(client.encode_publish(message.topic, payload))
+    client.socket.sendall(b"".join(packets))
+    for message in messages:
+        client.check("PUBLISH", client.puback())
+        message.acknowledged = monotonic()

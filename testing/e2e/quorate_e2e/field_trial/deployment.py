@@ -3,7 +3,6 @@
 import base64
 import hmac
 import json
-import random
 import re
 import shutil
 import socket
@@ -14,12 +13,14 @@ from contextlib import contextmanager
 from quorate_e2e import ROOT, mqtt
 from quorate_e2e.cluster import HOST, local_cluster, wait_until
 from quorate_e2e.field_trial.ledger import DATABASE, WEBHOOK, Delivery
+from quorate_e2e.field_trial.receiver import Receiver
 from quorate_e2e.field_trial.resources import sockets_at
-from quorate_e2e.servers import Pki, Postgres, Webhook, run
+from quorate_e2e.servers import Pki, Postgres, run
 
 # The trial has a network namespace to itself, so the standard port is free.
 MQTT_PORT = 8883
-WEBHOOK_SECONDS = (0.1, 0.2)
+# The last levels of all topics on which the fleet publishes.
+FLEET_LEVELS = ("reading", "buffered", "job", "alert", "status")
 GUIDE = ROOT / "docs/guides/load-balancer.md"
 FIRST_JWT_SECRET = "the secret with which the first tokens are signed"
 BAD_CREDENTIALS = 0x86
@@ -27,6 +28,8 @@ BILLING_RULE = "--user=billing --action=subscribe --topic=services/billing"
 # The device that misbehaves, and the users whose credentials are stolen.
 ROGUE = "rogue"
 TECHNICIANS = ("technician-0", "technician-1", "technician-2")
+# The user of an edge node's bridge.
+EDGE = "edge"
 RULES = [
     "--action=publish --topic=devices/${username}/+",
     "--action=subscribe --topic=devices/${username}/command",
@@ -38,6 +41,7 @@ RULES = [
     "--user=backend --action=publish --topic=services/+",
     "--user=portal --action=subscribe --topic=services/portal",
     BILLING_RULE,
+    f"--user={EDGE} --action=publish --topic=sites/{EDGE}/+",
     # Only for the abuses.
     "--user=backend --action=subscribe --topic=$stream/archive",
     "--user=backend --action=subscribe --topic=services/archive",
@@ -120,7 +124,7 @@ class Deployment:
         users = self.cluster.directory / "users.toml"
         users.touch(mode=0o600)
         with users.open("w") as file:
-            for user in ["backend", "app", ROGUE, *device_names]:
+            for user in ["backend", "app", EDGE, ROGUE, *device_names]:
                 file.write(f'[[user]]\nname = "{user}"\npassword = "{password(user)}"\n')
         for node in self.cluster.nodes:
             node.config_file = self.cluster.directory / f"{node.name}.toml"
@@ -148,11 +152,11 @@ class Deployment:
         node.cli("stream", "create", "history", "--topic=devices/+/reading", "--max-age=5m")
         node.cli("queue", "create", "jobs", "--topic=devices/+/job")
         self.database.query(TABLE)
-        rule = 'SELECT id, payload.number AS number FROM "devices/+/reading"'
+        rule = 'SELECT id, payload.number AS number FROM "devices/+/reading", "sites/+/reading"'
         options = ["--to", self.database.url, "--table=readings", "--sql", rule]
         node.cli("sink", "create", DATABASE, *options)
-        self.webhook.respond = respond_slowly
-        rule = 'SELECT payload.number AS number FROM "devices/+/alert"'
+        filters = ", ".join(f'"devices/+/{level}"' for level in FLEET_LEVELS)
+        rule = f"SELECT payload.number AS number FROM {filters}"
         node.cli("sink", "create", WEBHOOK, "--to", self.webhook.url, "--sql", rule)
 
     def rule_id(self, topic):
@@ -190,11 +194,8 @@ class Deployment:
         for position, number, arrived in rows:
             self.last_row = int(position)
             yield Delivery(DATABASE, int(number), float(arrived) - clock_offset)
-        requests = self.webhook.requests
-        while requests and requests[0].status is not None:
-            request = requests.pop(0)
-            if request.status == 200:
-                yield Delivery(WEBHOOK, json.loads(request.body)["number"], request.time)
+        while self.webhook.deliveries:
+            yield self.webhook.deliveries.popleft()
 
     def are_objects_empty(self):
         for kind, name in [("queue", "jobs"), ("sink", DATABASE), ("sink", WEBHOOK)]:
@@ -204,17 +205,12 @@ class Deployment:
         return True
 
 
-def respond_slowly(_request):
-    time.sleep(random.uniform(*WEBHOOK_SECONDS))
-    return 200, {}
-
-
 @contextmanager
 def deploy(binary, device_names, mutant, log_directory):
     with (
         Pki() as pki,
         Postgres(pki) as database,
-        Webhook() as webhook,
+        Receiver() as webhook,
         local_cluster(binary, cores=3, replicants=0, cores_serve_mqtt=True) as cluster,
     ):
         deployment = Deployment(cluster, pki, database, webhook, mutant)

@@ -1,5 +1,6 @@
 """The incidents. Each says whom it may hurt with `trial.harm`, which takes the fields of `Harm`."""
 
+import json
 import secrets
 import signal
 import time
@@ -7,22 +8,44 @@ import time
 from quorate_e2e import mqtt
 from quorate_e2e.cluster import HOST, free_port
 from quorate_e2e.field_trial.abuse import (
+    BATCH_SECONDS,
     EXPORT,
     Archive,
     Capture,
     Export,
     burst,
+    fleet_rule,
     fleet_stream,
     flood,
+    prepare,
     schedule_command,
+    upload,
 )
-from quorate_e2e.field_trial.deployment import BILLING_RULE, MQTT_PORT, ROGUE, TECHNICIANS, token
-from quorate_e2e.field_trial.ledger import DATABASE, QUEUE, QUEUE_WORKERS, REGISTRY, Alarm, Fault
-from quorate_e2e.field_trial.workload import HISTORIAN
+from quorate_e2e.field_trial.deployment import (
+    BILLING_RULE,
+    EDGE,
+    MQTT_PORT,
+    ROGUE,
+    TECHNICIANS,
+    token,
+)
+from quorate_e2e.field_trial.edge import edge_site
+from quorate_e2e.field_trial.ledger import (
+    DATABASE,
+    QUEUE,
+    QUEUE_WORKERS,
+    REGISTRY,
+    WEBHOOK,
+    Alarm,
+    Fault,
+)
+from quorate_e2e.field_trial.workload import ALERT_TEXT, HISTORIAN, LOST_SECONDS, READING_BYTES
 
 INCIDENTS = {}
 # The functions of those in which a client or a sink abuses what it shares with the fleet.
 ABUSES = []
+# Those in which a sink meets a bad message, a burst, an edit or a bad link.
+SINK_INCIDENTS = []
 # How long traffic flows between two steps of a change.
 STEP_SECONDS = 3
 ABUSE_SECONDS = 12
@@ -37,6 +60,11 @@ def incident(function):
 
 def abuse(function):
     ABUSES.append(function)
+    return incident(function)
+
+
+def sink_incident(function):
+    SINK_INCIDENTS.append(function)
     return incident(function)
 
 
@@ -205,7 +233,7 @@ def alias_flood(trial):
         trial.harm(delays={"recent"}, alarm=stream_alarm, culprit=ROGUE),
         trial.harm(delays={EXPORT}, alarm=sink_alarm, culprit=ROGUE, side_alarms=filling),
         fleet_stream(trial, "recent", limit),
-        Export(trial, "payload.number >= 0", limit) as export,
+        Export(trial, fleet_rule("payload.number >= 0"), limit) as export,
     ):
         trial.administer("sink", "pause", EXPORT)
         capture = Capture(trial, EXPORT)
@@ -229,7 +257,7 @@ def poison_flood(trial):
     with (
         Archive(trial) as archive,
         trial.harm(alarm=alarm, culprit=ROGUE, side_alarms=dropping),
-        Export(trial, "payload.number >= 0") as export,
+        Export(trial, fleet_rule("payload.number >= 0")) as export,
     ):
         capture = Capture(trial, EXPORT)
         archive.withstand(send_garbage)
@@ -246,7 +274,7 @@ def forgotten_sink(trial):
     with (
         Archive(trial) as archive,
         trial.harm(delays={EXPORT}, alarm=alarm, side_alarms=filling),
-        Export(trial, "payload.urgent = true", "--max-bytes=750kB") as export,
+        Export(trial, fleet_rule("payload.urgent = true"), "--max-bytes=750kB") as export,
     ):
         export.webhook.stop()
         device = trial.random.choice(workload.devices)
@@ -332,3 +360,113 @@ def stolen_login(trial):
     trial.remedy("user", "reinstate", revoked, "--undo")
     for user in TECHNICIANS:
         trial.administer("user", "remove", user, "--yes")
+
+
+@sink_incident
+def failing_message(trial):
+    """The webhook answers 500 to one message of a device, at every attempt."""
+    webhook = trial.deployment.webhook
+    alarm = Alarm("object_dead_letters", f"sink {WEBHOOK}")
+    topic = f"devices/{ROGUE}/alert"
+    with trial.harm(holds_up={ROGUE}, fault=Fault.SLOW_PUBLISHER, alarm=alarm):
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            bad = prepare(trial, rogue, topic, [])
+            successor = prepare(trial, rogue, topic, [WEBHOOK])
+            webhook.failing = {bad.number}
+            upload(rogue, [bad, successor])
+        if trial.poll(lambda: webhook.has_received(successor), LOST_SECONDS):
+            trial.wait_for_alarm(alarm)
+        letters = trial.nodes[0].query("sink", "dead-letters", WEBHOOK)["messages"]
+        numbers = [json.loads(letter["payload"]["data"])["number"] for letter in letters]
+        trial.expect("the failing message alone is a dead letter", numbers == [bad.number])
+        trial.administer("sink", "dead-letters", WEBHOOK, "--purge", "--yes")
+        webhook.failing = set()
+
+
+@sink_incident
+def buffered_upload(trial):
+    """A device uploads 5,000 buffered readings, which the webhook must get one after another."""
+    webhook = trial.deployment.webhook
+    topic = f"devices/{ROGUE}/buffered"
+    readings = []
+    with trial.harm(holds_up={ROGUE}, fault=Fault.SLOW_PUBLISHER, alarm=None):
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            for _ in range(50):
+                batch = [prepare(trial, rogue, topic, [WEBHOOK]) for _ in range(100)]
+                upload(rogue, batch, samples=trial.random.randbytes(READING_BYTES // 2).hex())
+                readings += batch
+                time.sleep(BATCH_SECONDS)
+        time.sleep(ABUSE_SECONDS)
+        # The rest would take twelve minutes.
+        webhook.quick = {reading.number for reading in readings}
+        trial.wait_until("the upload has arrived", lambda: webhook.has_received(readings[-1]))
+        webhook.quick = set()
+
+
+@sink_incident
+def sink_edit(trial):
+    """A sink's rule is edited for other topics and fields, while 200 readings wait."""
+    old_rule = 'SELECT payload.number AS number FROM "devices/+/reading"'
+    new_rule = 'SELECT payload.total AS total FROM "services/meter"'
+    failing = [Alarm("connector_failing", f"sink {EXPORT}")]
+    with (
+        trial.harm(delays={EXPORT}, alarm=None, side_alarms=failing),
+        Export(trial, old_rule) as export,
+    ):
+        export.webhook.stop()
+        capture = Capture(trial, EXPORT, "reading")
+        trial.wait_until("200 readings wait", lambda: len(capture.messages()) >= 200)
+        owed = capture.end()
+        trial.administer("sink", "update", EXPORT, "--sql", new_rule, "--no-test", "--yes")
+        with trial.deployment.connect("meter", "backend") as meter:
+            meter.publish("services/meter", b'{"total": 7}')
+        export.webhook.start()
+        export.collect(capture, owed)
+        trial.wait_until("the new rule is applied", lambda: {"total": 7} in export.records())
+        empty = export.records().count({})
+        trial.expect(f"no reading is delivered as {{}}, but {empty} are", empty == 0)
+
+
+@sink_incident
+def edge_link(trial):
+    """An edge node forwards 1,500 readings for the database, and its link drops five times."""
+    with (
+        trial.harm(holds_up={"sensor"}, alarm=None),
+        edge_site(trial.deployment) as (uplink, link),
+        mqtt.connect(uplink.node, "sensor") as sensor,
+    ):
+
+        def send_readings():
+            topic = f"sites/{EDGE}/reading"
+            upload(sensor, [prepare(trial, sensor, topic, [DATABASE]) for _ in range(20)])
+
+        for _ in range(5):
+            for _ in range(14):
+                send_readings()
+                time.sleep(0.1)
+            # The link is then up and idle, so the response that it loses is a PUBACK.
+            trial.wait_until("the edge has caught up", lambda: uplink.lag() == 0)
+            link.is_failing = True
+            send_readings()
+            trial.wait_until("the link has dropped", lambda: not link.is_failing)
+        trial.wait_until("the edge has forwarded everything", lambda: uplink.lag() == 0)
+
+
+@sink_incident
+def template_injection(trial):
+    """A device puts quotes and a line break in a value that a sink's template inserts."""
+    rule = 'SELECT payload.number AS number, payload.text AS text FROM "devices/+/alert"'
+    template = '--body={"number": ${number}, "text": "${text}"}'
+    attacks = ['", "approved": "yes', '"}\n{"number": 0, "text": "forged']
+    with Export(trial, rule, template) as export:
+        capture = Capture(trial, EXPORT, "alert")
+        expected = []
+        with trial.deployment.connect(ROGUE, ROGUE) as rogue:
+            for text in attacks:
+                alert = prepare(trial, rogue, f"devices/{ROGUE}/alert", [WEBHOOK])
+                upload(rogue, [alert], text=text)
+                expected.append({"number": alert.number, "text": text})
+                time.sleep(STEP_SECONDS)
+        export.collect(capture, capture.end())
+        records = [record for record in export.records() if record["text"] != ALERT_TEXT]
+        trial.expect(f"each text stays one value, unlike in {records}", records == expected)

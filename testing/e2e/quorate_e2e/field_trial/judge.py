@@ -38,6 +38,7 @@ LIMITS = {
 # The table has no rows for these. Overload may cost a bystander no more than a failed node.
 LIMITS[Fault.NONE] = LIMITS[Fault.PLANNED_STOP] | {Operation.DELIVERY: 2}
 LIMITS[Fault.OVERLOAD] = LIMITS[Fault.NODE_FAILURE]
+LIMITS[Fault.SLOW_PUBLISHER] = LIMITS[Fault.NONE] | {Operation.DELIVERY: 1}
 # A node has this long to commit a DISCONNECT. If it fails sooner, the will may be published.
 DISCONNECT_SECONDS = 2
 # Alarms are derived from samples, and can outlast their cause by a few of them.
@@ -157,7 +158,7 @@ class Judge:
         return node is not None and any(harm.node == node for harm in self.harms(start, end))
 
     def limit(self, operation, start, end):
-        faults = [Fault.NONE, *(harm.fault for harm in self.harms(start, end))]
+        faults = [harm.fault for harm in self.harms(start, end)] or [Fault.NONE]
         return max(LIMITS[fault][operation] for fault in faults)
 
     def at(self, time):
@@ -321,7 +322,10 @@ class Judge:
             end = max(start, self.arrivals[consumer, number][0])
             online = [(each.accepted, each.closed) for each in self.connections[consumer]]
             seconds = covered(online, start, end) if online else end - start
-            is_excused = any(consumer in harm.delays for harm in self.harms(start, end))
+            is_excused = any(
+                consumer in harm.delays or message.publisher in harm.holds_up
+                for harm in self.harms(start, end)
+            )
             yield Wait(Operation.DELIVERY, consumer, start, end, seconds, is_excused)
 
     def delays(self):

@@ -36,6 +36,8 @@ class Fault(Enum):
     NODE_FAILURE = auto()
     # The incident itself uses up the CPUs.
     OVERLOAD = auto()
+    # One publisher has a burst or a bad message in a sink.
+    SLOW_PUBLISHER = auto()
 
 
 class Ending(Enum):
@@ -76,6 +78,8 @@ class Harm:
     node: str | None = None
     # The clients and consumers that may wait.
     delays: Collection[str] = ()
+    # The publishers whose messages may be delivered late.
+    holds_up: Collection[str] = ()
     # The clients that the broker may disconnect.
     disconnects: Collection[str] = ()
     # Whether any client may be told to use another server.

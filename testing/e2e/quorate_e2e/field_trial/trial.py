@@ -39,6 +39,7 @@ class Trial:
 
     def warm_up(self):
         self.wait_until("all clients have connected", self.workload.is_idle)
+        self.wait_until("the sinks have caught up", self.deployment.are_objects_empty)
         self.wait_until("no alarm is active", lambda: not self.alarms())
         if self.ledger.timeouts:
             raise TimeoutError(f"timed out waiting until {self.ledger.timeouts[0]}")

@@ -32,13 +32,13 @@ HISTORIAN = "historian"
 READINGS_PER_SECOND = 40
 COMMANDS_PER_SECOND = 10
 JOBS_PER_SECOND = 5
-# At its defaults, a sink delivers only about 50 a second to a webhook that is this slow.
 ALERTS_PER_SECOND = 5
 APPS_PER_SECOND = 3
 NAPS_PER_SECOND = 1
 
 # Enough for disk space that is never freed to stand out in a long run.
 READING_BYTES = 2000
+ALERT_TEXT = "too hot"
 # A TLS handshake takes milliseconds of CPU, so this many at once bound one turn of the loop.
 DEVICE_HANDSHAKES = 8
 # Spreads the reconnects after a node failure, because the guarantees assume spare CPU.
@@ -77,13 +77,15 @@ class Device(Client):
         self.paho.will_set(self.status_topic, payload, qos=1, retain=True)
 
     def on_online(self):
-        message = self.publish(self.status_topic, [REGISTRY], {"online": True}, retain=True)
+        message = self.publish(
+            self.status_topic, [REGISTRY, WEBHOOK], {"online": True}, retain=True
+        )
         self.status = message.number
 
     def report(self, kind, consumers, **fields):
         self.sequences[kind] += 1
         fields["sequence"] = self.sequences[kind]
-        self.publish(f"devices/{self.name}/{kind}", consumers, fields)
+        self.publish(f"devices/{self.name}/{kind}", (*consumers, WEBHOOK), fields)
 
 
 class App(Client):
@@ -215,8 +217,10 @@ class Workload:
         self.spawn(self.keep_alive())
         self.spawn(self.repeat(READINGS_PER_SECOND / 2, self.send_readings))
         self.spawn(self.repeat(COMMANDS_PER_SECOND / 2, self.send_commands))
-        self.spawn(self.repeat(JOBS_PER_SECOND / 2, lambda: self.send("job", QUEUE)))
-        self.spawn(self.repeat(ALERTS_PER_SECOND / 2, lambda: self.send("alert", WEBHOOK)))
+        self.spawn(self.repeat(JOBS_PER_SECOND / 2, lambda: self.send("job", [QUEUE])))
+        self.spawn(
+            self.repeat(ALERTS_PER_SECOND / 2, lambda: self.send("alert", [], text=ALERT_TEXT))
+        )
         self.spawn(self.repeat(APPS_PER_SECOND, lambda: self.spawn(self.visit())))
         self.spawn(self.repeat(NAPS_PER_SECOND, self.nap))
         for backend in self.backends:
@@ -256,11 +260,11 @@ class Workload:
                 samples = self.random.randbytes(READING_BYTES // 2).hex()
                 device.report("reading", (*DASHBOARDS, HISTORIAN, DATABASE), samples=samples)
 
-    def send(self, kind, consumer):
+    def send(self, kind, consumers, **fields):
         device = self.random.choice(self.devices)
         if device.is_online:
             for _ in range(2):
-                device.report(kind, [consumer])
+                device.report(kind, consumers, **fields)
 
     def send_commands(self, device=None):
         device = device or self.random.choice(self.devices)

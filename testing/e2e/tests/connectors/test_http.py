@@ -9,6 +9,7 @@ from base64 import b64decode, b64encode
 import pytest
 import standardwebhooks
 
+from quorate_e2e import mqtt
 from quorate_e2e.connectors import TIMEOUT_SECONDS
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered
 from quorate_e2e.servers import Webhook
@@ -206,7 +207,12 @@ def test_rule_can_skip_a_message_that_always_fails(rig, webhook):
     rig.publish("stuck", "good")
     sink.wait_for_worker(state="failing")
     stuck = webhook.requests[0].headers["webhook-id"]
-    sink.run("update", sql=f"SELECT * FROM \"{rig.name}/#\" WHERE id != '{stuck}'", yes=True)
+    sink.run(
+        "update",
+        sql=f"SELECT * FROM \"{rig.name}/#\" WHERE id != '{stuck}'",
+        reprocess=True,
+        yes=True,
+    )
     sink.wait_drained()
     assert accepted(webhook) == [b"good"]
 
@@ -234,3 +240,117 @@ def test_pause_under_a_max_rate_loses_nothing(rig, webhook):
     sink.run("resume")
     sink.wait_drained()
     assert accepted(webhook) == numbered(100)
+
+
+def publish_from_fleet(rig, payloads):
+    """Each payload has a publisher of its own."""
+    for payload in payloads:
+        with mqtt.connect(rig.node, f"{rig.name}-{payload.decode()}") as device:
+            device.publish(rig.topic, payload)
+
+
+def test_500_for_one_message_holds_up_only_its_publisher(rig, webhook):
+    webhook.respond = lambda request: (500 if b"stuck" in request.body else 200, {})
+    sink = rig.sink(webhook.url, max_backoff="200ms")
+    other = rig.client()
+    rig.publish("stuck", "next")
+
+    def has_moved_on():
+        other.publish(rig.topic, "other")
+        return b"next" in accepted(webhook)
+
+    sink.wait_until("gives up on the message", has_moved_on)
+    sink.wait_drained()
+    rig.assert_dead_letters(sink, "HTTP 500")
+    assert accepted(webhook)[0] == b"other"
+
+
+@pytest.mark.parametrize("status", [500, 401, 400])
+def test_messages_wait_while_everything_fails(rig, webhook, status):
+    webhook.respond = lambda _request: (status, {})
+    sink = rig.sink(webhook.url, max_backoff="100ms", max_attempts=2)
+    sink.run("pause")
+    publish_from_fleet(rig, numbered(20))
+    sink.run("resume")
+    sink.wait_until("keeps trying", lambda: len(webhook.requests) >= 30)
+    assert sink.wait_for_worker(state="failing")["retrying"] > 0
+    webhook.respond = lambda _request: (200, {})
+    sink.wait_drained()
+    # Rejections are believed until eight publishers have failed in a row.
+    assert sink.run("dead-letters", retry=True)["count"] <= (7 if status == 400 else 0)
+    sink.wait_drained()
+    assert sorted(accepted(webhook)) == sorted(numbered(20))
+
+
+def test_alarm_overtakes_the_burst_of_another_device(rig, webhook):
+    has_alarm = threading.Event()
+
+    def respond(request):
+        if b"alarm" in request.body:
+            has_alarm.set()
+        has_alarm.wait(TIMEOUT_SECONDS)
+        return 200, {}
+
+    webhook.respond = respond
+    sink = rig.sink(webhook.url, timeout="5m")
+    rig.publish(*numbered(3000))
+    assert sink.wait_for_worker(in_flight=1)["concurrency"] > 1
+    rig.client().publish(rig.topic, "alarm")
+    sink.wait_drained()
+    assert accepted(webhook) == [b"0", b"alarm", *numbered(2999, start=1)]
+
+
+def test_429_lowers_the_concurrency_and_makes_no_dead_letter(rig, webhook):
+    capacity = threading.Semaphore(2)
+
+    def respond(_request):
+        if not capacity.acquire(blocking=False):
+            return 429, {}
+        time.sleep(0.05)
+        capacity.release()
+        return 200, {}
+
+    webhook.respond = respond
+    sink = rig.sink(webhook.url, max_backoff="500ms")
+    sink.run("pause")
+    publish_from_fleet(rig, numbered(100))
+    sink.run("resume")
+    sink.wait_until("backs off", lambda: 0 < sink.worker()["concurrency"] < 8)
+    sink.wait_drained()
+    assert sorted(accepted(webhook)) == sorted(numbered(100))
+
+
+def test_purge_under_a_max_rate_stops_messages_that_were_read(rig, webhook):
+    sink = rig.sink(webhook.url, max_rate=4)
+    sink.run("pause")
+    rig.publish(*numbered(500))
+    sink.run("resume")
+    sink.wait_until("delivers", lambda: webhook.requests)
+    sink.run("purge", client=rig.name, yes=True)
+    rig.publish("after")
+    sink.wait_until("passes the purged messages", lambda: b"after" in accepted(webhook))
+    assert len(webhook.requests) < 100
+
+
+def test_templates_escape_values(rig, webhook):
+    url = webhook.url + "/d/${payload}?q=${payload}"
+    rig.assert_refused("batch_size", url, batch_size=2)
+    sink = rig.sink(url, header="X-Value: ${payload}", body='{"v": "${payload}"}')
+    rig.deliver(sink, "..", '/&"\n')
+    [request] = webhook.requests
+    assert request.path == "/d/%2F%26%22%0A?q=%2F%26%22%0A"
+    assert request.headers["x-value"] == '/&"%0A'
+    assert json.loads(request.body) == {"v": '/&"\n'}
+    rig.assert_dead_letters(sink, "a value in a path")
+
+
+def test_unescaped_template_warns_until_the_operator_opts_in(rig, webhook):
+    sink = rig.sink(webhook.url, body="m v=${payload}", batch_size=10, escape="false")
+    assert "do not escape" in rig.node.cli("sink", "show", sink.name)
+    assert 'options.escape = "false"' in rig.node.cli("export")
+    rig.deliver(sink, "1\nforged v=2")
+    assert sink.run("update", escape=True)["connector"]["warning"] is None
+    rig.deliver(sink, "3", "4\nforged v=5", "6")
+    bodies = [request.body for request in webhook.requests]
+    assert bodies == [b"m v=1\nforged v=2", b"m v=3\nm v=6"]
+    rig.assert_dead_letters(sink, "could add a record")

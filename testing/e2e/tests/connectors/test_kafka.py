@@ -1,28 +1,76 @@
 """The Kafka sink and source."""
 
+import base64
 import json
+import re
 import secrets
 import signal
+import threading
 import time
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AclBinding, AdminClient, NewPartitions
 
 from quorate_e2e.cluster import HOST, wait_until
-from quorate_e2e.connectors import TIMEOUT_SECONDS, CommandFailed
-from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, stream_messages
-from quorate_e2e.servers import Kafka
+from quorate_e2e.connectors import TIMEOUT_SECONDS, CommandFailed, Connector
+from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, single_node, stream_messages
+from quorate_e2e.servers import Kafka, java, run
 
 # In the order of their numbers in a record batch.
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 # The byte of a record batch whose low three bits are the codec.
 CODEC_POSITION = 22
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
+MIB = 1 << 20
+SETTINGS = {
+    "log.cleaner.backoff.ms": 200,
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "allow.everyone.if.no.acl.found": "true",
+    "super.users": "User:ANONYMOUS",
+    "quota.window.num": 2,
+    "sasl.enabled.mechanisms": ",".join([*Kafka.MECHANISMS, "OAUTHBEARER"]),
+    # Accepts unsigned tokens, and ends a session when its token expires.
+    "listener.name.sasl_ssl.oauthbearer.sasl.jaas.config": (
+        "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required "
+        'unsecuredLoginStringClaim_sub="broker" unsecuredValidatorRequiredScope="kafka";'
+    ),
+    "listener.name.sasl_ssl.oauthbearer.connections.max.reauth.ms": 60_000,
+}
+
+
+class TokenHandler(BaseHTTPRequestHandler):
+    LIFETIME_SECONDS = 5
+
+    def do_POST(self):
+        form = self.rfile.read(int(self.headers["content-length"]))
+        assert form == b"grant_type=client_credentials&scope=kafka"
+        if base64.b64decode(self.headers["authorization"].split()[1]) != b"app:s%3Acret":
+            self.send_error(401)
+            return
+        claims = {"sub": "app", "scope": "kafka", "exp": time.time() + self.LIFETIME_SECONDS}
+        token = ""
+        for part in ({"alg": "none"}, claims):
+            token += base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") + "."
+        response = {"access_token": token, "expires_in": self.LIFETIME_SECONDS}
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(response).encode())
+
+
+@pytest.fixture
+def token_url():
+    with HTTPServer((HOST, 0), TokenHandler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://{HOST}:{server.server_port}/token"
+        server.shutdown()
 
 
 @pytest.fixture(scope="module")
 def kafka(pki):
-    with Kafka(pki, {"log.cleaner.backoff.ms": 200}) as server:
+    with Kafka(pki, SETTINGS) as server:
         yield server
 
 
@@ -38,6 +86,29 @@ def read_values(rig, kafka, suffix=""):
 
 def produce(rig, kafka, values, config=None):
     kafka.produce(rig.name, [{"value": value} for value in values], config)
+
+
+def allow_only(kafka, resource_type, name, operation):
+    """Restricts the user of `login`."""
+    user = f"User:{kafka.username}"
+    acl = AclBinding(resource_type, name, "literal", user, "*", operation, "allow")
+    admin = AdminClient(kafka.client_config)
+    admin.create_acls([acl])[acl].result(TIMEOUT_SECONDS)
+
+
+def login(kafka):
+    return f"kafkas://{kafka.username}:{kafka.password}@{HOST}:{kafka.sasl_port}"
+
+
+def configure_quota(kafka, *change):
+    client = ["--entity-type", "clients", "--entity-name", "quorate"]
+    tool = ["kafka.admin.ConfigCommand", "--bootstrap-server", kafka.bootstrap]
+    run(java(*tool, "--alter", *client, *change))
+
+
+def peak_memory(node):
+    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
 
 
 def transact(rig, kafka, *transactions):
@@ -158,9 +229,86 @@ def test_too_large_record_becomes_a_dead_letter(rig, kafka):
     rig.assert_dead_letters(sink, "(?i)large")
 
 
+@pytest.mark.parametrize("right", ["all", "write"])
+def test_too_large_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka, pki, right):
+    """A user that may only write cannot read the limit."""
+    allow_only(kafka, "topic", rig.name, right)
+    create_topic(rig, kafka, config={"max.message.bytes": "20000"})
+    sink = rig.sink(f"{login(kafka)}/{rig.name}", tls_ca=pki.ca, body="${payload}")
+    values = [secrets.token_bytes(30_000 if n % 100 == 50 else 1000) for n in range(2000)]
+    compressible = bytes(100_000)
+    rig.deliver(sink, *values, compressible)
+    assert read_values(rig, kafka) == [*(v for v in values if len(v) == 1000), compressible]
+    assert sink.run("show")["stats"]["dead_letters"] == 20
+
+
+def test_invalid_records_do_not_reorder_or_repeat_their_neighbours(rig, kafka):
+    max_age_seconds = 10
+    config = {"message.timestamp.before.max.ms": str(max_age_seconds * 1000)}
+    sink = rig.sink(create_topic(rig, kafka, config=config), body="${payload}")
+    sink.run("pause")
+    rig.publish("old", "old")
+    time.sleep(max_age_seconds)
+    rig.deliver(sink, *numbered(100))
+    assert read_values(rig, kafka) == numbered(100)
+    rig.assert_dead_letters(sink, "(?i)invalid", "(?i)invalid")
+
+
+def test_forbidden_topic_costs_only_its_messages(rig, kafka, pki):
+    allow_only(kafka, "topic", f"{rig.name}-b", "describe")
+    for suffix in ("-a", "-b"):
+        create_topic(rig, kafka, suffix)
+    template = rig.name + "-${payload.site}"
+    sink = rig.sink(login(kafka), tls_ca=pki.ca, topic_template=template, body="${payload.n}")
+    rig.deliver(sink, *({"site": site, "n": n} for n in range(5) for site in "ba"))
+    assert read_values(rig, kafka, "-a") == numbered(5)
+    rig.assert_dead_letters(sink, *["(?i)authorization"] * 5)
+
+
+def test_quota_and_timeouts_do_not_multiply_records(rig, kafka):
+    configure_quota(kafka, "--add-config", "producer_byte_rate=200000")
+    rig.cleanup.callback(configure_quota, kafka, "--delete-config", "producer_byte_rate")
+    sink = rig.sink(create_topic(rig, kafka), body="${payload}", timeout="2s")
+    values = [secrets.token_bytes(10_000) for _ in range(200)]
+    rig.deliver(sink, *values)
+    assert sink.worker()["last_error"], "the quota has made no request time out"
+    assert read_values(rig, kafka) == values
+
+
+def test_connectors_continue_after_a_broker_restart(rig, kafka):
+    url = create_topic(rig, kafka)
+    subscriber = rig.subscriber(rig.name)
+    sink = rig.sink(url, topic=rig.topic, body="${payload}")
+    source = rig.source(url)
+    rig.deliver(sink, *numbered(10))
+    kafka.stop()
+    try:
+        rig.publish(*numbered(10, start=10), "end")
+        for connector in (sink, source):
+            assert "cannot connect" in connector.wait_for_worker(state="failing")["last_error"]
+    finally:
+        kafka.start()
+    assert subscriber.receive_until(b"end") == numbered(20)
+
+
+def test_oauthbearer_renews_its_token(rig, kafka, pki, token_url):
+    create_topic(rig, kafka)
+    url = f"kafkas://app@{HOST}:{kafka.sasl_port}/{rig.name}"
+    options = {"sasl": "oauthbearer", "oauth_url": token_url, "oauth_scope": "kafka"}
+    options |= {"tls_ca": pki.ca, "password": "s:cret"}
+    rig.assert_refused("401", url, **options | {"password": "incorrect"})
+    subscriber = rig.subscriber(rig.name)
+    rig.sink(url, topic=rig.topic, body="${payload}", **options)
+    rig.source(url, **options)
+    rig.publish("first")
+    time.sleep(TokenHandler.LIFETIME_SECONDS + 1)
+    rig.publish("second")
+    assert subscriber.receive_until(b"second") == [b"first"]
+
+
 def test_batch_larger_than_a_request_keeps_its_order(rig, kafka):
     values = [secrets.token_bytes(30_000) for _ in range(40)]
-    rig.deliver(rig.sink(create_topic(rig, kafka), body="${payload}${payload}"), *values)
+    rig.deliver(rig.sink(create_topic(rig, kafka), body="${raw(payload)}" * 2), *values)
     assert read_values(rig, kafka) == [value * 2 for value in values]
 
 
@@ -219,12 +367,11 @@ def test_source_passes_transaction_markers(rig, kafka):
     assert subscriber.receive_until(b"end") == numbered(10)
 
 
-def test_source_continues_after_an_aborted_transaction(rig, kafka):
-    """The aborted record is published too, which docs/guides/kafka.md lists as a limit."""
+def test_source_skips_an_aborted_transaction(rig, kafka):
     subscriber = rig.subscriber(rig.name)
     rig.source(create_topic(rig, kafka))
     transact(rig, kafka, (["aborted"], False), (["committed", "end"], True))
-    assert subscriber.receive_until(b"end") == [b"aborted", b"committed"]
+    assert subscriber.receive_until(b"end") == [b"committed"]
 
 
 def test_source_crosses_a_gap_between_large_batches(rig, kafka):
@@ -235,13 +382,11 @@ def test_source_crosses_a_gap_between_large_batches(rig, kafka):
     assert subscriber.receive_until(b"end") == kept
 
 
-def test_source_crosses_a_gap_before_a_marker_only_when_told_to(rig, kafka):
+def test_source_crosses_a_gap_before_a_marker(rig, kafka):
     url = create_topic(rig, kafka, config=COMPACTED)
     kept = compact_away_end_of_batch(rig, kafka, 10, is_transactional=True)
     subscriber = rig.subscriber(rig.name)
-    source = rig.source(url, start="earliest")
-    assert "`compacted`" in source.wait_for_worker(state="failing")["last_error"]
-    source.run("update", compacted=True)
+    rig.source(url, start="earliest")
     assert subscriber.receive_until(b"end") == kept
 
 
@@ -254,8 +399,9 @@ def test_open_transaction_is_not_a_gap(rig, kafka):
     producer.produce(rig.name, "held back")
     producer.flush()
     produce(rig, kafka, ["end"])
-    # Lets two fetches come back empty.
-    time.sleep(12)
+    # Lets several fetches come back empty.
+    time.sleep(1)
+    assert subscriber.messages.empty()
     producer.commit_transaction(TIMEOUT_SECONDS)
     assert subscriber.receive_until(b"end") == [b"held back"]
 
@@ -311,16 +457,111 @@ def test_source_template_and_properties(rig, kafka):
         assert pair in message.properties.UserProperty
 
 
-def test_source_stops_at_a_rejected_record_until_told_to_skip(rig, kafka):
+def test_rejected_record_becomes_a_dead_letter(rig, kafka):
     subscriber = rig.subscriber(f"{rig.name}/#")
-    source = rig.source(create_topic(rig, kafka), topic_template="${topic}/${value}")
-    produce(rig, kafka, ["before", "#", "after"])
-    worker = source.wait_for_worker(state="failing")
-    assert "skip_rejected" in worker["last_error"]
-    assert worker["delivered"] == 1
-    source.run("update", skip_rejected=True)
+    source = rig.source(create_topic(rig, kafka), topic_template="${topic}/${key}")
+    records = [{"key": "k", "value": "before"}, {"value": "no key"}, {"key": "k", "value": "after"}]
+    kafka.produce(rig.name, records)
     assert subscriber.receive_until(b"after") == [b"before"]
-    source.wait_for_worker(state="running", rejected=1)
+    rig.assert_dead_letters(source, f"{rig.name}-0-1")
+
+
+def test_source_reads_null_headers_and_extreme_timestamps(rig, kafka):
+    subscriber = rig.subscriber(rig.name)
+    rig.source(create_topic(rig, kafka, config={"message.timestamp.after.max.ms": str(2**63 - 1)}))
+    kafka.produce(rig.name, [{"value": None, "headers": [("null", None)], "timestamp": 2**62}])
+    [message] = subscriber.receive(1)
+    assert message.payload == b""
+    assert ("null", "") in message.properties.UserProperty
+
+
+@pytest.mark.parametrize("codec", [*CODECS[1:], "java-snappy"])
+def test_oversize_batch_becomes_a_dead_letter(rig, kafka, codec):
+    config = {"max.message.bytes": str(16 * MIB)}
+    if codec == "java-snappy":
+        config["compression.type"] = "snappy"
+        codec = "zstd"
+    url = create_topic(rig, kafka, config=config)
+    size = 64 * MIB
+    one_batch = {"message.max.bytes": size, "batch.size": size, "linger.ms": 10_000}
+    producer = Producer(kafka.client_config | one_batch | {"compression.type": codec})
+    for batch in (["before"], [bytes(MIB // 2)] * 80, ["after"]):
+        for value in batch:
+            producer.produce(rig.name, value)
+        producer.flush()
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(url, start="earliest")
+    assert subscriber.receive_until(b"after") == [b"before"]
+    rig.assert_dead_letters(source, f"{rig.name}-0-1: .*too large")
+
+
+def test_many_compressed_batches_take_bounded_memory(rig, kafka):
+    # A gigabyte, which fits into one response.
+    url = create_topic(rig, kafka)
+    for _ in range(10):
+        produce(rig, kafka, [bytes(MIB // 2)] * 200, {"compression.type": "zstd"})
+    node = rig.other_node()
+    before = peak_memory(node)
+    source = rig.source(url, node=node, start="earliest")
+    source.wait_until("has read all", lambda: source.worker()["delivered"] == 2000, timeout=120)
+    assert peak_memory(node) - before < 200 * MIB
+
+
+def test_consumer_group_shows_the_offsets(rig, kafka):
+    def committed():
+        found = consumer.committed([TopicPartition(rig.name, n) for n in (0, 1)], TIMEOUT_SECONDS)
+        return [partition.offset for partition in found]
+
+    source = rig.source(create_topic(rig, kafka, partitions=2))
+    group = f"quorate-{source.name}"
+    consumer = Consumer(kafka.client_config | {"group.id": group})
+    rig.cleanup.callback(consumer.close)
+    kafka.produce(rig.name, [{"value": value, "partition": 1} for value in numbered(5)])
+    source.wait_until("has committed", lambda: committed() == [0, 5])
+    admin = AdminClient(kafka.client_config)
+    listed = admin.list_consumer_groups().result(TIMEOUT_SECONDS).valid
+    assert group in [listing.group_id for listing in listed]
+
+
+def test_source_needs_no_right_to_its_group(rig, kafka, pki):
+    allow_only(kafka, "group", rig.name, "describe_configs")
+    create_topic(rig, kafka)
+    subscriber = rig.subscriber(rig.name)
+    source = rig.source(f"{login(kafka)}/{rig.name}", tls_ca=pki.ca, consumer_group=rig.name)
+    source.wait_until("has warned", lambda: rig.node.cluster.count_log_lines("may not commit"))
+    produce(rig, kafka, ["x"])
+    assert payloads(subscriber.receive(1)) == [b"x"]
+    assert not source.worker()["last_error"]
+
+
+def test_source_reads_an_added_partition_from_its_start(rig, kafka):
+    source = rig.source(create_topic(rig, kafka))
+    admin = AdminClient(kafka.client_config)
+    admin.create_partitions([NewPartitions(rig.name, 2)])[rig.name].result(TIMEOUT_SECONDS)
+    wait_until("it exists", lambda: 1 in admin.list_topics(rig.name).topics[rig.name].partitions)
+    kafka.produce(rig.name, [{"value": "x", "partition": 1}])
+    source.wait_until("has read it", lambda: source.worker()["delivered"] == 1, timeout=90)
+
+
+def test_source_keeps_its_offsets_through_an_upgrade_and_a_rollback(rig, kafka, binary, old_binary):
+    node = rig.cleanup.enter_context(single_node(old_binary, []))
+    url = create_topic(rig, kafka, partitions=3)
+    produce(rig, kafka, ["before the start"])
+    source = Connector.create(node, "source", rig.name, url, compacted=True)
+    source.wait_for_worker(state="running")
+    for step, version in enumerate([old_binary, binary, old_binary]):
+        source.run("pause")
+        source.wait_for_worker(state="paused")
+        node.stop()
+        values = numbered(30, start=30 * step)
+        kafka.produce(rig.name, [{"value": value, "partition": int(value) % 3} for value in values])
+        node.binary = version
+        node.cluster.start()
+        subscriber = rig.subscriber(rig.name, node.mqtt_port)
+        source.run("resume")
+        assert sorted(payloads(subscriber.receive(30)), key=int) == values
+        source.wait_for_worker(delivered=30)
+        subscriber.close()
 
 
 def test_two_way_bridge_does_not_loop(rig, kafka):

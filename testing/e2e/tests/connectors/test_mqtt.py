@@ -11,12 +11,12 @@ import pytest
 
 from quorate_e2e.cluster import HOST
 from quorate_e2e.rig import BINARY_PAYLOAD, numbered, payloads, stream_messages
-from quorate_e2e.servers import Mosquitto
+from quorate_e2e.servers import Mosquitto, Postgres
 
 
 @contextmanager
-def disguised(port):
-    """Yields the port of a proxy behind which Quorate acts like any other MQTT 5 broker."""
+def proxied(port, alter):
+    """Yields the port of a proxy. `alter` returns the data to pass on, or `None` to disconnect."""
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self):
@@ -24,16 +24,37 @@ def disguised(port):
                 peers = {broker: self.request, self.request: broker}
                 while True:
                     readable, _, _ = select.select(list(peers), [], [])
-                    data = readable[0].recv(65536)
+                    data = alter(readable[0].recv(65536))
                     if not data:
                         return
-                    peers[readable[0]].sendall(data.replace(b"quorate-cluster", b"unknown-cluster"))
+                    peers[readable[0]].sendall(data)
 
     with socketserver.ThreadingTCPServer((HOST, 0), Relay) as proxy:
         proxy.daemon_threads = True
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         yield proxy.server_address[1]
         proxy.shutdown()
+
+
+def disguised(port):
+    """A proxy behind which Quorate acts like any other MQTT 5 broker."""
+    return proxied(port, lambda data: data.replace(b"quorate-cluster", b"unknown-cluster"))
+
+
+def unreliable_url(rig, node):
+    """Leads to `node` over a link that twice drops instead of carrying a PUBACK."""
+    drops = iter([True, True])
+
+    def alter(data):
+        return None if data.startswith((b"\x40\x02", b"\x40\x03")) and next(drops, False) else data
+
+    return f"mqtt://{HOST}:{rig.cleanup.enter_context(proxied(node.mqtt_port, alter))}"
+
+
+@pytest.fixture(scope="module")
+def postgres(pki):
+    with Postgres(pki) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -106,6 +127,46 @@ def test_refusal_keeps_order_with_another_broker(rig, cleanup):
 
 def test_refusal_keeps_order_with_3_1_1(rig):
     assert_refusal_keeps_order(rig, rig.node.mqtt_port, protocol="3.1.1")
+
+
+def test_message_for_which_the_broker_disconnects_becomes_a_dead_letter(rig):
+    other = rig.other_node(overrides=["mqtt.max_packet_size=2KB"])
+    subscriber = rig.subscriber(rig.topic, other.mqtt_port)
+    sink = rig.sink(f"mqtt://{HOST}:{other.mqtt_port}", protocol="3.1.1", max_backoff="200ms")
+    rig.deliver(sink, *numbered(50), bytes(5_000), *numbered(50, start=50), "end")
+    assert list(dict.fromkeys(subscriber.receive_until(b"end"))) == numbered(100)
+    rig.assert_dead_letters(sink, "connection lost")
+
+
+@pytest.mark.parametrize("first_hop", ["sink", "queue", "stream"])
+def test_two_unreliable_hops_store_each_message_once(rig, postgres, first_hop):
+    hub = rig.other_node()
+    cloud = rig.other_node()
+    cloud.cli("stream", "create", "all", "--topic", "#")
+    archive = rig.sink(postgres.url, node=cloud, table=rig.name, topic="#")
+    latest = f"{rig.name}_latest"
+    postgres.query(f"CREATE TABLE {latest} (topic text PRIMARY KEY, id text, payload text)")
+    upsert = {"upsert_key": "topic", "upsert_version": "id"}
+    updater = rig.sink(postgres.url, node=cloud, table=latest, topic="#", **upsert)
+    uplink = rig.sink(unreliable_url(rig, cloud), node=hub, client_id="own", remote_prefix="hub/")
+    if first_hop == "sink":
+        rig.sink(unreliable_url(rig, hub))
+    else:
+        rig.node.cli(first_hop, "create", rig.name, "--topic", rig.topic)
+        rig.source(unreliable_url(rig, rig.node), node=hub, topic=f"${first_hop}/{rig.name}/#")
+    subscriber = rig.subscriber("#", cloud.mqtt_port)
+    # Equal readings with equal properties are still different messages.
+    sent = [*map(str, range(100)), "same", "same", "end"]
+    rig.publish(*sent, UserProperty=("message-id", "constant"))
+    subscriber.receive_until(b"end")
+    uplink.wait_until("has got copies", lambda: uplink.worker()["delivered"] > len(sent))
+    for sink in (uplink, archive, updater):
+        sink.wait_drained()
+        rig.assert_dead_letters(sink)
+    assert len(stream_messages(cloud, "all")) > len(sent)
+    rows = postgres.query(f"SELECT payload FROM {rig.name} ORDER BY id")
+    assert rows == [[payload] for payload in sent]
+    assert postgres.query(f"SELECT payload FROM {latest}") == [["end"]]
 
 
 def test_pipeline(rig, mosquitto):
@@ -199,28 +260,6 @@ def test_protocol_3_1_1(rig, mosquitto):
     # Depending on its version, mosquitto calls MQTT 3.1.1 p2 or p4.
     for kind in ("sink", "source"):
         assert re.search(rf"quorate-{kind}\S+ \(p[24],", mosquitto.log_file.read_text())
-
-
-def test_source_waits_until_its_principal_is_allowed(rig, mosquitto):
-    # The first rule closes a cluster for good, so the shared node cannot be used.
-    node = rig.other_node()
-    allow = ["acl", "add", "allow", "--action=publish", "--topic", rig.topic]
-    node.cli(*allow, "--user=source:other")
-    node.cli("stream", "create", "all", "--topic", rig.topic)
-    source = rig.source(mosquitto.url, node=node, topic=rig.topic)
-    principal = f"source:{source.name}"
-    rig.client(mosquitto.port).publish(rig.topic, *numbered(100))
-    assert principal in source.wait_for_worker(state="failing")["last_error"]
-    assert stream_messages(node, "all") == []
-    # A new connection gets only the messages that the source has not acknowledged.
-    source.run("pause")
-    source.run("resume")
-    source.wait_for_worker(state="failing")
-    node.cli(*allow, "--user", principal)
-    source.wait_for_worker(delivered=100)
-    stored = stream_messages(node, "all")
-    assert [message["payload"]["data"].encode() for message in stored] == numbered(100)
-    assert {message["user"] for message in stored} == {principal}
 
 
 def test_source_waits_for_room_in_a_full_queue(rig, mosquitto):

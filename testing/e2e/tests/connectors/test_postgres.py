@@ -107,6 +107,75 @@ def test_syntax_error_in_a_value_becomes_a_dead_letter(rig, postgres):
     rig.assert_dead_letters(sink, "42601")
 
 
+def limited_user(rig, postgres, attributes=""):
+    """Returns the URL of a user that owns nothing, and may use the test's table."""
+    postgres.query(
+        f"CREATE USER {rig.name} PASSWORD '{postgres.password}' {attributes}; "
+        f"GRANT ALL ON {rig.name} TO {rig.name}"
+    )
+    return postgres.url.replace(f"//{postgres.username}:", f"//{rig.name}:")
+
+
+def test_bad_rows_are_isolated_in_one_transaction_and_in_order(rig, postgres):
+    # `found` is also a variable of PL/pgSQL.
+    columns = "n serial, found integer CHECK (found % 35 > 0), tx bigint DEFAULT txid_current()"
+    sink = table_sink(rig, postgres, columns, "payload AS found")
+    rig.deliver(sink, *numbered(106), b"1\0")
+    _, values, transactions = zip(*read_rows(rig, postgres))
+    assert list(values) == [str(number) for number in range(106) if number % 35]
+    assert len(set(transactions)) == 1
+    rig.assert_dead_letters(sink, *["23514"] * 4, r"U\+0000")
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "ALTER TABLE {0} ADD UNIQUE (payload) INITIALLY DEFERRED; INSERT INTO {0} VALUES (2)",
+        "ALTER TABLE {0} ADD CHECK (payload <> 2); REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC",
+        "ALTER TABLE {0} ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON {0} USING (payload <> 2)",
+    ],
+    ids=["deferred", "no-plpgsql", "row-security"],
+)
+def test_bad_row_is_found_under_restrictions(rig, postgres, cleanup, setup):
+    cleanup.callback(postgres.query, "GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC")
+    postgres.query(f"CREATE TABLE {rig.name} (payload integer); {setup.format(rig.name)}")
+    sink = rig.sink(limited_user(rig, postgres), table=rig.name, sql=rule(rig, "payload"))
+    rig.deliver(sink, "1", "2", "3")
+    assert [row for row in read_rows(rig, postgres) if row != ["2"]] == [["1"], ["3"]]
+    rig.assert_dead_letters(sink, "violates")
+
+
+@pytest.mark.parametrize(
+    ("fault", "repair"),
+    [
+        ("DROP TABLE {0}", "CREATE TABLE {0} (payload text); GRANT ALL ON {0} TO {0}"),
+        ("REVOKE INSERT ON {0} FROM {0}", "GRANT INSERT ON {0} TO {0}"),
+        ("ALTER TABLE {0} ADD n serial", "GRANT USAGE ON {0}_n_seq TO {0}"),
+    ],
+    ids=["table", "privilege", "sequence"],
+)
+def test_messages_wait_for_a_missing_table_or_privilege(rig, postgres, fault, repair):
+    postgres.query(f"CREATE TABLE {rig.name} (payload text)")
+    sink = rig.sink(limited_user(rig, postgres), table=rig.name, sql=rule(rig, "payload"))
+    postgres.query(fault.format(rig.name))
+    rig.publish(*numbered(5))
+    sink.wait_until("keeps failing", lambda: sink.worker()["failures"] >= 3)
+    postgres.query(repair.format(rig.name))
+    sink.wait_drained()
+    assert len(read_rows(rig, postgres)) == 5
+    rig.assert_dead_letters(sink)
+
+
+def test_connection_limit_rejects_no_row(rig, postgres):
+    postgres.query(f"CREATE TABLE {rig.name} (payload text, s text DEFAULT pg_sleep(0.2)::text)")
+    url = limited_user(rig, postgres, "CONNECTION LIMIT 2")
+    sink = rig.sink(url, table=rig.name, sql=rule(rig, "payload"), batch_delay="1ms")
+    for client in [rig.client() for _ in range(8)]:
+        client.publish(rig.topic, "reading")
+    sink.wait_drained()
+    assert len(read_rows(rig, postgres)) == 8
+
+
 def upsert_sink(rig, postgres, **options):
     fields = "payload.k AS k, payload.n AS n"
     return table_sink(
@@ -126,6 +195,14 @@ def test_upsert_keeps_the_highest_version(rig, postgres):
     rig.deliver(sink, {"k": "a", "n": 10}, {"k": "a", "n": 9}, {"k": "b", "n": 1})
     rig.deliver(sink, {"k": "a", "n": 3}, {"k": "b", "n": 2})
     assert read_rows(rig, postgres) == [["a", "10"], ["b", "2"]]
+
+
+def test_bad_row_of_an_upsert_spares_the_others_of_its_key(rig, postgres):
+    sink = upsert_sink(rig, postgres, upsert_version="n")
+    rig.deliver(sink, {"k": "b", "n": 2}, {"k": "b", "n": "bad"}, {"k": "a", "n": 1})
+    assert read_rows(rig, postgres) == [["a", "1"], ["b", "2"]]
+    [dead_letter] = sink.run("dead-letters")["messages"]
+    assert "bad" in dead_letter["payload"]["data"]
 
 
 def test_upsert_keeps_every_row_with_a_null_key(rig, postgres):

@@ -25,7 +25,12 @@ fn seeds_hold_invariants_and_are_deterministic() {
     let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(1, 4), plan);
     assert_deterministic(&plan(1001), &outcomes[0]);
     // The first seed has connectors.
-    for invariant in ["sink delivery", "sink order", "source delivery"] {
+    for invariant in [
+        "sink delivery",
+        "sink order",
+        "sink rules",
+        "source delivery",
+    ] {
         assert!(outcomes[0].checks.get(invariant) > 0, "{invariant}");
     }
     if scale::is_full() {
@@ -103,6 +108,22 @@ fn only_the_flood_pays_for_a_full_stream_or_queue() {
         assert!(outcome.checks.get("largest holder pays") > 0);
         assert!(outcome.coverage.get("refused") > 0);
     }
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
+fn sinks_deliver_through_bad_messages_outages_and_edits_with_two_workers() {
+    let outcomes = assert_seeds_pass(1..=6, |seed| FullClusterPlan {
+        workers_per_connector: 2,
+        ..FullClusterPlan::connectors(seed)
+    });
+    let counters = [
+        ("sink edits", 6),
+        ("sink relocations", 1),
+        ("sink requests in an outage", 20),
+        ("sink requests with a bad message", 20),
+    ];
+    assert_coverage(&outcomes, &counters);
 }
 
 #[test]

@@ -17,7 +17,10 @@ use quorate_model::message_log::objects::Failure;
 use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupDelivery, Placement, Record, delivery_cost,
 };
-use quorate_model::object::{DeliveryPolicy, DeliveryTopic, ORIGINAL_TOPIC_PROPERTY};
+use quorate_model::object::{
+    ATTEMPT_PROPERTY, DeliveryPolicy, DeliveryTopic, ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY,
+    TIME_PROPERTY,
+};
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::{TopicFilter, pattern_matches};
 use quorate_mqtt::codec::set_user_properties;
@@ -29,7 +32,7 @@ use quorate_mqtt::session::{
 use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedQueue;
-use super::outlet::{self, ATTEMPT_PROPERTY, ID_PROPERTY, Outlet, OutletId, TIME_PROPERTY};
+use super::outlet::{self, Outlet, OutletId};
 use crate::internode::message_log::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::shared::Shared;

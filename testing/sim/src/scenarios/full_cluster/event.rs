@@ -39,6 +39,7 @@ pub enum Observation {
     Operator(history::Event),
     /// The connectors' server has received a message from a sink.
     Sink(SinkDelivery),
+    Rule(RuleEvent),
     Source(SourceEvent),
     /// Every machine has lost its data. The nodes that start next form a new cluster.
     Wiped,
@@ -54,6 +55,14 @@ pub enum Observation {
         connection: u32,
         packet_type: &'static str,
     },
+}
+
+/// The life of a sink's rule, which is identified by its number.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum RuleEvent {
+    Requested { rule: u64 },
+    Committed { sink: String, rule: u64 },
+    Applied { sink: String, id: String, rule: u64 },
 }
 
 /// The progress of the source's records, which are identified by their payloads.
@@ -85,6 +94,7 @@ impl Observation {
             Self::Phase(_)
             | Self::Operator(_)
             | Self::Sink(_)
+            | Self::Rule(_)
             | Self::Source(_)
             | Self::Wiped
             | Self::ClosedByBroker { .. }

@@ -53,6 +53,9 @@ pub struct State {
     pub has_load_started: AtomicBool,
     /// How many records the source's server has.
     source_records: AtomicU64,
+    /// The latest rule number.
+    sink_edits: AtomicU64,
+    outage: connectors::Outage,
     inbox: operator::Inbox,
 }
 

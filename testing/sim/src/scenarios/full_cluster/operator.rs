@@ -72,9 +72,12 @@ pub(super) fn restore_if_requested(process: &Arc<Process>) -> Result<(), String>
     backup.map_or(Ok(()), |backup| process.restore(&backup))
 }
 
-pub(super) fn serve_jobs(node: CoreNode, process: &Process) {
+pub(super) fn serve_jobs(node: CoreNode, process: &Arc<Process>) {
     if process.machine.id != MACHINE || process.world.plan.objects.is_empty() {
         return;
+    }
+    if process.world.plan.has_connectors() {
+        quorate_core::spawn(connectors::edit_sinks(node.clone(), Arc::clone(process)));
     }
     let world = Arc::clone(&process.world);
     quorate_core::spawn(async move {
@@ -213,6 +216,20 @@ async fn back_up(node: CoreNode) -> Option<Vec<u8>> {
         file.extend_from_slice(&part);
     }
     Some(file)
+}
+
+pub(super) fn are_sinks_empty(cluster: &mut Cluster) -> Option<bool> {
+    let mut sinks = cluster.world.plan.objects.clone();
+    sinks.retain(Object::is_sink);
+    run_job(cluster, "list the sinks", |node| async move {
+        for sink in sinks {
+            let id = find(&node, ObjectKind::Sink, &sink.name)?;
+            if !list(&node, id, Selection::Waiting).await?.is_empty() {
+                return Some(false);
+            }
+        }
+        Some(true)
+    })
 }
 
 /// Waits until the queues, sinks and delayed messages have drained, and records what is left.

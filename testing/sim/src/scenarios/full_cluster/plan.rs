@@ -90,6 +90,8 @@ pub struct FullClusterPlan {
     pub faults: Vec<Fault>,
     /// The streams, queues and sinks that are created before the load.
     pub objects: Vec<Object>,
+    /// With 2, workers compete all the time, as they otherwise do only briefly after a move.
+    pub workers_per_connector: u64,
     /// When a backup starts, from which the whole cluster is then restored. Needs `objects`.
     pub backup_ms: Option<u64>,
     /// Set only for benchmarks: the number of routes added per second. Each
@@ -213,6 +215,11 @@ impl FullClusterPlan {
     pub fn connectors(seed: u64) -> Self {
         let mut plan = Self::for_objects(seed);
         plan.plan_connectors();
+        // A worker takes its target for down only if many publishers fail.
+        let rng = &mut Rng::derive(seed, &[214]);
+        for _ in 0..*rng.pick(&[0, 4]) {
+            plan.add_publishers(rng, &["hooks/0", "batches/0"], 500, 0);
+        }
         plan
     }
 
@@ -370,6 +377,7 @@ impl FullClusterPlan {
             clients: Vec::new(),
             faults: Vec::new(),
             objects: Vec::new(),
+            workers_per_connector: 0,
             backup_ms: None,
             benchmark_rate: None,
         }
@@ -597,6 +605,8 @@ impl FullClusterPlan {
         let rng = &mut Rng::derive(self.seed, &[212]);
         self.objects.extend(Object::sinks());
         self.add_publishers(rng, &["hooks/0", "batches/0"], 120, 0);
+        // Not always, because a second worker can deliver what the first has lost.
+        self.workers_per_connector = if rng.percent(35) { 2 } else { 1 };
     }
 
     /// The bystanders have the flood's login, one of their own, and none.

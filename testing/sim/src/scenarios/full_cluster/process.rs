@@ -112,19 +112,16 @@ async fn run_broker(
     let broker = SteppedBroker::start(config, control_plane, peers.clone(), wall_now);
     let mut broker = broker.map_err(|error| error.to_string())?;
     process.machine.start_listening();
-    let mut workers = connectors::start_workers(process, handle, broker.admin());
-    let mut stopping_workers: Option<JoinHandle<()>> = None;
+    let mut workers = connectors::start_workers(process, &handle, &broker.admin());
+    let mut stopping_workers: Vec<JoinHandle<()>> = Vec::new();
     let mut drain_deadline: Option<Instant> = None;
     while drain_deadline.is_none_or(|deadline| Instant::now() < deadline && !broker.is_drained()) {
         if drain_deadline.is_none() && process.machine.is_stopping() {
             // As in production, the workers stop first: a source needs the broker for its batch.
-            if let Some(workers) = workers.take() {
-                stopping_workers = Some(quorate_core::spawn(async move { workers.stop().await }));
+            while let Some(workers) = workers.pop() {
+                stopping_workers.push(quorate_core::spawn(async move { workers.stop().await }));
             }
-            if stopping_workers
-                .as_ref()
-                .is_none_or(JoinHandle::is_finished)
-            {
+            if stopping_workers.iter().all(JoinHandle::is_finished) {
                 broker.start_draining();
                 drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
             }

@@ -25,9 +25,11 @@ use crate::engine::runtime::lock;
 use crate::scenarios::full_cluster::client::{Client, Stage, client_id};
 use crate::scenarios::full_cluster::event::Observation;
 use crate::scenarios::full_cluster::invariants::RunSummary;
-use crate::scenarios::full_cluster::plan::{ClientPlan, FullClusterPlan, SubscriptionPlan};
+use crate::scenarios::full_cluster::plan::{
+    ClientPlan, FullClusterPlan, PublishPlan, SubscriptionPlan,
+};
 use crate::scenarios::full_cluster::process::run_node;
-use crate::scenarios::full_cluster::{Process, World, convergence, operator};
+use crate::scenarios::full_cluster::{Process, World, connectors, convergence, operator};
 
 /// Allows for several delays in a row: a failed node is marked down only after a suspension, which a
 /// new leader times anew, and a client is blocked for as long as its broker waits for another node.
@@ -47,6 +49,11 @@ const LOAD_AFTER_RESTORE: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the source's server gets a record during the load.
 const SOURCE_RECORD_INTERVAL: Duration = Duration::from_millis(150);
+/// How often an outage of the sinks' server may start or end.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+/// After the load, the sinks get at most this many good messages, at this interval.
+const TRICKLE_MESSAGES: u32 = 60;
+const TRICKLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
     let mut cluster = Cluster::new(plan.clone(), record_timeline);
@@ -158,6 +165,9 @@ impl Cluster {
         let settle_time = self.wait(|cluster| cluster.pending_problems().is_empty())?;
         self.enter(Phase::Converged, Stage::FinalPublish);
         self.wait(|cluster| cluster.clients.iter().all(Client::is_final_publish_done))?;
+        if self.world.plan.has_connectors() {
+            self.trickle_until_sinks_are_empty()?;
+        }
         self.stage = Some(Stage::Idle);
         self.run_for(DELIVERY_WAIT)?;
         operator::dump_queues(self)?;
@@ -175,6 +185,29 @@ impl Cluster {
         }
         self.enter(Phase::Finished, Stage::Idle);
         Some(settle_time)
+    }
+
+    /// A message that always fails becomes a dead letter only if others succeed after it.
+    fn trickle_until_sinks_are_empty(&mut self) -> Option<()> {
+        let plan = &self.world.plan;
+        let sinks = plan.objects.iter().filter(|object| object.is_sink());
+        let topics = sinks.map(|sink| format!("{}/{}", sink.name, connectors::GOOD_LEVEL));
+        let mut client = ClientPlan::new(self.next_client_id(), *plan.serving_machines().last()?);
+        client.publishing = Some(PublishPlan {
+            topics: topics.collect(),
+            interval_ms: TRICKLE_INTERVAL.as_millis() as u64,
+            is_retained: false,
+        });
+        let client = Client::new(client, Arc::clone(&self.world), &self.machines);
+        self.clients.push(client);
+        for _ in 0..TRICKLE_MESSAGES {
+            self.clients.last_mut()?.repeat_final_publish();
+            self.run_for(TRICKLE_INTERVAL)?;
+            if operator::are_sinks_empty(self)? {
+                break;
+            }
+        }
+        Some(())
     }
 
     /// Checks the invariants that need the whole run. `settle_time` is the result of `settle`.
@@ -303,6 +336,11 @@ impl Stepper for Cluster {
             if self.is_due(SOURCE_RECORD_INTERVAL) {
                 let records = &self.world.state.source_records;
                 records.fetch_add(1, Ordering::Relaxed);
+            }
+            if self.is_due(OUTAGE_INTERVAL) {
+                let labels = [215, self.elapsed().as_secs()];
+                let rng = &mut Rng::derive(self.world.plan.seed, &labels);
+                self.world.state.outage.advance(rng);
             }
             for fault in self.driver.apply_faults() {
                 if let FaultKind::Stop { node } = fault {

@@ -142,6 +142,10 @@ impl Client {
         is_established && self.old_connections.is_empty() && self.session.is_idle()
     }
 
+    pub(super) const fn repeat_final_publish(&mut self) {
+        self.final_publish_sent = false;
+    }
+
     pub fn is_final_publish_done(&self) -> bool {
         self.final_publish_sent && self.is_settled()
     }

@@ -4,6 +4,7 @@
 //! through it. A request is a connector's ID and the version of its secrets. A response is empty, or
 //! `FOUND` and the position. No simulated connector has secrets.
 
+mod edits;
 mod server;
 
 use std::sync::Arc;
@@ -23,8 +24,9 @@ use quorate_transport::{Caller, KnownPeer, Serve, Service};
 use quorate_wiring::{ClusterHandle, ConnectorHost, NodeServices, connector_state_for};
 use tokio::runtime::Handle;
 
-pub(super) use self::server::SOURCE_TOPIC;
+pub(super) use self::edits::edit_sinks;
 use self::server::Server;
+pub(super) use self::server::{GOOD_LEVEL, Outage, SOURCE_TOPIC};
 use crate::cluster::machine::Machine;
 use crate::scenarios::full_cluster::Process;
 use crate::scenarios::full_cluster::client::payload;
@@ -39,21 +41,32 @@ pub(super) fn spec(kind: ObjectKind, topics: Vec<TopicFilter>) -> Option<ObjectS
     // The checkers excuse no loss at a sink's limit.
     spec.overflow = Overflow::Refuse;
     let connector = spec.connector_mut()?;
-    connector.url = String::from("memory://server");
+    // An edit is validated for the kind in the URL.
+    connector.url = String::from("http://server/");
     connector.options.set("timeout", "1s");
     connector.options.set("max_backoff", "500ms");
+    if kind == ObjectKind::Sink {
+        edits::set_rule(&mut spec, 0)?;
+    }
     Some(spec)
 }
 
-/// `None` unless the plan has connectors. A script that creates its own plays their workers too.
+/// Empty unless the plan has connectors. A script that creates its own plays their workers too.
 pub(super) fn start_workers(
+    process: &Arc<Process>,
+    cluster: &ClusterHandle,
+    broker: &BrokerAdmin,
+) -> Vec<Arc<Workers>> {
+    (0..process.world.plan.workers_per_connector)
+        .map(|_| start_supervisor(process, cluster.clone(), broker.clone()))
+        .collect()
+}
+
+fn start_supervisor(
     process: &Arc<Process>,
     cluster: ClusterHandle,
     broker: BrokerAdmin,
-) -> Option<Arc<Workers>> {
-    if !process.world.plan.has_connectors() {
-        return None;
-    }
+) -> Arc<Workers> {
     let services = Services {
         process: Arc::clone(process),
         cluster: cluster.clone(),
@@ -67,11 +80,7 @@ pub(super) fn start_workers(
     };
     let server = Server::new(Arc::clone(process));
     let max_sockets = 0;
-    Some(Workers::start(
-        Arc::new(host),
-        Box::new(server),
-        max_sockets,
-    ))
+    Workers::start(Arc::new(host), Box::new(server), max_sockets)
 }
 
 pub(super) fn serve_queries(node: &CoreNode, process: &Process) {

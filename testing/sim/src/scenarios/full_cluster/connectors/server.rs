@@ -3,32 +3,58 @@
 //!
 //! It is outside the simulated network, so the worker of a node that is cut off still reaches it.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use futures::{FutureExt, TryFutureExt};
 use quorate_checkers::objects::{Kind, SinkDelivery, SinkOutcome};
+use quorate_checkers::rng::Rng;
 use quorate_connectors::{
-    Attempt, Delivery, Incoming, IncomingMessage, OpenedSink, OpenedSource, Opener, Outcome,
-    Settings, Sink, Source, Unavailable,
+    Attempt, Delivery, Fault, Incoming, IncomingMessage, Limits, OpenedSink, OpenedSource, Opener,
+    Order, Outcome, SendError, Sending, Settings, Sink, Source, Unavailable,
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::stable_hash;
 use tokio::time::sleep;
 
+use super::edits::rule_number;
+use crate::engine::runtime::lock;
 use crate::scenarios::full_cluster::Process;
 use crate::scenarios::full_cluster::client::payload;
-use crate::scenarios::full_cluster::event::{Observation, SourceEvent};
+use crate::scenarios::full_cluster::event::{Observation, RuleEvent, SourceEvent};
 
 /// The topic to which the source publishes.
 pub(crate) const SOURCE_TOPIC: &str = "imports/0";
 const MAX_FETCHED_RECORDS: u64 = 8;
 const FETCH_INTERVAL: Duration = Duration::from_millis(100);
-/// The server rejects a *poison* message at every attempt.
-const POISON_PERCENT: u64 = 3;
+/// No message whose topic ends with this level is bad.
+pub(crate) const GOOD_LEVEL: &str = "good";
+const MAX_REQUESTS: usize = 32;
+
+/// A period in which the server fails every request of a sink, through no message's fault.
+#[derive(Debug, Default)]
+pub(crate) struct Outage(Mutex<Option<Fault>>);
+
+impl Outage {
+    /// Called once a second. Many outages outlast all attempts that a bad message gets.
+    pub(crate) fn advance(&self, rng: &mut Rng) {
+        let mut fault = lock(&self.0);
+        if fault.is_none() && rng.percent(8) {
+            *fault = Some(*rng.pick(&[Fault::Overloaded, Fault::Unavailable]));
+        } else if rng.percent(20) {
+            *fault = None;
+        }
+    }
+}
+
+/// What a bad message does at every attempt.
+#[derive(Clone, Copy)]
+enum Flaw {
+    /// The server rejects it, and accepts the rest of its request.
+    Rejected,
+    /// The server accepts nothing of its request, and does not say which message is at fault.
+    FailsRequest(Fault),
+}
 
 /// The server as one node reaches it.
 #[derive(Clone)]
@@ -53,6 +79,7 @@ impl Server {
             5..=7 => self.delay(250, 600).await,
             // Longer than the connectors' timeout.
             8 => self.delay(1_500, 2_500).await,
+            9..=30 => self.delay(20, 150).await,
             _ => {}
         }
         Ok(())
@@ -86,9 +113,15 @@ impl Opener for Server {
         let connection: Box<dyn Sink + 'a> = Box::new(SinkConnection {
             server: self.clone(),
             settings,
-            batch_size: batch_size as usize,
+            limits: Limits {
+                messages: batch_size as usize,
+                messages_per_publisher: self.draw(1, batch_size) as usize,
+                requests: MAX_REQUESTS,
+                order: Order::PerPublisher,
+                timeout_fault: Fault::Stalled,
+            },
         });
-        Ok(self.connect(connection))
+        Ok(connection)
     }
 
     fn open_source<'a>(&self, _: &'a Settings, position: String) -> OpenedSource<'a> {
@@ -104,61 +137,115 @@ impl Opener for Server {
 struct SinkConnection<'s> {
     server: Server,
     settings: &'s Settings,
-    batch_size: usize,
+    limits: Limits,
 }
 
 impl SinkConnection<'_> {
-    async fn send_in_order(&self, deliveries: Vec<&Delivery<'_>>) -> Result<(), Unavailable> {
-        for request in deliveries.chunks(self.batch_size) {
-            if self.settings.is_stopping() {
-                break;
+    async fn exchange(&self, request: &[&Delivery<'_>]) -> Result<(), SendError> {
+        assert!((1..=self.limits.messages).contains(&request.len()));
+        self.check_outage()?;
+        self.transmit().await?;
+        let mut fault = None;
+        for delivery in request {
+            if let Some(Flaw::FailsRequest(own)) = self.flaw(delivery) {
+                fault = Some(own);
             }
-            self.server.transmit().await?;
-            let mut response = Vec::new();
-            for delivery in request {
-                response.push(self.accept_or_reject(delivery));
+        }
+        for delivery in request {
+            let outcome = match (self.flaw(delivery), fault) {
+                (Some(_), _) => SinkOutcome::Rejected,
+                (None, Some(_)) => SinkOutcome::Failed,
+                (None, None) => SinkOutcome::Accepted,
+            };
+            self.record(delivery, outcome);
+        }
+        self.transmit().await?;
+        if let Some(fault) = fault {
+            self.count("sink requests with a bad message");
+            return Err(SendError::new(fault, "a message is bad"));
+        }
+        // The response can break off, as a series of PUBACKs can.
+        for delivery in request {
+            if self.server.process.world.is_load_running() && self.server.draw(1, 100) == 1 {
+                return Err(SendError::new(
+                    Fault::Ambiguous,
+                    "the response is incomplete",
+                ));
             }
-            self.server.transmit().await?;
-            for (delivery, outcome) in request.iter().zip(response) {
-                delivery.settle(outcome);
-            }
+            delivery.settle(match self.flaw(delivery) {
+                Some(_) => Outcome::Rejected("the message is bad".into()),
+                None => Outcome::Delivered,
+            });
         }
         Ok(())
     }
 
-    fn accept_or_reject(&self, delivery: &Delivery<'_>) -> Outcome {
+    async fn transmit(&self) -> Result<(), SendError> {
+        let result = self.server.transmit().await;
+        result.map_err(|error| SendError::new(Fault::Ambiguous, error.reason))
+    }
+
+    fn check_outage(&self) -> Result<(), SendError> {
+        let world = &self.server.process.world;
+        let outage = *lock(&world.state.outage.0);
+        let Some(fault) = outage.filter(|_| world.is_load_running()) else {
+            return Ok(());
+        };
+        self.count("sink requests in an outage");
+        let mut error = SendError::new(fault, "the server has an outage");
+        if fault == Fault::Overloaded && self.server.draw(1, 10) == 1 {
+            error.retry_after = Duration::from_secs(1);
+        }
+        Err(error)
+    }
+
+    fn flaw(&self, delivery: &Delivery<'_>) -> Option<Flaw> {
+        let message = delivery.message;
+        if message.topic.ends_with(GOOD_LEVEL) {
+            return None;
+        }
+        match stable_hash(self.server.process.world.plan.seed, message.record.payload) % 100 {
+            0 | 1 => Some(Flaw::Rejected),
+            2 => Some(Flaw::FailsRequest(Fault::Rejected)),
+            3 => Some(Flaw::FailsRequest(Fault::Ambiguous)),
+            _ => None,
+        }
+    }
+
+    fn record(&self, delivery: &Delivery<'_>, outcome: SinkOutcome) {
         let process = &self.server.process;
         let message = delivery.message;
-        let hash = stable_hash(process.world.plan.seed, message.record.payload);
-        let (recorded, outcome) = if hash % 100 < POISON_PERCENT {
-            (SinkOutcome::Rejected, Outcome::Rejected("poison".into()))
-        } else {
-            (SinkOutcome::Accepted, Outcome::Delivered)
-        };
+        let sink = self.settings.connector_name().to_owned();
+        let id = payload::decode(message.record.payload);
         process.observe(Observation::Sink(SinkDelivery {
-            sink: self.settings.connector_name().to_owned(),
-            id: payload::decode(message.record.payload),
+            sink: sink.clone(),
+            id: id.clone(),
             stable_id: message.id.clone(),
             topic: message.topic.to_owned(),
-            outcome: recorded,
+            outcome,
         }));
-        outcome
+        let rule = rule_number(delivery);
+        process.observe(Observation::Rule(RuleEvent::Applied { sink, id, rule }));
+    }
+
+    fn count(&self, counter: &str) {
+        lock(&self.server.process.world.oracle)
+            .coverage
+            .count(counter);
     }
 }
 
 impl Sink for SinkConnection<'_> {
-    /// Serves the publishers concurrently, so that a batch is settled out of order.
-    fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
-        let mut by_publisher = BTreeMap::<u64, Vec<&Delivery<'_>>>::new();
-        for delivery in batch {
-            let publisher = delivery.message.publisher();
-            by_publisher.entry(publisher).or_default().push(*delivery);
-        }
-        let mut sends: Vec<Attempt<'a, ()>> = Vec::new();
-        for deliveries in by_publisher.into_values() {
-            sends.push(Box::pin(self.send_in_order(deliveries)));
-        }
-        try_join_all(sends).map_ok(drop).boxed()
+    fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    fn connect(&self) -> Attempt<'_, ()> {
+        self.server.connect(())
+    }
+
+    fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a> {
+        Box::pin(self.exchange(request))
     }
 }
 

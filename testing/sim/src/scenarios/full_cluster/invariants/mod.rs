@@ -6,6 +6,7 @@
 
 mod failure_detection;
 mod history;
+mod sink_rules;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,6 +196,7 @@ pub fn all() -> Invariants<FullClusterPlan> {
             "source delivery",
             Box::new(source::SourceDelivery::default()),
         ),
+        ("sink rules", Box::new(sink_rules::SinkRules::default())),
         ("session expiry", Box::new(AtEnd(session_expiry))),
         ("log trimming", Box::new(AtEnd(log_trimming))),
         ("clock skew tolerance", Box::new(AtEnd(clock_skew))),

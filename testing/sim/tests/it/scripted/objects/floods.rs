@@ -284,7 +284,7 @@ fn skipping_frees_a_sink_behind_a_message_that_waits() {
         let mut excluded = offsets();
         let wanted = [excluded.remove(0), excluded.remove(4)];
         for _ in 0..2 {
-            request(sim, ObjectRequest::Skip(sink, excluded.clone())).unwrap();
+            request(sim, sinks::ack_ahead(sink, excluded.clone())).unwrap();
             let stats = stats(sim, sink);
             assert_eq!((stats.held.messages, stats.dropped), (2, 0));
         }

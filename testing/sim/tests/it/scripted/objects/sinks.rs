@@ -12,6 +12,14 @@ use super::*;
 use crate::script::{cluster, run};
 use crate::scripted::qos1;
 
+pub(super) fn ack_ahead(id: ObjectId, acked: Vec<Offset>) -> ObjectRequest {
+    ObjectRequest::CommitSinks(vec![ObjectOutcomes {
+        id,
+        acked,
+        ..ObjectOutcomes::default()
+    }])
+}
+
 #[test]
 fn late_checkpoint_of_a_former_worker_changes_nothing() {
     run(cluster(1, 1), |sim| {
@@ -71,6 +79,42 @@ fn rejection(id: ObjectId, offset: Offset, reason: &str) -> ObjectRequest {
 }
 
 #[test]
+fn dead_letter_behind_a_waiting_message_can_be_listed_and_retried() {
+    run(cluster(1, 1), |sim| {
+        let id = create(sim, "s", spec(ObjectKind::Sink, "s"));
+        let mut publisher = sim.connect(2, "publisher");
+        for _ in 0..4 {
+            publisher.publish(&qos1("s/t", b""));
+        }
+        let listed = |selection| -> Vec<Offset> {
+            let batch = list(sim, id, selection).batch;
+            batch.messages().map(|message| message.offset).collect()
+        };
+        let all = listed(Selection::Waiting);
+        let mut row = Pending::new(Timestamp::default(), 1, 0, Timestamp::NEVER);
+        row.failed_attempts = 1;
+        row.last_failure = Some(Failure::Sink("no".into()));
+        let checkpoint = ObjectRequest::CommitSinks(vec![ObjectOutcomes {
+            id,
+            cursor: all[0],
+            unacked: vec![(all[2], row)],
+            acked: vec![all[1]],
+        }]);
+        for _ in 0..2 {
+            request(sim, checkpoint.clone()).unwrap();
+            request(sim, ack_ahead(id, vec![all[2]])).unwrap();
+            assert_eq!(listed(Selection::Waiting), [all[0], all[3]]);
+            assert_eq!(listed(Selection::DeadLetters), [all[2]]);
+            resolve_all(sim, id, PendingAction::RetryDeadLetters);
+            assert_eq!(listed(Selection::Waiting), [all[0], all[2], all[3]]);
+        }
+        request(sim, ack_ahead(id, vec![all[2]])).unwrap();
+        request(sim, checkpoint).unwrap();
+        assert_eq!(stats(sim, id).held.messages, 2);
+    });
+}
+
+#[test]
 fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
     run(cluster(1, 2), |sim| {
         let id = create(sim, "s", spec(ObjectKind::Sink, "s"));
@@ -100,10 +144,7 @@ fn replicant_changes_only_its_own_sink_and_cannot_corrupt_that() {
         request_from(sim, other, ObjectRequest::CommitSinks(vec![pass_all])).unwrap();
         let queued = first.next().next();
         let last = queued.next();
-        assert_eq!(
-            request_from(sim, other, ObjectRequest::Skip(id, vec![last])),
-            None
-        );
+        assert_eq!(request_from(sim, other, ack_ahead(id, vec![last])), None);
         let search = Search {
             page: ListRequest {
                 object: id,
@@ -182,10 +223,11 @@ fn extreme_values_in_a_replicants_requests_change_nothing() {
                     ObjectRequest::Find(search.clone()),
                     ObjectRequest::Resolve(BulkAction::Count, search),
                     ObjectRequest::ReadSink(object, Some(Offset::new(a))),
-                    ObjectRequest::Skip(object, vec![Offset::MAX, Offset::new(100)]),
+                    ObjectRequest::Removed(object, vec![Offset::MAX, Offset::new(100)]),
                     ObjectRequest::CommitSinks(vec![ObjectOutcomes {
                         id: object,
-                        acked: vec![Offset::new(a), Offset::new(b)],
+                        // The sink may acknowledge its own three messages.
+                        acked: [a, b].map(|at| Offset::new(at.saturating_add(3))).to_vec(),
                         ..ObjectOutcomes::default()
                     }]),
                 ] {

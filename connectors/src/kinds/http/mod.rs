@@ -1,33 +1,30 @@
 //! The HTTP sink: webhooks with Standard Webhooks signatures.
-//!
-//! Each *lane* makes one request at a time, and so needs one connection. A publisher's messages all
-//! take the same lane, which keeps them in order.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+mod connections;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use futures::future::join_all;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_model::stable_hash::stable_hash;
 use quorate_outbound::{HttpClient, HttpError, Proxies};
-use quorate_rules::{Template, Value};
+use quorate_rules::{Escape, Template, Value};
 use ring::hmac;
 use tokio::time::timeout;
 
+use self::connections::Connections;
 use crate::contract::{
-    Attempt, Delivery, Encoded, Kind, Open, OpenedSink, Outcome, Requests, Sink, Unavailable,
-    encode_all,
+    Attempt, Delivery, Encoded, Fault, Kind, Limits, Open, OpenedSink, Order, Outcome, SendError,
+    Sending, Sink, Unavailable, encode_all,
 };
 use crate::settings::{
-    Context, Input, InvalidSetting, OptionSpec, PASSWORD, QUERY, Settings, USERNAME,
+    Input, InvalidSetting, OptionSpec, PASSWORD, PerEdition, QUERY, Settings, TIMEOUT, USERNAME,
 };
-use crate::sockets::SocketPermit;
 
 const METHOD: OptionSpec = OptionSpec::new("method", "POST, PUT or PATCH").or("POST");
-const HEADER: OptionSpec = OptionSpec::new("header", "Request header, as NAME: VALUE")
+const HEADER: OptionSpec = OptionSpec::new("header", "Request header, as NAME: TEMPLATE")
     .input(Input::List)
     .secret();
 const SECRET: OptionSpec = OptionSpec::new(
@@ -39,7 +36,8 @@ const SECRET: OptionSpec = OptionSpec::new(
 const BODY: OptionSpec = OptionSpec::new(
     "body",
     "Template for a message, instead of JSON; a batch has one per line",
-);
+)
+.shaping();
 const BATCH_SIZE: OptionSpec = OptionSpec::new(
     "batch_size",
     "Most messages per request; above 1, the body is a JSON array",
@@ -47,11 +45,12 @@ const BATCH_SIZE: OptionSpec = OptionSpec::new(
 .or("1");
 const CONCURRENCY: OptionSpec = OptionSpec::new(
     "concurrency",
-    "Requests in flight, for different publishers; initially 8, or 1 with batches",
-);
+    "Most requests in flight; the sink finds out how many the target can take",
+)
+.or("1024");
 const REJECT_STATUS: OptionSpec = OptionSpec::new(
     "reject_status",
-    "Status codes that make a message a dead letter; other failures are retried",
+    "Status codes that blame the message, which becomes a dead letter without retries",
 )
 .or("400,409,413,415,422");
 
@@ -72,30 +71,31 @@ pub(super) const SINK: Kind = Kind {
     open: Open::Sink(open),
 };
 
-const DEFAULT_LANES: usize = 8;
+/// Far below the size at which a `HeaderMap` panics.
+const MAX_HEADERS: usize = 1_000;
 /// A response's body is read only for the error message, and to reuse the connection.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits `Retry-After`. It is also the pause after 410 Gone.
+/// Limits `Retry-After`.
 const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 
-struct HttpSink<'a> {
-    target: Target<'a>,
-    max_lanes: usize,
-    /// One permit for each lane, and at least one.
-    lanes: Vec<SocketPermit>,
-}
-
-struct Target<'a> {
-    context: &'a Context,
-    client: HttpClient,
+struct HttpSink {
+    connections: Connections,
+    concurrency: usize,
     method: Method,
-    path: Uri,
-    headers: HeaderMap,
+    formats: PerEdition<Format>,
     keys: Vec<hmac::Key>,
-    body: Option<Template>,
     batch_size: usize,
     rejections: Vec<StatusCode>,
+}
+
+/// The parts of a request that can depend on its messages.
+struct Format {
+    path_and_query: Template,
+    headers: Vec<(HeaderName, Template)>,
+    /// For the names that `headers` does not have.
+    default_headers: Vec<(HeaderName, HeaderValue)>,
+    body: Option<Template>,
 }
 
 fn open(settings: &Settings) -> OpenedSink<'_> {
@@ -104,39 +104,23 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
         ("PUT", &Method::PUT),
         ("PATCH", &Method::PATCH),
     ];
-    let target = Target {
-        context: &settings.context,
-        client: client(settings)?,
+    let batch_size = settings.number(BATCH_SIZE, 1..=2_048)?;
+    Ok(Box::new(HttpSink {
+        connections: Connections::new(client(settings)?, settings.context.sockets.clone()),
+        concurrency: settings.number(CONCURRENCY, 1..=4_096)?,
         method: settings.choice(METHOD, &methods)?.clone(),
-        path: path_and_query(settings)?,
-        headers: headers(settings)?,
+        formats: settings.per_edition(|edition| Format::new(edition, batch_size))?,
         keys: settings
             .text(SECRET)
             .split_whitespace()
             .map(parse_secret)
             .collect::<Result<_, _>>()?,
-        body: settings.template(BODY)?,
-        batch_size: settings.number(BATCH_SIZE, 1..=2_048)?,
+        batch_size,
         rejections: settings
             .text(REJECT_STATUS)
             .split(',')
             .map(parse_rejection)
             .collect::<Result<_, _>>()?,
-    };
-    let max_lanes = match settings.get(CONCURRENCY) {
-        Some(_) => settings.number(CONCURRENCY, 1..=256)?,
-        None if target.batch_size == 1 => DEFAULT_LANES,
-        None => 1,
-    };
-    Ok(Box::pin(async move {
-        let permit = settings.context.sockets.acquire()?;
-        target.client.connect().await?;
-        let sink: Box<dyn Sink> = Box::new(HttpSink {
-            target,
-            max_lanes,
-            lanes: vec![permit],
-        });
-        Ok(sink)
     }))
 }
 
@@ -145,13 +129,58 @@ fn client(settings: &Settings) -> Result<HttpClient, InvalidSetting> {
     let url = url.parse::<Uri>().map_err(InvalidSetting::new)?;
     settings.check_tls_scheme("https")?;
     let tls = settings.tls_options()?;
-    HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(|error| match error {
-        HttpError::InvalidTls(error) => InvalidSetting::from(error),
-        error => InvalidSetting::new(error),
-    })
+    let client =
+        HttpClient::new(&url, &tls, &Proxies::from_env()).map_err(|error| match error {
+            HttpError::InvalidTls(error) => InvalidSetting::from(error),
+            error => InvalidSetting::new(error),
+        })?;
+    // This must end before the worker's timeout, which would put the message under suspicion.
+    Ok(client.with_connect_timeout(settings.duration(TIMEOUT)? / 2))
 }
 
-fn path_and_query(settings: &Settings) -> Result<Uri, InvalidSetting> {
+impl Format {
+    fn new(settings: &Settings, batch_size: usize) -> Result<Self, InvalidSetting> {
+        let path_and_query = path_and_query(settings)?;
+        let headers = headers(settings)?;
+        let varies = |template: &Template| template.as_literal().is_none();
+        let head_varies = varies(&path_and_query) || headers.iter().any(|(_, value)| varies(value));
+        if batch_size > 1 && head_varies {
+            return Err(BATCH_SIZE.invalid(
+                "a batch has one URL and one set of headers, so those cannot have placeholders",
+            ));
+        }
+        let escape = if batch_size > 1 {
+            Escape::Line
+        } else {
+            Escape::Body
+        };
+        Ok(Self {
+            path_and_query,
+            headers,
+            default_headers: default_headers(settings)?,
+            body: settings.template(BODY, escape)?,
+        })
+    }
+
+    /// A request with its URL and headers.
+    fn head(&self, delivery: &Delivery<'_>) -> Result<Request<Bytes>, Outcome> {
+        let mut request = Request::new(Bytes::new());
+        let uri = Uri::try_from(delivery.render(&self.path_and_query)?);
+        *request.uri_mut() = uri.map_err(|error| Outcome::Invalid(format!("URL: {error}")))?;
+        let headers = request.headers_mut();
+        for (name, template) in &self.headers {
+            let value = HeaderValue::try_from(delivery.render(template)?);
+            let value = value.map_err(|error| Outcome::Invalid(format!("{name}: {error}")))?;
+            headers.append(name, value);
+        }
+        for (name, value) in &self.default_headers {
+            headers.entry(name).or_insert_with(|| value.clone());
+        }
+        Ok(request)
+    }
+}
+
+fn path_and_query(settings: &Settings) -> Result<Template, InvalidSetting> {
     let mut path = settings.url.path.clone();
     if path.is_empty() {
         path.push('/');
@@ -159,30 +188,30 @@ fn path_and_query(settings: &Settings) -> Result<Uri, InvalidSetting> {
     if let Some(query) = settings.get(QUERY) {
         path = format!("{path}?{query}");
     }
-    if path.contains("${") {
-        return Err(InvalidSetting::new(
-            "templates are not supported in an HTTP URL",
-        ));
-    }
-    path.parse()
-        .map_err(|error| InvalidSetting::new(format!("invalid URL: {error}")))
+    let url = OptionSpec::new("url", "");
+    let template = settings.parse_template(url, &path, Escape::Url)?;
+    Uri::try_from(template.outline()).map_err(|error| url.invalid(error))?;
+    Ok(template)
 }
 
-fn headers(settings: &Settings) -> Result<HeaderMap, InvalidSetting> {
-    let mut headers = HeaderMap::new();
+fn headers(settings: &Settings) -> Result<Vec<(HeaderName, Template)>, InvalidSetting> {
+    let mut headers = Vec::new();
     for (name, value) in settings.headers(HEADER)? {
         let name = HeaderName::try_from(name).map_err(|error| HEADER.invalid(error))?;
         if name == header::CONTENT_LENGTH || name == header::TRANSFER_ENCODING {
             return Err(HEADER.invalid(format!("{name} cannot be set")));
         }
-        if value.contains("${") {
-            return Err(HEADER.invalid("templates are not supported in HTTP headers"));
-        }
-        let value = HeaderValue::try_from(value).map_err(|error| HEADER.invalid(error))?;
-        headers
-            .try_append(name, value)
-            .map_err(|error| HEADER.invalid(error))?;
+        let template = settings.parse_template(HEADER, value, Escape::Header)?;
+        HeaderValue::try_from(template.outline()).map_err(|error| HEADER.invalid(error))?;
+        headers.push((name, template));
     }
+    if headers.len() > MAX_HEADERS {
+        return Err(HEADER.invalid(format!("expected at most {MAX_HEADERS}")));
+    }
+    Ok(headers)
+}
+
+fn default_headers(settings: &Settings) -> Result<Vec<(HeaderName, HeaderValue)>, InvalidSetting> {
     let mut defaults = vec![
         (header::CONTENT_TYPE, String::from("application/json")),
         (
@@ -195,9 +224,10 @@ fn headers(settings: &Settings) -> Result<HeaderMap, InvalidSetting> {
         let encoded = BASE64.encode(credentials.as_bytes());
         defaults.push((header::AUTHORIZATION, format!("Basic {encoded}")));
     }
+    let mut headers = Vec::new();
     for (name, value) in defaults {
         let value = HeaderValue::try_from(value).map_err(InvalidSetting::new)?;
-        headers.entry(name).or_insert(value);
+        headers.push((name, value));
     }
     Ok(headers)
 }
@@ -217,75 +247,39 @@ fn parse_rejection(text: &str) -> Result<StatusCode, InvalidSetting> {
     }
 }
 
-impl Sink for HttpSink<'_> {
-    fn send<'a>(&'a mut self, batch: &'a [&'a Delivery<'a>]) -> Attempt<'a, ()> {
+impl Sink for HttpSink {
+    fn limits(&self) -> Limits {
+        Limits {
+            messages: self.batch_size,
+            messages_per_publisher: self.batch_size,
+            requests: self.concurrency.min(self.connections.share()),
+            order: Order::PerPublisher,
+            timeout_fault: Fault::Stalled,
+        }
+    }
+
+    fn connect(&self) -> Attempt<'_, ()> {
         Box::pin(async move {
-            let shares = self.divide(batch);
-            let has_failed = AtomicBool::new(false);
-            let sends = shares
-                .iter()
-                .map(|share| self.target.send_lane(share, &has_failed));
-            let results = join_all(sends).await;
-            let errors = results.into_iter().filter_map(Result::err);
-            match errors.max_by_key(|error| error.retry_after) {
-                Some(error) => Err(error),
+            let reservation = self.connections.reserve().await?;
+            Ok(reservation.client().connect().await?)
+        })
+    }
+
+    fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a> {
+        Box::pin(async move {
+            match self.request(request)? {
+                Some(request) => self.deliver(request).await,
                 None => Ok(()),
             }
         })
     }
 }
 
-impl HttpSink<'_> {
-    /// Returns the deliveries of each lane, after adding lanes if that helps. No request is in flight
-    /// between two batches, so a publisher may change lanes there.
-    fn divide<'a>(&mut self, batch: &[&'a Delivery<'a>]) -> Vec<Vec<&'a Delivery<'a>>> {
-        let mut publishers: Vec<u64> = batch
-            .iter()
-            .map(|delivery| delivery.message.publisher())
-            .collect();
-        publishers.sort_unstable();
-        publishers.dedup();
-        while self.lanes.len() < self.max_lanes.min(publishers.len())
-            && let Some(permit) = self.target.context.sockets.acquire_spare()
-        {
-            self.lanes.push(permit);
-        }
-        let mut shares = vec![Vec::new(); self.lanes.len()];
-        for delivery in batch {
-            let rank = publishers.partition_point(|other| *other < delivery.message.publisher());
-            shares[rank % self.lanes.len()].push(*delivery);
-        }
-        shares
-    }
-}
-
-impl Target<'_> {
-    /// Starts no request once any lane `has_failed`.
-    async fn send_lane<'a>(
-        &self,
-        share: &[&'a Delivery<'a>],
-        has_failed: &AtomicBool,
-    ) -> Result<(), Unavailable> {
-        let bodies = encode_all(share, |delivery| self.encode(delivery));
-        let mut requests = Requests::new(&bodies, self.batch_size);
-        while !has_failed.load(Ordering::Relaxed)
-            && !self.context.stop.is_cancelled()
-            && let Some(messages) = requests.pop()
-        {
-            match self.deliver(messages).await {
-                Ok(outcome) => requests.settle(messages, &outcome),
-                Err(error) => {
-                    has_failed.store(true, Ordering::Relaxed);
-                    return Err(error);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn deliver(&self, messages: &[Encoded<'_, Vec<u8>>]) -> Result<Outcome, Unavailable> {
-        let request = self.request(messages)?;
-        let (head, body) = self.client.send(request).await?.into_parts();
+impl HttpSink {
+    async fn deliver(&self, request: Request<Bytes>) -> Result<(), SendError> {
+        let reservation = self.connections.reserve().await?;
+        let response = reservation.client().send(request).await;
+        let (head, body) = response.map_err(classify_error)?.into_parts();
         let mut response = Response::from_parts(head, Bytes::new());
         if let Ok(Ok(body)) =
             timeout(RESPONSE_BODY_TIMEOUT, body.read_all(MAX_RESPONSE_BYTES)).await
@@ -296,7 +290,7 @@ impl Target<'_> {
     }
 
     fn encode(&self, delivery: &Delivery<'_>) -> Result<Vec<u8>, Outcome> {
-        if let Some(template) = &self.body {
+        if let Some(template) = &self.formats[delivery.edition].body {
             return delivery.render(template);
         }
         // The header of a batch cannot identify its messages, so each gets its ID.
@@ -310,16 +304,33 @@ impl Target<'_> {
         Ok(delivery.json())
     }
 
-    fn request(&self, messages: &[Encoded<'_, Vec<u8>>]) -> Result<Request<Bytes>, Unavailable> {
+    /// `None` if no message can be encoded.
+    fn request<'a>(
+        &self,
+        batch: &[&'a Delivery<'a>],
+    ) -> Result<Option<Request<Bytes>>, Unavailable> {
+        let messages = encode_all(batch, |delivery| self.encode(delivery));
+        let Some((first, _)) = messages.first() else {
+            return Ok(None);
+        };
+        let format = &self.formats[first.edition];
+        let mut request = match format.head(first) {
+            Ok(request) => request,
+            Err(outcome) => {
+                assert_eq!(messages.len(), 1, "a batch's head is constant and valid");
+                first.settle(outcome);
+                return Ok(None);
+            }
+        };
         let parts: Vec<&[u8]> = messages.iter().map(|(_, body)| body.as_slice()).collect();
-        let body = if self.batch_size > 1 && self.body.is_none() {
+        let body = if self.batch_size > 1 && format.body.is_none() {
             [b"[", parts.join(&b',').as_slice(), b"]"].concat()
         } else {
             parts.join(&b'\n')
         };
-        let id = request_id(messages);
+        let id = request_id(&messages);
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        let mut headers = self.headers.clone();
+        let headers = request.headers_mut();
         if !self.keys.is_empty() {
             let signatures: Vec<String> = self
                 .keys
@@ -330,17 +341,15 @@ impl Target<'_> {
         }
         headers.insert("webhook-id", id.try_into()?);
         headers.insert("webhook-timestamp", now.into());
-        let mut request = Request::new(Bytes::from(body));
         *request.method_mut() = self.method.clone();
-        *request.uri_mut() = self.path.clone();
-        *request.headers_mut() = headers;
-        Ok(request)
+        *request.body_mut() = Bytes::from(body);
+        Ok(Some(request))
     }
 
-    fn interpret(&self, response: &Response<Bytes>) -> Result<Outcome, Unavailable> {
+    fn interpret(&self, response: &Response<Bytes>) -> Result<(), SendError> {
         let status = response.status();
         if status.is_success() {
-            return Ok(Outcome::Delivered);
+            return Ok(());
         }
         let mut reason = format!("HTTP {status}");
         if !response.body().is_empty() {
@@ -349,21 +358,31 @@ impl Target<'_> {
                 String::from_utf8_lossy(response.body()).trim()
             );
         }
-        if self.rejections.contains(&status) {
-            return Ok(Outcome::Rejected(reason));
-        }
-        let mut retry_after = requested_pause(response.headers())
-            .unwrap_or_default()
-            .min(MAX_PAUSE);
-        if status == StatusCode::GONE {
-            reason = format!("waiting an hour, or until the sink is paused and resumed: {reason}");
-            retry_after = MAX_PAUSE;
-        }
-        Err(Unavailable {
+        let fault = match status.as_u16() {
+            _ if self.rejections.contains(&status) => Fault::Rejected,
+            429 | 503 => Fault::Overloaded,
+            401 | 407 => Fault::Unavailable,
+            _ => Fault::Ambiguous,
+        };
+        let pause = requested_pause(response.headers()).unwrap_or_default();
+        Err(SendError {
+            fault,
             reason,
-            retry_after,
+            retry_after: pause.min(MAX_PAUSE),
         })
     }
+}
+
+fn classify_error(error: HttpError) -> SendError {
+    let fault = match error {
+        // A message can make the URL too long, once a proxy's route has added the origin to it.
+        HttpError::Exchange { .. } | HttpError::InvalidUrl => Fault::Ambiguous,
+        HttpError::InvalidTls(_)
+        | HttpError::Connect { .. }
+        | HttpError::Handshake { .. }
+        | HttpError::Blocked { .. } => Fault::Unavailable,
+    };
+    SendError::new(fault, error)
 }
 
 /// A receiver may discard a request whose ID it has seen, so only equal batches share one.

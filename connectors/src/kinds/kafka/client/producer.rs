@@ -1,0 +1,319 @@
+//! An idempotent producer, which retries a record until Kafka stores or rejects it.
+//!
+//! Kafka rejects whole batches. If the producer went on after that, a publisher's later records
+//! would overtake those that merely shared a batch with a bad one. It therefore *fails* at the
+//! first rejection. Batches that are already on their way then have a gap in their sequence
+//! numbers, so Kafka refuses them too, provided that the partition *knows* the producer from a
+//! stored record.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{
+    BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig,
+};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::events::Events;
+use super::size_limits::size_limits;
+use super::thread::Polled;
+use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, POLL_INTERVAL, client_config};
+use crate::contract::Unavailable;
+use crate::kinds::kafka::SinkConfig;
+use crate::kinds::kafka::encoder::Record;
+
+/// Below a broker's default `message.max.bytes`.
+const MAX_BATCH_BYTES: usize = 900 * 1024;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+pub(super) const MAX_QUEUED_RECORDS: usize = 256 * 1024;
+/// How long a topic counts as missing before it is looked up again.
+const MISSING_TOPIC_MEMORY: Duration = Duration::from_secs(2);
+const CREATION_ATTEMPTS: usize = 5;
+const CREATION_PAUSE: Duration = Duration::from_millis(200);
+
+type Listing = HashMap<String, Topic>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Topic {
+    /// At least 1.
+    pub(super) partitions: u32,
+    /// `None` until the sink needs the topic, and `usize::MAX` if Kafka does not tell.
+    pub(super) max_bytes: Option<usize>,
+}
+
+/// What has become of a record.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Report {
+    Stored,
+    /// It is not at fault, or not known to be, and the next producer should send it.
+    Displaced,
+    Failed(Code),
+}
+
+pub(super) struct Producer {
+    client: Polled<BaseProducer<Events>>,
+    /// A record of at least this size is alone in its batch.
+    batch_bytes: usize,
+    /// The total size of the records in batches that were too large.
+    oversize_bytes: Arc<AtomicUsize>,
+    topics: tokio::sync::Mutex<Topics>,
+    known_to: Mutex<HashMap<String, HashSet<i32>>>,
+}
+
+#[derive(Default)]
+struct Topics {
+    listing: Arc<Listing>,
+    listed_at: Option<Instant>,
+    /// Outlasts a request that stops waiting, so that there is only one at a time.
+    lookup: Option<oneshot::Receiver<Result<Listing, Unavailable>>>,
+}
+
+/// Accompanies a record through librdkafka.
+pub(super) struct Receipt {
+    report: oneshot::Sender<Report>,
+    size: usize,
+    /// `None` for a record that is alone in its batch.
+    oversize_bytes: Option<Arc<AtomicUsize>>,
+}
+
+impl Producer {
+    pub(super) async fn start(
+        config: &SinkConfig<'_>,
+        failed: Option<&Self>,
+    ) -> Result<Self, Unavailable> {
+        let batch_bytes = failed.map_or(MAX_BATCH_BYTES, Self::next_batch_bytes);
+        let mut properties = client_config(&config.connection);
+        properties
+            .set("enable.idempotence", "true")
+            .set("enable.gapless.guarantee", "true")
+            .set("message.timeout.ms", "0")
+            .set("compression.type", config.compression)
+            .set("batch.size", batch_bytes.to_string())
+            .set("message.max.bytes", MAX_QUEUED_BYTES.to_string())
+            .set(
+                "queue.buffering.max.kbytes",
+                (MAX_QUEUED_BYTES / 1024).to_string(),
+            )
+            .set(
+                "queue.buffering.max.messages",
+                MAX_QUEUED_RECORDS.to_string(),
+            )
+            // How long the records for a deleted topic wait.
+            .set("topic.metadata.propagation.max.ms", "2000");
+        let events = Events::new(&config.connection)?;
+        let create = move || properties.create_with_context(events);
+        Ok(Self {
+            client: Polled::start(create, poll).await?,
+            batch_bytes,
+            oversize_bytes: Arc::default(),
+            topics: tokio::sync::Mutex::default(),
+            known_to: Mutex::default(),
+        })
+    }
+
+    /// Batches shrink until they fit the topic, or the record at fault is alone.
+    fn next_batch_bytes(&self) -> usize {
+        match self.oversize_bytes.load(Ordering::Relaxed) {
+            0 => self.batch_bytes,
+            bytes => bytes.min(self.batch_bytes).div_ceil(2),
+        }
+    }
+
+    pub(super) fn events(&self) -> &Events {
+        self.client.context()
+    }
+
+    pub(super) fn failure(&self) -> Option<(Code, String)> {
+        self.client.client().fatal_error()
+    }
+
+    /// Lists all topics. Asking for one by name could create it, which only `fixed` may be.
+    pub(super) async fn topics(
+        &self,
+        wanted: &[&str],
+        fixed: Option<&str>,
+    ) -> Result<Arc<Listing>, Unavailable> {
+        let mut topics = self.topics.lock().await;
+        let is_stale = topics.is_stale(wanted);
+        if is_stale && topics.lookup.is_none() {
+            let fixed = fixed.map(str::to_owned);
+            let mut needed: HashSet<String> = wanted.iter().map(|name| name.to_string()).collect();
+            let described = topics
+                .listing
+                .iter()
+                .filter(|(_, topic)| topic.max_bytes.is_some());
+            needed.extend(described.map(|(name, _)| name.clone()));
+            let list = move |client: &_| describe_topics(client, fixed.as_deref(), &needed);
+            topics.lookup = Some(self.client.call(list)?);
+        }
+        if is_stale && let Some(lookup) = &mut topics.lookup {
+            let result = self.events().unless_down(lookup).await?;
+            topics.lookup = None;
+            topics.listing = Arc::new(result??);
+            topics.listed_at = Some(Instant::now());
+        }
+        Ok(Arc::clone(&topics.listing))
+    }
+
+    pub(super) async fn forget_topics(&self) {
+        self.known_to.lock().clear();
+        self.topics.lock().await.listed_at = None;
+    }
+
+    pub(super) fn is_known_to(&self, topic: &str, partition: i32) -> bool {
+        let known_to = self.known_to.lock();
+        known_to
+            .get(topic)
+            .is_some_and(|partitions| partitions.contains(&partition))
+    }
+
+    pub(super) fn set_known_to(&self, topic: String, partition: i32) {
+        self.known_to
+            .lock()
+            .entry(topic)
+            .or_default()
+            .insert(partition);
+    }
+
+    pub(super) fn enqueue(
+        &self,
+        topic: &str,
+        partition: i32,
+        record: &Record,
+    ) -> Result<oneshot::Receiver<Report>, Report> {
+        let mut headers = OwnedHeaders::new_with_capacity(record.headers.len());
+        for (key, value) in &record.headers {
+            let value = Some(value);
+            headers = headers.insert(Header { key, value });
+        }
+        let (report, receiver) = oneshot::channel();
+        let size = record.size();
+        let receipt = Box::new(Receipt {
+            report,
+            size,
+            oversize_bytes: (size < self.batch_bytes).then(|| Arc::clone(&self.oversize_bytes)),
+        });
+        let record = BaseRecord::with_opaque_to(topic, receipt)
+            .partition(partition)
+            .key(&record.key)
+            .payload(&record.value)
+            .timestamp(record.timestamp_ms)
+            .headers(headers);
+        match self.client.send(record) {
+            Ok(()) => Ok(receiver),
+            Err((error, _)) => Err(Report::from_error(&error)),
+        }
+    }
+}
+
+impl Topics {
+    fn is_stale(&self, wanted: &[&str]) -> bool {
+        let mut max_age = METADATA_INTERVAL;
+        for name in wanted {
+            match self.listing.get(*name) {
+                Some(topic) if topic.max_bytes.is_none() => return true,
+                Some(_) => {}
+                None => max_age = MISSING_TOPIC_MEMORY,
+            }
+        }
+        self.listed_at.is_none_or(|time| time.elapsed() >= max_age)
+    }
+}
+
+impl Report {
+    fn from_error(error: &KafkaError) -> Self {
+        match error.rdkafka_error_code().unwrap_or(Code::Unknown) {
+            Code::Fatal
+            | Code::PurgeQueue
+            | Code::PurgeInflight
+            | Code::OutOfOrderSequenceNumber
+            | Code::InvalidDifferentRecord => Self::Displaced,
+            Code::MessageBatchTooLarge => Self::Failed(Code::MessageSizeTooLarge),
+            code => Self::Failed(code),
+        }
+    }
+}
+
+impl ProducerContext for Events {
+    type DeliveryOpaque = Box<Receipt>;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, receipt: Box<Receipt>) {
+        let mut report = match result {
+            Ok(_) => Report::Stored,
+            Err((error, _)) => Report::from_error(error),
+        };
+        if let Report::Failed(Code::MessageSizeTooLarge) = report
+            && let Some(total) = &receipt.oversize_bytes
+        {
+            total.fetch_add(receipt.size, Ordering::Relaxed);
+            report = Report::Displaced;
+        }
+        let _ = receipt.report.send(report);
+    }
+}
+
+fn poll(client: &BaseProducer<Events>) {
+    client.poll(POLL_INTERVAL);
+    if client.client().fatal_error().is_some() {
+        // A record that has returned to the queue for a retry would otherwise never be reported.
+        client.purge(PurgeConfig::default().queue().non_blocking());
+    }
+}
+
+fn describe_topics(
+    client: &BaseProducer<Events>,
+    fixed: Option<&str>,
+    needed: &HashSet<String>,
+) -> Result<Listing, Unavailable> {
+    let mut listing = list_topics(client, fixed)?;
+    let existing = needed.iter().filter(|name| listing.contains_key(*name));
+    let limits = size_limits(client.client(), existing);
+    for name in needed {
+        if let Some(topic) = listing.get_mut(name) {
+            topic.max_bytes = Some(limits.get(name).copied().unwrap_or(usize::MAX));
+        }
+    }
+    Ok(listing)
+}
+
+fn list_topics(client: &BaseProducer<Events>, fixed: Option<&str>) -> Result<Listing, Unavailable> {
+    let mut listing = look_up(client, None)?;
+    let Some(fixed) = fixed else {
+        return Ok(listing);
+    };
+    for attempt in 0..CREATION_ATTEMPTS {
+        if listing.contains_key(fixed) {
+            break;
+        }
+        if attempt > 0 {
+            std::thread::sleep(CREATION_PAUSE);
+        }
+        listing.extend(look_up(client, Some(fixed))?);
+    }
+    Ok(listing)
+}
+
+/// Leaves out a topic without partitions.
+fn look_up(client: &BaseProducer<Events>, topic: Option<&str>) -> Result<Listing, Unavailable> {
+    let events = client.context();
+    let metadata = client.client().fetch_metadata(topic, LOOKUP_TIMEOUT);
+    let metadata = metadata.map_err(|error| events.explain(error))?;
+    events.reserve_sockets(metadata.brokers().len())?;
+    let mut listing = Listing::new();
+    for topic in metadata.topics() {
+        if !topic.partitions().is_empty() {
+            let listed = Topic {
+                partitions: topic.partitions().len() as u32,
+                max_bytes: None,
+            };
+            listing.insert(topic.name().to_owned(), listed);
+        }
+    }
+    Ok(listing)
+}

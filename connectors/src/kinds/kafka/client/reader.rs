@@ -1,0 +1,192 @@
+//! Takes records from the consumer and converts them, on the consumer's thread.
+
+use std::collections::HashMap;
+use std::ffi::CStr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{ptr, slice};
+
+use parking_lot::Mutex;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message, Offset};
+use rdkafka_sys::{rd_kafka_header_get_all, rd_kafka_message_headers};
+use tokio::sync::mpsc;
+
+use super::decompress::unreadable_batch;
+use super::events::{Events, is_connection_error};
+use super::{LOOKUP_TIMEOUT, POLL_INTERVAL};
+use crate::contract::{Incoming, Unavailable};
+use crate::kinds::kafka::Headers;
+use crate::kinds::kafka::decoder::{Decoder, FetchedRecord, property_text};
+use crate::kinds::kafka::position::{PartitionPosition, checksum};
+
+const MAX_BATCH_MESSAGES: usize = 1_024;
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// An assigned partition, and a new position in it.
+pub(super) type Progress = (usize, PartitionPosition);
+/// The positions of the partitions whose first record has not arrived.
+pub(super) type Unverified = Arc<Mutex<HashMap<i32, PartitionPosition>>>;
+
+#[derive(Default)]
+pub(super) struct Batch {
+    /// Applies at once.
+    pub(super) verified: Vec<Progress>,
+    pub(super) messages: Vec<Incoming>,
+    /// `progress[i]` applies when `messages[i]` is acknowledged.
+    pub(super) progress: Vec<Progress>,
+    bytes: usize,
+}
+
+pub(super) struct Reader {
+    decoder: Decoder,
+    unverified: Unverified,
+    /// While this is full the reader waits, and the consumer stops fetching.
+    batches: mpsc::Sender<Result<Batch, Unavailable>>,
+}
+
+impl Reader {
+    pub(super) const fn new(
+        decoder: Decoder,
+        unverified: Unverified,
+        batches: mpsc::Sender<Result<Batch, Unavailable>>,
+    ) -> Self {
+        Self {
+            decoder,
+            unverified,
+            batches,
+        }
+    }
+
+    pub(super) fn poll(&self, consumer: &BaseConsumer<Events>) {
+        let mut batch = Batch::default();
+        let result = self.fill(consumer, &mut batch);
+        // Sending fails only once the source has been dropped.
+        if !batch.messages.is_empty() || !batch.verified.is_empty() {
+            let _ = self.batches.blocking_send(Ok(batch));
+        }
+        if let Err(error) = result {
+            let _ = self.batches.blocking_send(Err(error.into()));
+        }
+    }
+
+    fn fill(&self, consumer: &BaseConsumer<Events>, batch: &mut Batch) -> Result<(), KafkaError> {
+        let mut wait = POLL_INTERVAL;
+        while batch.messages.len() < MAX_BATCH_MESSAGES
+            && batch.bytes < MAX_BATCH_BYTES
+            && let Some(polled) = consumer.poll(wait)
+        {
+            wait = Duration::ZERO;
+            match polled {
+                Ok(record) => self.add(consumer, &record, batch)?,
+                // `decompress` has put off a batch until the next fetch.
+                Err(KafkaError::MessageConsumption(Code::BadCompression)) => {}
+                // `Events` reports an outage. The other brokers' partitions go on until then.
+                Err(KafkaError::MessageConsumption(Code::AllBrokersDown)) => {}
+                Err(KafkaError::MessageConsumption(code)) if is_connection_error(code) => {}
+                Err(KafkaError::MessageConsumption(Code::GroupAuthorizationFailed)) => {
+                    let reason = "this user may not commit offsets to the consumer group";
+                    consumer.context().warn("COMMITFAIL", reason);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn add(
+        &self,
+        consumer: &BaseConsumer<Events>,
+        record: &BorrowedMessage<'_>,
+        batch: &mut Batch,
+    ) -> Result<(), KafkaError> {
+        let partition = record.partition();
+        let unreadable = unreadable_batch(record);
+        let mut position = PartitionPosition {
+            offset: record.offset().saturating_add(1),
+            checksum: unreadable
+                .is_none()
+                .then(|| checksum(record.key(), record.payload())),
+        };
+        let stored = self.unverified.lock().remove(&partition);
+        if let Some(stored) = stored.filter(|stored| stored.offset == position.offset) {
+            let checksums = stored.checksum.zip(position.checksum);
+            if checksums.is_some_and(|(expected, actual)| expected != actual) {
+                let topic = record.topic();
+                tracing::warn!(
+                    topic,
+                    partition,
+                    "Kafka has other records than a source has read; continuing with the earliest"
+                );
+                consumer.seek(topic, partition, Offset::Beginning, LOOKUP_TIMEOUT)?;
+                position.offset = 0;
+                position.checksum = None;
+            }
+            batch.verified.push((partition as usize, position));
+            return Ok(());
+        }
+        let incoming = self.convert(record, unreadable);
+        if let Incoming::Message(message) | Incoming::Invalid { message, .. } = &incoming {
+            batch.bytes += message.topic.len() + message.payload.len() + message.properties.len();
+        }
+        batch.messages.push(incoming);
+        batch.progress.push((partition as usize, position));
+        Ok(())
+    }
+
+    fn convert(&self, record: &BorrowedMessage<'_>, unreadable: Option<&str>) -> Incoming {
+        let mut fetched = FetchedRecord {
+            partition: record.partition(),
+            offset: record.offset(),
+            key: None,
+            value: None,
+            headers: Headers::new(),
+        };
+        if let Some(reason) = unreadable {
+            return self.decoder.unreadable(&fetched, reason);
+        }
+        fetched.key = record.key();
+        fetched.value = record.payload();
+        match headers(record) {
+            Some(headers) => self.decoder.decode(&FetchedRecord { headers, ..fetched }),
+            None => self
+                .decoder
+                .unreadable(&fetched, "its headers are malformed"),
+        }
+    }
+}
+
+/// A null value becomes an empty one. rdkafka's own accessor panics at a name that is not UTF-8.
+fn headers(record: &BorrowedMessage<'_>) -> Option<Headers> {
+    let mut headers = Headers::new();
+    let mut list = ptr::null_mut();
+    // SAFETY: The record is alive, and keeps ownership of the list.
+    match Code::from(unsafe { rd_kafka_message_headers(record.ptr(), &mut list) }) {
+        Code::NoError => {}
+        Code::NoEnt => return Some(headers),
+        _ => return None,
+    }
+    for index in 0.. {
+        let mut name = ptr::null();
+        let mut value = ptr::null();
+        let mut size = 0;
+        // SAFETY: The list is valid, and an index beyond its end is an error.
+        let code =
+            unsafe { rd_kafka_header_get_all(list, index, &mut name, &mut value, &mut size) };
+        if Code::from(code) != Code::NoError {
+            break;
+        }
+        // SAFETY: The name ends with NUL, and lives as long as the record.
+        let name = unsafe { CStr::from_ptr(name) };
+        let value = if value.is_null() {
+            Vec::new()
+        } else {
+            // SAFETY: The value has `size` bytes, and lives as long as the record.
+            unsafe { slice::from_raw_parts(value.cast::<u8>(), size) }.to_vec()
+        };
+        headers.insert(property_text(name.to_bytes()), value);
+    }
+    Some(headers)
+}

@@ -1,0 +1,346 @@
+//! The sink. A request proceeds in *rounds*: it hands its unsettled messages to the producer, and
+//! waits for all their reports. One round is enough unless the producer is new, or fails.
+//!
+//! Idempotence covers only the producer's own retries. A message is therefore never handed over
+//! while it has a record without a report, even if the worker has given up on that request.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use murmur2::{KAFKA_SEED, murmur2};
+use parking_lot::Mutex;
+use quorate_model::ids::Offset;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::Instant;
+
+use super::missing_topic;
+use super::producer::{MAX_QUEUED_RECORDS, Producer, Report};
+use crate::contract::{
+    Attempt, Delivery, Fault, Limits, Order, Outcome, SendError, Sending, Sink, Unavailable,
+    encode_all,
+};
+use crate::kinds::kafka::SinkConfig;
+use crate::kinds::kafka::encoder::{Encoder, Record};
+
+const LIMITS: Limits = Limits {
+    messages: 2_048,
+    messages_per_publisher: 2_048,
+    requests: 64,
+    order: Order::PerPublisher,
+    // The records are still in the producer, so they must not become dead letters.
+    timeout_fault: Fault::Unavailable,
+};
+const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(100);
+
+struct KafkaSink<'a> {
+    config: SinkConfig<'a>,
+    producer: tokio::sync::Mutex<Option<Arc<Producer>>>,
+    /// The reports that ended requests have left for their retries. A purged message has no retry,
+    /// so the oldest entries go when there are more than a producer can hold.
+    unclaimed: Mutex<BTreeMap<Offset, oneshot::Receiver<Report>>>,
+    /// By topic, of those that exist.
+    refusals: Mutex<HashMap<String, Refusal>>,
+}
+
+/// A recent rejection that also applies to other records. Sending those would fail the producer
+/// again, and so delay all publishers.
+#[derive(Clone, Copy)]
+struct Refusal {
+    code: Code,
+    /// The least compressed size to which it applies.
+    size: usize,
+    expires: Instant,
+}
+
+struct Request<'a> {
+    sink: &'a KafkaSink<'a>,
+    encoder: &'a Encoder,
+    entries: Vec<Entry<'a>>,
+}
+
+struct Entry<'a> {
+    delivery: &'a Delivery<'a>,
+    topic: Cow<'a, str>,
+    /// Set while a producer has the record.
+    report: Option<oneshot::Receiver<Report>>,
+    /// The partition, if it did not know the producer when the record was handed over.
+    introduces_to: Option<i32>,
+}
+
+pub(in crate::kinds::kafka) fn new_sink(config: SinkConfig<'_>) -> Box<dyn Sink + '_> {
+    Box::new(KafkaSink {
+        config,
+        producer: tokio::sync::Mutex::default(),
+        unclaimed: Mutex::default(),
+        refusals: Mutex::default(),
+    })
+}
+
+impl Sink for KafkaSink<'_> {
+    fn limits(&self) -> Limits {
+        LIMITS
+    }
+
+    fn connect(&self) -> Attempt<'_, ()> {
+        Box::pin(async move {
+            let edition = self.config.settings.current_edition();
+            let fixed = self.config.encoders[edition].fixed_topic();
+            let producer = self.producer().await?;
+            let listing = producer.topics(fixed.as_slice(), fixed).await?;
+            match fixed.filter(|topic| !listing.contains_key(*topic)) {
+                Some(topic) => Err(Unavailable::new(missing_topic(topic))),
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn send<'a>(&'a self, deliveries: &'a [&'a Delivery<'a>]) -> Sending<'a> {
+        Box::pin(async move {
+            let Some(first) = deliveries.first() else {
+                return Ok(());
+            };
+            let mut request = Request::new(self, &self.config.encoders[first.edition], deliveries);
+            while !request.entries.is_empty() {
+                let producer = self.producer().await?;
+                request.run_round(&producer).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl KafkaSink<'_> {
+    async fn producer(&self) -> Result<Arc<Producer>, Unavailable> {
+        let mut current = self.producer.lock().await;
+        let failure = current.as_deref().and_then(Producer::failure);
+        if let (Some(producer), None) = (&*current, &failure) {
+            return Ok(Arc::clone(producer));
+        }
+        let producer = Arc::new(Producer::start(&self.config, current.as_deref()).await?);
+        *current = Some(Arc::clone(&producer));
+        match failure {
+            // A rejection is reported by the request that has the record.
+            None | Some((Code::GaplessGuarantee, _)) => Ok(producer),
+            Some((_, reason)) => Err(Unavailable::new(reason)),
+        }
+    }
+
+    /// An estimate, with a fast codec that compresses about as well as the sink's.
+    fn compressed_size(&self, record: &Record) -> usize {
+        let bytes = record.parts().collect::<Vec<_>>().concat();
+        let compressed = match self.config.compression {
+            "lz4" | "snappy" => Some(lz4_flex::block::compress(&bytes)),
+            "zstd" | "gzip" => zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL).ok(),
+            _ => None,
+        };
+        compressed.map_or(bytes.len(), |compressed| compressed.len().min(bytes.len()))
+    }
+
+    fn refusal(&self, topic: &str) -> Option<Refusal> {
+        let refusal = *self.refusals.lock().get(topic)?;
+        (Instant::now() < refusal.expires).then_some(refusal)
+    }
+
+    fn remember_refusal(&self, topic: &str, code: Code, size: usize) {
+        if self.refusal(topic).is_none_or(|known| size < known.size) {
+            let expires = Instant::now() + REFUSAL_MEMORY;
+            let refusal = Refusal {
+                code,
+                size,
+                expires,
+            };
+            self.refusals.lock().insert(topic.to_owned(), refusal);
+        }
+    }
+}
+
+impl<'a> Request<'a> {
+    fn new(sink: &'a KafkaSink<'a>, encoder: &'a Encoder, deliveries: &[&'a Delivery<'a>]) -> Self {
+        let mut entries = Vec::with_capacity(deliveries.len());
+        for (delivery, topic) in encode_all(deliveries, |delivery| encoder.topic(delivery)) {
+            entries.push(Entry {
+                delivery,
+                topic,
+                report: sink.unclaimed.lock().remove(&delivery.offset),
+                introduces_to: None,
+            });
+        }
+        Self {
+            sink,
+            encoder,
+            entries,
+        }
+    }
+
+    async fn run_round(&mut self, producer: &Producer) -> Result<(), SendError> {
+        let mut enqueued = Ok(());
+        if self.entries.iter().all(|entry| entry.report.is_none()) {
+            enqueued = self.enqueue(producer).await;
+        }
+        let reports = self.await_reports(producer);
+        producer.events().unless_down(reports).await??;
+        self.entries.retain(|entry| !entry.delivery.is_settled());
+        enqueued
+    }
+
+    async fn enqueue(&mut self, producer: &Producer) -> Result<(), SendError> {
+        let mut topics: Vec<&str> = self.entries.iter().map(|entry| &*entry.topic).collect();
+        topics.dedup();
+        let fixed = self.encoder.fixed_topic();
+        let listing = producer.topics(&topics, fixed).await?;
+        // Each of these partitions gets only one record in this round.
+        let mut introductions = HashSet::new();
+        for index in 0..self.entries.len() {
+            let entry = &self.entries[index];
+            let Some((topic, listed)) = listing.get_key_value(&*entry.topic) else {
+                self.on_unusable_topic(entry, missing_topic(&entry.topic))?;
+                continue;
+            };
+            let record = match self.encode(entry, listed.max_bytes) {
+                Ok(record) => record,
+                Err(outcome) => {
+                    entry.delivery.settle(outcome);
+                    continue;
+                }
+            };
+            let partition = partition_of(&record.key, listed.partitions);
+            if introductions.contains(&(topic, partition)) {
+                continue;
+            }
+            let is_first = !producer.is_known_to(topic, partition);
+            if is_first {
+                introductions.insert((topic, partition));
+            }
+            match producer.enqueue(topic, partition, &record) {
+                Ok(report) => self.entries[index].report = Some(report),
+                // No later message may overtake this one.
+                Err(report) => return self.on_report(producer, index, report).await,
+            }
+            self.entries[index].introduces_to = is_first.then_some(partition);
+        }
+        Ok(())
+    }
+
+    /// Rejects a record that Kafka is known to reject.
+    fn encode(&self, entry: &Entry<'_>, max_bytes: Option<usize>) -> Result<Record, Outcome> {
+        let record = self.encoder.encode(entry.delivery, &entry.topic)?;
+        let reaches = |size| record.size() >= size && self.sink.compressed_size(&record) >= size;
+        if max_bytes.is_some_and(reaches) {
+            return Err(Outcome::Rejected(rejection(Code::MessageSizeTooLarge)));
+        }
+        if let Some(refusal) = self.sink.refusal(&entry.topic)
+            && reaches(refusal.size)
+        {
+            return Err(Outcome::Rejected(rejection(refusal.code)));
+        }
+        Ok(record)
+    }
+
+    async fn await_reports(&mut self, producer: &Producer) -> Result<(), SendError> {
+        let mut result = Ok(());
+        for index in 0..self.entries.len() {
+            let Some(report) = &mut self.entries[index].report else {
+                continue;
+            };
+            let report = report.await.unwrap_or(Report::Displaced);
+            self.entries[index].report = None;
+            result = result.and(self.on_report(producer, index, report).await);
+        }
+        result
+    }
+
+    async fn on_report(
+        &self,
+        producer: &Producer,
+        index: usize,
+        report: Report,
+    ) -> Result<(), SendError> {
+        let entry = &self.entries[index];
+        match report {
+            Report::Stored => {
+                entry.delivery.settle(Outcome::Delivered);
+                if let Some(partition) = entry.introduces_to {
+                    producer.set_known_to(entry.topic.to_string(), partition);
+                }
+                Ok(())
+            }
+            Report::Displaced => Ok(()),
+            Report::Failed(
+                Code::UnknownTopic | Code::UnknownPartition | Code::UnknownTopicOrPartition,
+            ) => {
+                producer.forget_topics().await;
+                Err(Unavailable::new(missing_topic(&entry.topic)).into())
+            }
+            Report::Failed(code) => self.on_failure(entry, code),
+        }
+    }
+
+    fn on_failure(&self, entry: &Entry<'_>, code: Code) -> Result<(), SendError> {
+        match code {
+            Code::InvalidRecord | Code::InvalidTimestamp => {}
+            Code::MessageSizeTooLarge => {
+                if let Ok(record) = self.encoder.encode(entry.delivery, &entry.topic) {
+                    let size = self.sink.compressed_size(&record);
+                    self.sink.remember_refusal(&entry.topic, code, size);
+                }
+            }
+            Code::TopicAuthorizationFailed | Code::InvalidTopic => {
+                self.on_unusable_topic(entry, rejection(code))?;
+                self.sink.remember_refusal(&entry.topic, code, 0);
+                return Ok(());
+            }
+            Code::QueueFull => {
+                let mut error = SendError::new(Fault::Overloaded, "Kafka does not keep up");
+                error.retry_after = FULL_QUEUE_PAUSE;
+                return Err(error);
+            }
+            _ => return Err(SendError::new(Fault::Unavailable, rejection(code))),
+        }
+        entry.delivery.settle(Outcome::Rejected(rejection(code)));
+        Ok(())
+    }
+
+    /// That is the target's fault only if all new messages go to this topic.
+    fn on_unusable_topic(&self, entry: &Entry<'_>, reason: String) -> Result<(), SendError> {
+        let config = &self.sink.config;
+        let current = &config.encoders[config.settings.current_edition()];
+        if current.fixed_topic() == Some(&*entry.topic) {
+            return Err(SendError::new(Fault::Unavailable, reason));
+        }
+        entry.delivery.settle(Outcome::Rejected(reason));
+        Ok(())
+    }
+}
+
+impl Drop for Request<'_> {
+    fn drop(&mut self) {
+        let mut unclaimed = self.sink.unclaimed.lock();
+        for entry in &mut self.entries {
+            let Some(mut report) = entry.report.take() else {
+                continue;
+            };
+            match report.try_recv() {
+                Ok(Report::Stored) => entry.delivery.settle(Outcome::Delivered),
+                Err(TryRecvError::Empty) => drop(unclaimed.insert(entry.delivery.offset, report)),
+                Ok(_) | Err(TryRecvError::Closed) => {}
+            }
+        }
+        while unclaimed.len() > MAX_QUEUED_RECORDS {
+            unclaimed.pop_first();
+        }
+    }
+}
+
+fn rejection(code: Code) -> String {
+    format!("Kafka rejected the record: {code}")
+}
+
+/// As in the Java client.
+fn partition_of(key: &[u8], partition_count: u32) -> i32 {
+    let positive = murmur2(key, KAFKA_SEED) & 0x7fff_ffff;
+    (positive % partition_count) as i32
+}

@@ -1,0 +1,217 @@
+//! The source. Its position in Quorate decides where it reads. It joins no consumer group, and
+//! commits its offsets to one only so that Kafka's tools can show them.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::error::KafkaResult;
+use rdkafka::{Offset, TopicPartitionList};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use super::events::Events;
+use super::reader::{Batch, Progress, Reader, Unverified};
+use super::thread::Polled;
+use super::{LOOKUP_TIMEOUT, METADATA_INTERVAL, client_config, missing_topic};
+use crate::contract::{Attempt, Incoming, Source, Unavailable};
+use crate::kinds::kafka::position::{PartitionPosition, Position};
+use crate::kinds::kafka::{SourceConfig, Start};
+
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+
+struct KafkaSource {
+    consumer: Polled<BaseConsumer<Events>>,
+    batches: mpsc::Receiver<Result<Batch, Unavailable>>,
+    unverified: Unverified,
+    position: Position,
+    /// One for each message of the current batch that is not acknowledged.
+    unacknowledged: VecDeque<Progress>,
+    /// Partitions `0..assigned` are being read. At most `position.partitions.len()`.
+    assigned: usize,
+    listed_at: Instant,
+    commit_due: Option<Instant>,
+}
+
+pub(in crate::kinds::kafka) fn connect_source(
+    config: SourceConfig<'_>,
+) -> Attempt<'_, Box<dyn Source + '_>> {
+    Box::pin(async move {
+        let mut properties = client_config(&config.connection);
+        properties
+            .set("group.id", &config.group)
+            .set("enable.auto.commit", "false")
+            .set("enable.auto.offset.store", "false")
+            .set("isolation.level", "read_committed")
+            .set("auto.offset.reset", "earliest")
+            .set("check.crcs", "true")
+            // How long a commit waits for the group's coordinator.
+            .set("session.timeout.ms", "6000")
+            // Fetches only into an empty queue, because its limit in bytes counts only the values.
+            .set("queued.min.messages", "1")
+            .set("fetch.queue.backoff.ms", "10")
+            .set("fetch.max.bytes", "1048576")
+            .set("fetch.wait.max.ms", "100")
+            .set("fetch.error.backoff.ms", "100");
+        let events = Events::new(&config.connection)?;
+        let create = move || properties.create_with_context(events);
+        let (sender, batches) = mpsc::channel(1);
+        let unverified = Unverified::default();
+        let reader = Reader::new(config.decoder, unverified.clone(), sender);
+        let mut source = KafkaSource {
+            consumer: Polled::start(create, move |consumer| reader.poll(consumer)).await?,
+            batches,
+            unverified,
+            position: config.position,
+            unacknowledged: VecDeque::new(),
+            assigned: 0,
+            listed_at: Instant::now(),
+            commit_due: None,
+        };
+        let count = source.list_partitions(config.start).await?;
+        if !config.context.is_connection_test {
+            source.assign(count).await?;
+        }
+        let source: Box<dyn Source> = Box::new(source);
+        Ok(source)
+    })
+}
+
+impl KafkaSource {
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&BaseConsumer<Events>) -> KafkaResult<T> + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        let events = self.consumer.context();
+        let result = events.unless_down(self.consumer.call(call)?).await??;
+        result.map_err(|error| events.explain(error))
+    }
+
+    /// Returns their number. Those without a position get one at `start`.
+    async fn list_partitions(&mut self, start: Start) -> Result<usize, Unavailable> {
+        let topic = self.position.topic.clone();
+        let lookup = self.call(move |client| client.fetch_metadata(Some(&topic), LOOKUP_TIMEOUT));
+        let metadata = lookup.await?;
+        self.listed_at = Instant::now();
+        self.consumer
+            .context()
+            .reserve_sockets(metadata.brokers().len())?;
+        let count = metadata
+            .topics()
+            .first()
+            .map_or(0, |topic| topic.partitions().len());
+        if count == 0 {
+            return Err(Unavailable::new(missing_topic(&self.position.topic)));
+        }
+        if count > self.position.partitions.len() {
+            self.extend_position(count, start).await?;
+        }
+        Ok(count)
+    }
+
+    async fn extend_position(&mut self, count: usize, start: Start) -> Result<(), Unavailable> {
+        let topic = &self.position.topic;
+        let added = self.position.partitions.len() as i32..count as i32;
+        let time = match start {
+            Start::Earliest => Offset::Beginning,
+            Start::Latest => Offset::End,
+        };
+        let mut times = TopicPartitionList::new();
+        for number in added.clone() {
+            times.add_partition_offset(topic, number, time)?;
+        }
+        let lookup = self.call(move |client| client.offsets_for_times(times, LOOKUP_TIMEOUT));
+        let offsets = lookup.await?;
+        for number in added {
+            let found = offsets.find_partition(topic, number);
+            let Some(Offset::Offset(offset)) = found.map(|partition| partition.offset()) else {
+                return Err(Unavailable::new(format!(
+                    "partition {number} is unavailable"
+                )));
+            };
+            let checksum = None;
+            self.position
+                .partitions
+                .push(PartitionPosition { offset, checksum });
+        }
+        Ok(())
+    }
+
+    /// Starts reading the partitions up to `count`, each at the record before its position.
+    async fn assign(&mut self, count: usize) -> Result<(), Unavailable> {
+        // Also renews the offsets, which Kafka would otherwise expire.
+        self.commit_due = Some(Instant::now());
+        if count <= self.assigned {
+            return Ok(());
+        }
+        let mut added = TopicPartitionList::new();
+        for number in self.assigned..count {
+            let position = self.position.partitions[number];
+            let before = Offset::Offset(position.offset.max(1) - 1);
+            added.add_partition_offset(&self.position.topic, number as i32, before)?;
+            self.unverified.lock().insert(number as i32, position);
+        }
+        self.call(move |client| client.incremental_assign(&added))
+            .await?;
+        self.assigned = count;
+        Ok(())
+    }
+
+    /// Does not wait for Kafka. A failure is logged, and does not stop the source.
+    fn commit(&mut self) -> Result<(), Unavailable> {
+        if self.commit_due.take().is_none() {
+            return Ok(());
+        }
+        let mut offsets = TopicPartitionList::new();
+        for (number, position) in (0..).zip(&self.position.partitions[..self.assigned]) {
+            let offset = Offset::Offset(position.offset);
+            offsets.add_partition_offset(&self.position.topic, number, offset)?;
+        }
+        Ok(self.consumer.commit(&offsets, CommitMode::Async)?)
+    }
+
+    async fn next_batch(&mut self) -> Result<Batch, Unavailable> {
+        loop {
+            if self.listed_at.elapsed() >= METADATA_INTERVAL {
+                let count = self.list_partitions(Start::Earliest).await?;
+                self.assign(count).await?;
+            }
+            if self.commit_due.is_some_and(|due| due <= Instant::now()) {
+                self.commit()?;
+            }
+            let receiving = timeout(COMMIT_INTERVAL, self.batches.recv());
+            if let Ok(batch) = self.consumer.context().unless_down(receiving).await? {
+                return batch.ok_or_else(|| Unavailable::new("the Kafka client has stopped"))?;
+            }
+        }
+    }
+}
+
+impl Source for KafkaSource {
+    fn receive(&mut self) -> Attempt<'_, Vec<Incoming>> {
+        Box::pin(async move {
+            let batch = self.next_batch().await?;
+            for (partition, position) in batch.verified {
+                self.position.partitions[partition] = position;
+            }
+            self.unacknowledged = batch.progress.into();
+            Ok(batch.messages)
+        })
+    }
+
+    fn acknowledge(&mut self, count: usize) {
+        for (partition, position) in self.unacknowledged.drain(..count) {
+            self.position.partitions[partition] = position;
+        }
+        self.commit_due
+            .get_or_insert(Instant::now() + COMMIT_INTERVAL);
+    }
+
+    fn position(&self) -> String {
+        self.position.encode()
+    }
+
+    fn close(&mut self, _is_deleted: bool) -> Attempt<'_, ()> {
+        Box::pin(async move { self.commit() })
+    }
+}

@@ -1,0 +1,106 @@
+//! Translates the addresses, TLS options and credentials into librdkafka's properties.
+
+use std::env;
+use std::sync::Arc;
+
+use super::oauth::{self, TokenEndpoint};
+use crate::settings::{
+    InvalidSetting, OptionSpec, PASSWORD, Settings, TLS_CA, TLS_CERT, TLS_KEY, USERNAME,
+};
+use crate::sockets::Sockets;
+
+pub(super) const SASL: OptionSpec = OptionSpec::new(
+    "sasl",
+    "Mechanism for the user name: plain, scram-sha-256, scram-sha-512 or oauthbearer",
+)
+.or("plain");
+
+const OAUTHBEARER: &str = "OAUTHBEARER";
+const MECHANISMS: [(&str, &str); 4] = [
+    ("plain", "PLAIN"),
+    ("scram-sha-256", "SCRAM-SHA-256"),
+    ("scram-sha-512", "SCRAM-SHA-512"),
+    ("oauthbearer", OAUTHBEARER),
+];
+
+pub(super) struct Connection {
+    /// Includes secrets.
+    pub(super) properties: Vec<(&'static str, String)>,
+    pub(super) tokens: Option<Arc<TokenEndpoint>>,
+    pub(super) sockets: Sockets,
+    pub(super) connector: String,
+}
+
+impl Connection {
+    pub(super) fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        let mut connection = Self {
+            properties: vec![("bootstrap.servers", bootstrap_servers(settings))],
+            tokens: None,
+            sockets: settings.context.sockets.clone(),
+            connector: settings.context.name.clone(),
+        };
+        let has_tls = settings.tls("kafkas")?.is_some();
+        let has_sasl = settings.get(USERNAME).is_some();
+        let protocol = match (has_sasl, has_tls) {
+            (false, false) => "plaintext",
+            (false, true) => "ssl",
+            (true, false) => "sasl_plaintext",
+            (true, true) => "sasl_ssl",
+        };
+        connection.set("security.protocol", protocol);
+        if has_tls {
+            connection.set_tls(settings)?;
+        }
+        let mechanism = settings.choice(SASL, &MECHANISMS)?;
+        if has_sasl {
+            connection.set("sasl.mechanism", mechanism);
+        }
+        if mechanism == OAUTHBEARER {
+            connection.tokens = Some(Arc::new(TokenEndpoint::new(settings)?));
+        } else if settings.get(oauth::URL).is_some() {
+            return Err(oauth::URL.invalid("`sasl` must be oauthbearer"));
+        } else if has_sasl {
+            connection.copy(settings, USERNAME, "sasl.username")?;
+            connection.copy(settings, PASSWORD, "sasl.password")?;
+        }
+        Ok(connection)
+    }
+
+    fn set_tls(&mut self, settings: &Settings) -> Result<(), InvalidSetting> {
+        let variables = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
+        let has_variable = variables.iter().any(|name| env::var_os(name).is_some());
+        if settings.get(TLS_CA).is_none() && !has_variable {
+            // The images lack the directory in which OpenSSL looks by default.
+            self.set("ssl.ca.location", "probe");
+        }
+        self.copy(settings, TLS_CA, "ssl.ca.pem")?;
+        self.copy(settings, TLS_CERT, "ssl.certificate.pem")?;
+        self.copy(settings, TLS_KEY, "ssl.key.pem")
+    }
+
+    fn copy(
+        &mut self,
+        settings: &Settings,
+        option: OptionSpec,
+        property: &'static str,
+    ) -> Result<(), InvalidSetting> {
+        match settings.get(option) {
+            Some(value) if value.contains('\0') => return Err(option.invalid("it contains NUL")),
+            Some(value) => self.set(property, value),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, property: &'static str, value: &str) {
+        self.properties.push((property, value.to_owned()));
+    }
+}
+
+pub(super) fn bootstrap_servers(settings: &Settings) -> String {
+    let mut servers = Vec::new();
+    for (host, port) in settings.url.addresses(9092) {
+        servers.push(format!("{host}:{port}"));
+    }
+    servers.join(",")
+}

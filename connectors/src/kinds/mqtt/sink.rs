@@ -1,0 +1,217 @@
+//! The MQTT sink, which encodes messages for its link.
+
+use std::collections::HashSet;
+use std::sync::OnceLock;
+
+use quorate_client::MAX_BRIDGE_PENDING;
+use quorate_model::text::has_discouraged_characters;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::{parse_properties, write_properties};
+use quorate_rules::{Escape, Template};
+
+use super::link::{Link, MAX_REQUESTS, Outgoing, Peer, stopped};
+use super::{
+    BODY, Bridge, LOCAL_PREFIX, MAX_INFLIGHT, PIPELINE, REMOTE_PREFIX, TOPIC, history_of,
+    replace_prefix, with_properties,
+};
+use crate::contract::{
+    Attempt, Delivery, Fault, Limits, MESSAGE_ID, OpenedSink, Order, Outcome, SendError, Sending,
+    Sink, encode_all,
+};
+use crate::loop_guard::LoopGuard;
+use crate::message_id::{ORIGIN, ORIGIN_SINCE_VERSION};
+use crate::settings::{PerEdition, Settings};
+
+/// A part of the largest window, so that the link stays busy while a request is being replaced.
+const MAX_REQUEST_MESSAGES: usize = MAX_BRIDGE_PENDING / 4;
+
+struct MqttSink<'a> {
+    bridge: Bridge<'a>,
+    shapes: PerEdition<Shape<'a>>,
+    max_inflight: usize,
+    always_pipelines: bool,
+    /// Started on first use, because opening a sink needs no runtime.
+    link: OnceLock<Link>,
+}
+
+/// How one edition makes the topic and the payload.
+struct Shape<'a> {
+    topic: Option<Template>,
+    body: Option<Template>,
+    local_prefix: &'a str,
+    remote_prefix: &'a str,
+    reshapes: bool,
+}
+
+pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
+    let bridge = Bridge::new(settings)?;
+    let shapes = settings.per_edition(|edition| {
+        Ok(Shape {
+            topic: edition.template(TOPIC, Escape::Topic)?,
+            body: edition.template(BODY, Escape::Body)?,
+            local_prefix: edition.text(LOCAL_PREFIX),
+            remote_prefix: edition.text(REMOTE_PREFIX),
+            reshapes: edition.reshapes(),
+        })
+    })?;
+    Ok(Box::new(MqttSink {
+        bridge,
+        shapes,
+        max_inflight: settings.number(MAX_INFLIGHT, 1..=MAX_BRIDGE_PENDING)?,
+        always_pipelines: settings.is_on(PIPELINE)?,
+        link: OnceLock::new(),
+    }))
+}
+
+impl Sink for MqttSink<'_> {
+    fn limits(&self) -> Limits {
+        let mut limits = Limits {
+            messages: 1,
+            messages_per_publisher: 1,
+            requests: MAX_REQUESTS,
+            order: Order::PerPublisher,
+            // A request also waits for all others on the connection.
+            timeout_fault: Fault::Unavailable,
+        };
+        if let Some(peer) = self.link.get().and_then(Link::peer) {
+            limits.messages = peer.window.min(MAX_REQUEST_MESSAGES);
+            if self.may_pipeline(&peer) {
+                limits.messages_per_publisher = limits.messages;
+            }
+        }
+        limits
+    }
+
+    fn connect(&self) -> Attempt<'_, ()> {
+        Box::pin(async { self.link().connect().await.map(drop) })
+    }
+
+    fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a> {
+        Box::pin(async move {
+            let peer = match self.link().peer() {
+                Some(peer) => peer,
+                None => self.link().connect().await?,
+            };
+            if self.may_pipeline(&peer) || has_distinct_publishers(request) {
+                return self.publish(request, &peer).await;
+            }
+            // The request was made for a broker that has since been replaced.
+            for single in request.chunks(1) {
+                self.publish(single, &peer).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn has_distinct_publishers(request: &[&Delivery<'_>]) -> bool {
+    let mut seen = HashSet::new();
+    request
+        .iter()
+        .all(|delivery| seen.insert(delivery.message.publisher()))
+}
+
+impl MqttSink<'_> {
+    fn link(&self) -> &Link {
+        self.link.get_or_init(|| {
+            let sockets = self.bridge.settings.context.sockets.clone();
+            Link::spawn(self.bridge.dialer.clone(), sockets, self.max_inflight)
+        })
+    }
+
+    /// Whether several messages of one publisher may be in flight.
+    fn may_pipeline(&self, peer: &Peer) -> bool {
+        // These refuse a message temporarily only by disconnecting, which refuses its successors.
+        let refuses_in_order = !self.bridge.dialer.version.is_v5() || peer.cluster_id.is_some();
+        refuses_in_order || self.always_pipelines
+    }
+
+    /// Settles each message as it is acknowledged, so that a timeout keeps the progress.
+    async fn publish<'a>(
+        &self,
+        request: &[&'a Delivery<'a>],
+        peer: &Peer,
+    ) -> Result<(), SendError> {
+        let guard = self.bridge.loop_guard(peer.cluster_id.as_deref());
+        let encoded = encode_all(request, |delivery| {
+            self.encode(delivery, peer, guard.as_ref())
+        });
+        if encoded.is_empty() {
+            return Ok(());
+        }
+        let (deliveries, messages): (Vec<_>, Vec<_>) = encoded.into_iter().unzip();
+        let mut replies = self.link().submit(Some(peer.clone()), messages).await;
+        let mut failure = None;
+        while let Some(reply) = replies.recv().await {
+            match reply {
+                Ok((index, outcome)) => deliveries[index].settle(outcome),
+                Err(error) => failure = Some(error),
+            }
+        }
+        if deliveries.iter().all(|delivery| delivery.is_settled()) {
+            return Ok(());
+        }
+        Err(failure.unwrap_or_else(|| stopped().into()))
+    }
+
+    fn encode(
+        &self,
+        delivery: &Delivery<'_>,
+        peer: &Peer,
+        guard: Option<&LoopGuard>,
+    ) -> Result<Outgoing, Outcome> {
+        let message = delivery.message;
+        let shape = &self.shapes[delivery.edition];
+        let topic = shape.remote_topic(delivery)?;
+        let mut parsed = Vec::new();
+        let mut properties =
+            parse_properties(message.record.properties, &mut parsed).unwrap_or_default();
+        let mut added = vec![(MESSAGE_ID, message.id.clone())];
+        if let Some(guard) = guard {
+            let history = history_of(properties.user_properties);
+            added.extend(guard.outbound(history, message.record.author, message.topic, &topic)?);
+        }
+        let payload = match &shape.body {
+            Some(template) => delivery.render(template)?,
+            None if shape.reshapes => delivery.json(),
+            None => message.record.payload.to_vec(),
+        };
+        if shape.body.is_some() || shape.reshapes {
+            properties.payload_is_utf8 = None;
+            properties.content_type = None;
+        }
+        if peer.cluster_version >= Some(ORIGIN_SINCE_VERSION) {
+            added.push((ORIGIN, message.bridged_id.to_origin(&topic, &payload)));
+        }
+        let mut rebuilt = Vec::new();
+        properties.user_properties =
+            with_properties(properties.user_properties, &added, &mut rebuilt);
+        let mut encoded = Vec::new();
+        write_properties(&properties, &mut encoded);
+        Ok(Outgoing {
+            publisher: message.publisher(),
+            offset: delivery.offset,
+            topic,
+            payload,
+            properties: encoded,
+            retain: message.record.retain && self.bridge.keeps_retain,
+            expires: delivery.expires,
+        })
+    }
+}
+
+impl Shape<'_> {
+    fn remote_topic(&self, delivery: &Delivery<'_>) -> Result<String, Outcome> {
+        let template = self.topic.as_ref();
+        let rendered = template
+            .map(|template| delivery.render_text(template))
+            .transpose()?;
+        let topic = rendered.as_deref().unwrap_or(delivery.message.topic);
+        let topic = replace_prefix(topic, self.local_prefix, self.remote_prefix);
+        // Some brokers disconnect without a reason for a control character.
+        if TopicName::new(topic.as_str()).is_err() || has_discouraged_characters(&topic) {
+            return Err(Outcome::Invalid(format!("invalid MQTT topic {topic:?}")));
+        }
+        Ok(topic)
+    }
+}

@@ -1,0 +1,250 @@
+//! The MQTT source.
+
+use std::collections::VecDeque;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_client::{Connection, Error, Message};
+use quorate_model::object::{published_topic, stored_filter};
+use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::reserved::object_topic;
+use quorate_mqtt::codec::{UserProperties, parse_properties, write_properties};
+use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+
+use super::{
+    Bridge, CLIENT_ID, MAX_SOURCE_BATCH, SESSION_EXPIRY, history_of, replace_prefix,
+    with_properties,
+};
+use crate::contract::{Attempt, Incoming, IncomingMessage, OpenedSource, Source, Unavailable};
+use crate::loop_guard::LoopGuard;
+use crate::message_id::{MessageId, ORIGIN, ORIGIN_SINCE_VERSION};
+use crate::settings::{InvalidSetting, Settings};
+use crate::sockets::SocketPermit;
+
+const MAX_SOURCE_BATCH_BYTES: usize = 1 << 20;
+
+struct MqttSource<'a> {
+    bridge: Bridge<'a>,
+    /// `None` once it has been closed.
+    connection: Option<Connection>,
+    guard: Option<LoopGuard>,
+    /// Every filter names a stream or queue.
+    reads_only_objects: bool,
+    unacknowledged: VecDeque<Message>,
+    /// The size of `unacknowledged` when the batch was collected.
+    batch_bytes: usize,
+    /// The filters that the session is known to have. They are the source's position.
+    subscribed: Vec<String>,
+    _permit: SocketPermit,
+}
+
+pub(super) fn open_source(settings: &Settings, position: String) -> OpenedSource<'_> {
+    if settings.topics.is_empty() {
+        return Err(InvalidSetting::new(
+            "an MQTT source needs a topic filter to subscribe to",
+        ));
+    }
+    let bridge = Bridge::new(settings)?;
+    let expiry_s = u32::try_from(settings.duration(SESSION_EXPIRY)?.as_secs()).unwrap_or(u32::MAX);
+    Ok(Box::pin(async move {
+        let permit = settings.context.sockets.acquire()?;
+        // A test under the configured client ID must not discard that client's session.
+        let is_connection_test = settings.context.is_connection_test;
+        let is_persistent = !is_connection_test || settings.get(CLIENT_ID).is_some();
+        let mut connection = bridge
+            .dialer
+            .connect(is_persistent.then_some(expiry_s))
+            .await?;
+        let mut subscribed: Vec<String> = serde_json::from_str(&position).unwrap_or_default();
+        if !connection.is_session_present() && !subscribed.is_empty() {
+            tracing::warn!(
+                source = settings.context.name,
+                "the other broker has lost a source's session, and any messages in it"
+            );
+            subscribed.clear();
+        }
+        if !is_connection_test {
+            update_subscriptions(&mut connection, &subscribed, &settings.topics)?;
+        }
+        let mut source = MqttSource {
+            guard: bridge.loop_guard(connection.cluster_id()),
+            reads_only_objects: settings.topics.iter().all(is_object_filter),
+            bridge,
+            connection: Some(connection),
+            unacknowledged: VecDeque::new(),
+            batch_bytes: 0,
+            subscribed,
+            _permit: permit,
+        };
+        // A resumed session can send messages ahead of the SUBACKs.
+        while !source.connection()?.is_idle() && !source.is_batch_full() {
+            source.poll().await?;
+        }
+        let source: Box<dyn Source> = Box::new(source);
+        Ok(source)
+    }))
+}
+
+fn is_object_filter(filter: &TopicFilter) -> bool {
+    object_topic(stored_filter(filter.clone()).as_str()).is_some()
+}
+
+/// Repeats the subscriptions that the session should have, because it may be another than expected.
+fn update_subscriptions(
+    connection: &mut Connection,
+    old: &[String],
+    new: &[TopicFilter],
+) -> Result<(), Error> {
+    let options = SubscriptionOptions {
+        retain_as_published: true,
+        retain_handling: RetainHandling::IfNew,
+        ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
+    };
+    for filter in new {
+        connection.subscribe(filter.as_str(), options)?;
+    }
+    for filter in old {
+        if !new.iter().any(|new| new.as_str() == filter) {
+            connection.unsubscribe(filter)?;
+        }
+    }
+    Ok(())
+}
+
+impl MqttSource<'_> {
+    fn connection(&mut self) -> Result<&mut Connection, Unavailable> {
+        self.connection
+            .as_mut()
+            .ok_or_else(|| Unavailable::new("the connection is closed"))
+    }
+
+    fn is_batch_full(&self) -> bool {
+        self.unacknowledged.len() >= usize::from(MAX_SOURCE_BATCH)
+            || self.batch_bytes >= MAX_SOURCE_BATCH_BYTES
+    }
+
+    /// Makes any progress on the connection. Cancel safe.
+    async fn poll(&mut self) -> Result<(), Unavailable> {
+        if let Some(message) = self.connection()?.next().await? {
+            self.batch_bytes +=
+                message.topic.len() + message.properties.len() + message.payload.len();
+            self.unacknowledged.push_back(message);
+        } else if self.connection()?.is_idle() {
+            let topics = &self.bridge.settings.topics;
+            self.subscribed = topics.iter().map(ToString::to_string).collect();
+        }
+        Ok(())
+    }
+
+    /// What identifies the message in another Quorate cluster, if anything does.
+    fn remote_id(
+        &self,
+        message: &Message,
+        remote_topic: &str,
+        properties: UserProperties<'_>,
+    ) -> Option<MessageId> {
+        let is_quorate = self.connection.as_ref()?.cluster_id().is_some();
+        if !is_quorate || self.bridge.settings.context.cluster_version < ORIGIN_SINCE_VERSION {
+            return None;
+        }
+        if let Some(id) = MessageId::from_origin(properties, remote_topic, &message.payload) {
+            return Some(id);
+        }
+        // In any other delivery, the offset and time would be the publisher's own properties.
+        if self.reads_only_objects || object_topic(&message.topic).is_some() {
+            return MessageId::from_object(properties, &message.topic);
+        }
+        None
+    }
+
+    fn convert(&self, message: &Message) -> Incoming {
+        let mut parsed = Vec::new();
+        let mut rebuilt = Vec::new();
+        let mut properties = parse_properties(&message.properties, &mut parsed).unwrap_or_default();
+        // The subscription may be to a stream or queue of another cluster.
+        let remote_topic = published_topic(&message.topic, properties.user_properties.iter());
+        let topic = replace_prefix(
+            remote_topic,
+            self.bridge.remote_prefix,
+            self.bridge.local_prefix,
+        );
+        let existing = properties.user_properties;
+        let mut added = Vec::new();
+        if let Some(guard) = &self.guard {
+            let Some(marks) = guard.inbound(history_of(existing), remote_topic, &topic) else {
+                return Incoming::Skipped;
+            };
+            added = marks;
+        }
+        if let Some(id) = self.remote_id(message, remote_topic, existing) {
+            added.push((ORIGIN, id.to_origin(&topic, &message.payload)));
+        }
+        properties.user_properties = with_properties(existing, &added, &mut rebuilt);
+        let mut encoded = Vec::new();
+        write_properties(&properties, &mut encoded);
+        Incoming::Message(IncomingMessage {
+            topic,
+            payload: message.payload.clone(),
+            qos: message.qos,
+            retain: message.retain && self.bridge.keeps_retain,
+            properties: encoded,
+            expiry_s: message.expiry_s,
+        })
+    }
+}
+
+impl Source for MqttSource<'_> {
+    fn receive(&mut self) -> Attempt<'_, Vec<Incoming>> {
+        Box::pin(async move {
+            while self.unacknowledged.is_empty() {
+                self.poll().await?;
+            }
+            while !self.is_batch_full()
+                && let Some(result) = self.poll().now_or_never()
+            {
+                result?;
+            }
+            self.batch_bytes = 0;
+            Ok(self
+                .unacknowledged
+                .iter()
+                .map(|message| self.convert(message))
+                .collect())
+        })
+    }
+
+    fn acknowledge(&mut self, count: usize) {
+        if let Some(connection) = &mut self.connection {
+            for message in self.unacknowledged.drain(..count) {
+                connection.acknowledge(&message);
+            }
+        }
+    }
+
+    fn idle(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(connection) = &mut self.connection {
+                connection.keep_alive().await;
+            }
+        })
+    }
+
+    fn position(&self) -> String {
+        // Serialisation cannot fail: these are strings.
+        serde_json::to_string(&self.subscribed).unwrap_or_default()
+    }
+
+    fn close(&mut self, is_deleted: bool) -> Attempt<'_, ()> {
+        Box::pin(async move {
+            if let Some(connection) = self.connection.take() {
+                connection.close().await?;
+            }
+            // A session under a configured client ID may already be another source's.
+            if is_deleted && self.bridge.settings.get(CLIENT_ID).is_none() {
+                self.bridge.dialer.connect(None).await?.close().await?;
+            }
+            Ok(())
+        })
+    }
+}

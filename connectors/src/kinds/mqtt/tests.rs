@@ -1,0 +1,177 @@
+//! The link against a scripted broker.
+
+use quorate_model::ids::Offset;
+use quorate_mqtt::codec::frame::{Split, split};
+use quorate_mqtt::codec::{decode, encode};
+use quorate_mqtt::packet::{Acknowledgement, ConnAck, Disconnect, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::link::{Link, Outgoing};
+use super::*;
+use crate::contract::{Fault, Outcome};
+use crate::sockets::Sockets;
+
+enum Response {
+    Ack(ReasonCode),
+    Disconnect(ReasonCode),
+    Close,
+}
+
+const ACCEPT: Response = Response::Ack(ReasonCode::Success);
+
+/// `script` responds to the message with the given number.
+async fn link(version: Version, mut script: impl FnMut(u8) -> Response + Send + 'static) -> Link {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let dialer = Dialer {
+        endpoint: Endpoint {
+            host: "127.0.0.1".into(),
+            port: listener.local_addr().unwrap().port(),
+            tls: None,
+        },
+        version,
+        client_id: "bridge".into(),
+        username: None,
+        password: None,
+        cluster_id: "edge".into(),
+    };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            serve(stream, version, &mut script).await;
+        }
+    });
+    let link = Link::spawn(dialer, Sockets::new(1), 1_024);
+    link.connect().await.unwrap();
+    link
+}
+
+/// Discards the unwritten acknowledgements when it ends the connection.
+async fn serve(mut stream: TcpStream, version: Version, script: &mut impl FnMut(u8) -> Response) {
+    stream.set_nodelay(true).unwrap();
+    let mut input = Vec::with_capacity(1 << 16);
+    while let Ok(1..) = stream.read_buf(&mut input).await {
+        let mut output = Vec::new();
+        while let Split::Complete { frame, len } = split(&input, 1 << 16).unwrap() {
+            let response = match decode(version, frame).unwrap() {
+                Packet::Publish(publish) => match script(publish.payload[0]) {
+                    Response::Ack(reason) => {
+                        Packet::PubAck(Acknowledgement::new(publish.packet_id.unwrap(), reason))
+                    }
+                    Response::Disconnect(reason) => {
+                        output.clear();
+                        encode(
+                            version,
+                            &Packet::Disconnect(Disconnect::new(reason)),
+                            &mut output,
+                        );
+                        return stream.write_all(&output).await.unwrap();
+                    }
+                    Response::Close => return,
+                },
+                _ => Packet::ConnAck(ConnAck::new(ReasonCode::Success)),
+            };
+            encode(version, &response, &mut output);
+            input.drain(..len);
+        }
+        stream.write_all(&output).await.unwrap();
+    }
+}
+
+/// Returns the undelivered numbers, and the faults. A number's last digit is its publisher.
+async fn request(link: &Link, numbers: impl IntoIterator<Item = u8>) -> (Vec<u8>, Vec<Fault>) {
+    let numbers: Vec<u8> = numbers.into_iter().collect();
+    let messages: Vec<Outgoing> = numbers.iter().copied().map(message).collect();
+    let mut replies = link.submit(link.peer(), messages).await;
+    let mut undelivered = numbers.clone();
+    let mut faults = Vec::new();
+    while let Some(reply) = replies.recv().await {
+        match reply {
+            Ok((index, Outcome::Delivered)) => undelivered.retain(|other| *other != numbers[index]),
+            Ok(_) => faults.push(Fault::Rejected),
+            Err(error) => faults.push(error.fault),
+        }
+    }
+    (undelivered, faults)
+}
+
+fn message(number: u8) -> Outgoing {
+    Outgoing {
+        publisher: u64::from(number % 10),
+        offset: Offset::new(number.into()),
+        topic: "t".into(),
+        payload: vec![number],
+        properties: Vec::new(),
+        retain: false,
+        expires: None,
+    }
+}
+
+#[tokio::test]
+async fn disconnect_without_a_reason_fails_only_the_publisher_that_causes_it() {
+    let mut seen = Vec::new();
+    let script = move |number| {
+        assert_ne!(number, 47, "it has overtaken its predecessor");
+        assert!(
+            number < 200 || !seen.contains(&number),
+            "a retry was not isolated"
+        );
+        seen.push(number);
+        if number == 37 {
+            Response::Close
+        } else {
+            ACCEPT
+        }
+    };
+    let link = link(Version::V3_1_1, script).await;
+    let (guilty, innocent) = tokio::join!(request(&link, 0..50), request(&link, 100..105));
+    assert_eq!(guilty, (vec![37, 47], vec![Fault::Ambiguous]));
+    assert_eq!(innocent, (vec![], vec![]));
+    assert_eq!(request(&link, [200, 37, 47, 201]).await, guilty);
+}
+
+#[tokio::test]
+async fn reason_of_a_disconnect_applies_only_to_the_message_that_causes_it() {
+    let script = |number| match number {
+        17 => Response::Disconnect(ReasonCode::PacketTooLarge),
+        _ => ACCEPT,
+    };
+    let link = link(Version::V5, script).await;
+    assert_eq!(
+        request(&link, 0..50).await,
+        (vec![17], vec![Fault::Rejected])
+    );
+}
+
+#[tokio::test]
+async fn dropped_link_or_expired_login_blames_no_message() {
+    let mut count = 0;
+    let script = move |_| {
+        count += 1;
+        match count {
+            1 => Response::Disconnect(ReasonCode::NotAuthorized),
+            3 => Response::Disconnect(ReasonCode::ServerShuttingDown),
+            20 => Response::Close,
+            _ => ACCEPT,
+        }
+    };
+    let link = link(Version::V5, script).await;
+    assert_eq!(request(&link, [0]).await, (vec![], vec![]));
+    assert_eq!(
+        request(&link, [1]).await,
+        (vec![1], vec![Fault::Unavailable])
+    );
+    assert_eq!(request(&link, 1..50).await, (vec![], vec![]));
+}
+
+#[tokio::test]
+async fn temporary_refusal_leaves_the_publishers_later_messages_unsettled() {
+    let script = |number| match number {
+        3 => Response::Ack(ReasonCode::QuotaExceeded),
+        4 => Response::Ack(ReasonCode::NotAuthorized),
+        _ => ACCEPT,
+    };
+    let link = link(Version::V5, script).await;
+    let faults = vec![Fault::Overloaded, Fault::Rejected];
+    assert_eq!(request(&link, 0..20).await, (vec![3, 4, 13], faults));
+}

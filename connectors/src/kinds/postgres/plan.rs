@@ -1,0 +1,385 @@
+//! Derives the statements of one edition from its settings and the server's description of its
+//! table. They contain only names that the server has quoted itself.
+
+use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
+use quorate_rules::Rule;
+use serde::Deserialize;
+
+use super::errors::{INPUT_CODES, NO_PRIVILEGE, ROW_CLASSES};
+use crate::settings::{InvalidSetting, OptionSpec, Settings};
+
+pub(super) const TABLE: OptionSpec = OptionSpec::new(
+    "table",
+    "Table to fill; initially mqtt_messages, or mqtt_clients for client events",
+)
+.shaping();
+pub(super) const UPSERT_KEY: OptionSpec = OptionSpec::new(
+    "upsert_key",
+    "Unique columns, separated by commas; a message replaces the row with the same key",
+)
+.shaping();
+pub(super) const UPSERT_VERSION: OptionSpec = OptionSpec::new(
+    "upsert_version",
+    "Column that must increase for a row to be replaced",
+)
+.shaping();
+
+/// A table that the sink can create. Its columns are named after the fields that fill them.
+struct Layout {
+    name: &'static str,
+    definition: &'static str,
+    /// An existing table without these would lose the essence of the messages.
+    required: &'static [&'static str],
+    upsert_key: Option<&'static str>,
+    upsert_version: Option<&'static str>,
+}
+
+const MESSAGES: Layout = Layout {
+    name: "mqtt_messages",
+    definition: "id text COLLATE \"C\" PRIMARY KEY, publish_received_at timestamptz NOT NULL, \
+                 topic text NOT NULL, clientid text, username text, qos smallint NOT NULL, \
+                 payload text NOT NULL, payload_encoding text NOT NULL, flags jsonb NOT NULL, \
+                 pub_props jsonb NOT NULL",
+    required: &["id", "payload"],
+    upsert_key: None,
+    upsert_version: None,
+};
+
+const CLIENTS: Layout = Layout {
+    name: "mqtt_clients",
+    definition: "clientid text PRIMARY KEY, connected boolean NOT NULL, username text, node text, \
+                 peerhost inet, connected_at timestamptz, disconnected_at timestamptz, \
+                 reason text, epoch bigint NOT NULL, version bigint NOT NULL",
+    required: &["clientid", "connected", "version"],
+    upsert_key: Some("clientid"),
+    upsert_version: Some("version"),
+};
+
+/// Returns a [`Description`] as JSON. A type has no length, because a cast would truncate a value
+/// where an assignment rejects it.
+pub(super) const DESCRIBE: &str = "SELECT json_build_object(
+    'table', (SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident($1)) part),
+    'exists', to_regclass($1) IS NOT NULL,
+    'has_row_security', row_security_active(to_regclass($1)::oid) IS TRUE,
+    'columns', ARRAY(
+        SELECT json_build_array(attname, quote_ident(attname), format_type(atttypid, -1))
+        FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
+        AND attgenerated = '' ORDER BY attnum),
+    'unique_keys', ARRAY(
+        SELECT json_agg(quote_ident(attname)) FROM pg_index JOIN pg_attribute
+        ON attrelid = indrelid AND attnum = ANY((indkey::int2[])[0:indnkeyatts - 1])
+        WHERE indrelid = to_regclass($1) AND indisunique AND indisvalid AND indimmediate
+        AND indpred IS NULL AND indexprs IS NULL GROUP BY indexrelid ORDER BY count(*)))::text";
+
+/// Follows [`Plan::isolate`]. Returns the index, SQLSTATE and message of each rejected row.
+pub(super) const LIST_REJECTED: &str = "SELECT (item->>0)::bigint, item->>1, item->>2 \
+    FROM unnest(current_setting('quorate.rejected')::json[]) item";
+
+/// A chunk that fails is split this many ways, and then into single rows.
+const FAN_OUT: usize = 6;
+const CHUNK_ROWS: usize = FAN_OUT * FAN_OUT;
+
+#[derive(Deserialize)]
+pub(super) struct Description {
+    /// Quoted.
+    table: String,
+    pub(super) exists: bool,
+    has_row_security: bool,
+    /// The name, the quoted name and the type.
+    columns: Vec<(String, String, String)>,
+    unique_keys: Vec<Vec<String>>,
+}
+
+/// What an edition's settings say about its table.
+pub(super) struct TableSpec<'a> {
+    settings: &'a Settings,
+    layout: &'static Layout,
+    pub(super) name: &'a str,
+    upsert_key: Option<&'a str>,
+    upsert_version: Option<&'a str>,
+}
+
+pub(super) struct Plan {
+    /// Quoted.
+    pub(super) table: String,
+    pub(super) columns: Vec<Column>,
+    pub(super) conflict: Conflict,
+    /// Inserts all rows or none. It takes one array of text for each column.
+    pub(super) insert: String,
+    /// Takes the same arrays, and opens a cursor over their chunks: a `DO` block has no parameters.
+    pub(super) declare: String,
+    /// Inserts the rows of that cursor in order, apart from those that the table rejects.
+    pub(super) isolate: String,
+}
+
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) quoted: String,
+    pub(super) type_name: String,
+    /// The field of the rule's output that fills it.
+    pub(super) field: String,
+    /// The message's field, if the rule passes that on unchanged.
+    pub(super) input: Option<String>,
+}
+
+/// What happens to a row whose key exists.
+pub(super) enum Conflict {
+    Reject,
+    /// Only for a key with the message ID. Ignoring any other would hide a lost message.
+    Ignore {
+        key: String,
+    },
+    /// The numbers are indexes of columns.
+    Replace {
+        key: Vec<usize>,
+        version: Option<usize>,
+    },
+}
+
+impl<'a> TableSpec<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Result<Self, InvalidSetting> {
+        if settings.get(UPSERT_VERSION).is_some() && settings.get(UPSERT_KEY).is_none() {
+            return Err(UPSERT_VERSION.invalid("it needs `upsert_key`"));
+        }
+        let layout = default_layout(settings);
+        Ok(Self {
+            settings,
+            layout,
+            name: settings.get(TABLE).unwrap_or(layout.name),
+            upsert_key: settings.get(UPSERT_KEY).or(layout.upsert_key),
+            upsert_version: settings.get(UPSERT_VERSION).or(layout.upsert_version),
+        })
+    }
+
+    /// Without a version, the last message for a key wins, whichever client has published it.
+    pub(super) const fn needs_total_order(&self) -> bool {
+        self.upsert_key.is_some() && self.upsert_version.is_none()
+    }
+
+    /// `None` if the table exists, or its columns are for the operator to choose.
+    pub(super) fn create_statement(&self, description: &Description) -> Option<String> {
+        if description.exists || self.settings.reshapes() {
+            return None;
+        }
+        let table = &description.table;
+        let definition = self.layout.definition;
+        Some(format!("CREATE TABLE IF NOT EXISTS {table} ({definition})"))
+    }
+
+    pub(super) fn plan(&self, description: &Description) -> Result<Plan, String> {
+        let table = &description.table;
+        if !description.exists {
+            return Err(format!(
+                "there is no table {table}; create one with the rule's columns, and name it in \
+                 `table`"
+            ));
+        }
+        let columns = self.map_columns(description);
+        self.check_columns(table, &columns)?;
+        let conflict = self.conflict(description, &columns)?;
+        let parameters = list(&columns, |number, _| format!("${number}"));
+        let slices = list(&columns, |number, _| {
+            format!("quorate_chunk.c{number}[quorate_done + 1:quorate_done + quorate_step]")
+        });
+        let insert_slice = insert_statement(table, &columns, &conflict, &slices);
+        Ok(Plan {
+            table: table.clone(),
+            insert: insert_statement(table, &columns, &conflict, &parameters),
+            declare: declare_statement(&columns),
+            isolate: isolate_statement(&insert_slice, description.has_row_security),
+            columns,
+            conflict,
+        })
+    }
+
+    /// Returns those of the table's columns that the rule's output has a field for.
+    fn map_columns(&self, description: &Description) -> Vec<Column> {
+        let settings = self.settings;
+        let selected = settings.rule.as_ref().map_or(&[][..], Rule::columns);
+        let selects_all = settings.rule.as_ref().is_none_or(Rule::selects_all);
+        let mut columns = Vec::new();
+        for (name, quoted, type_name) in &description.columns {
+            let name = name.as_str();
+            let item = selected
+                .iter()
+                .find(|item| item.name.eq_ignore_ascii_case(name));
+            let (field, input) = match item {
+                Some(item) => (item.name.as_str(), item.field.as_deref()),
+                None if selects_all && settings.input_fields().contains(&name) => {
+                    (name, Some(name))
+                }
+                None => continue,
+            };
+            columns.push(Column {
+                name: name.to_owned(),
+                quoted: quoted.clone(),
+                type_name: type_name.clone(),
+                field: field.to_owned(),
+                input: input.map(str::to_owned),
+            });
+        }
+        columns
+    }
+
+    fn check_columns(&self, table: &str, columns: &[Column]) -> Result<(), String> {
+        let selected = self.settings.rule.iter().flat_map(Rule::columns);
+        let mut required: Vec<&str> = selected.map(|column| column.name.as_str()).collect();
+        if required.is_empty() {
+            required.extend(self.layout.required);
+        }
+        for field in required {
+            if !columns.iter().any(|column| column.field == field) {
+                return Err(format!(
+                    "table {table} has no column `{field}`; add it, or name a column with AS in \
+                     the rule"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn conflict(&self, description: &Description, columns: &[Column]) -> Result<Conflict, String> {
+        let table = &description.table;
+        let find = |name: &str| {
+            let index = columns.iter().position(|column| column.name == name.trim());
+            index.ok_or_else(|| format!("the sink fills no column `{name}` of {table}"))
+        };
+        if let Some(key) = self.upsert_key {
+            return Ok(Conflict::Replace {
+                key: key.split(',').map(find).collect::<Result<_, _>>()?,
+                version: self.upsert_version.map(find).transpose()?,
+            });
+        }
+        for key in &description.unique_keys {
+            let is_id = |column: &Column| column.holds("id") && key.contains(&column.quoted);
+            if columns.iter().any(is_id) {
+                let key = key.join(", ");
+                return Ok(Conflict::Ignore { key });
+            }
+        }
+        Ok(Conflict::Reject)
+    }
+}
+
+impl Column {
+    pub(super) fn holds(&self, input: &str) -> bool {
+        self.input.as_deref() == Some(input)
+    }
+}
+
+fn default_layout(settings: &Settings) -> &'static Layout {
+    let mut topics: Vec<&str> = settings.topics.iter().map(|topic| topic.as_str()).collect();
+    topics.sort_unstable();
+    if topics == [CONNECTED_PATTERN, DISCONNECTED_PATTERN] && !settings.reshapes() {
+        &CLIENTS
+    } else {
+        &MESSAGES
+    }
+}
+
+/// `arrays` has an expression for each column.
+fn insert_statement(table: &str, columns: &[Column], conflict: &Conflict, arrays: &str) -> String {
+    let names = list(columns, |_, column| column.quoted.clone());
+    let casts = list(columns, |_, column| {
+        format!("{0}::{1} AS {0}", column.quoted, column.type_name)
+    });
+    let insert = format!("INSERT INTO {table} AS stored ({names})");
+    let batch = format!("unnest({arrays}) WITH ORDINALITY AS batch ({names}, quorate_order)");
+    let plain = format!("{insert} SELECT {casts} FROM {batch} ORDER BY quorate_order");
+    let (key, version) = match conflict {
+        Conflict::Reject => return plain,
+        Conflict::Ignore { key } => return format!("{plain} ON CONFLICT ({key}) DO NOTHING"),
+        Conflict::Replace { key, version } => (key, version),
+    };
+    let key: Vec<&str> = key
+        .iter()
+        .map(|index| columns[*index].quoted.as_str())
+        .collect();
+    let key = key.join(", ");
+    // One statement cannot change a row twice, so it takes only the last message for each key. Rows
+    // with a NULL in the key do not conflict, so each is a group of its own.
+    let group = format!("{key}, CASE WHEN num_nulls({key}) > 0 THEN quorate_order END");
+    let mut order = group.clone();
+    let mut condition = String::new();
+    if let Some(index) = version {
+        let version = &columns[*index].quoted;
+        order = format!("{group}, {version} DESC NULLS LAST");
+        condition =
+            format!("WHERE stored.{version} IS NULL OR stored.{version} < excluded.{version}");
+    }
+    let assignments = list(columns, |_, column| {
+        format!("{0} = excluded.{0}", column.quoted)
+    });
+    format!(
+        "{insert} SELECT {names} FROM (SELECT DISTINCT ON ({group}) {casts}, quorate_order \
+         FROM {batch} ORDER BY {order}, quorate_order DESC) latest ORDER BY quorate_order \
+         ON CONFLICT ({key}) DO UPDATE SET {assignments} {condition}"
+    )
+}
+
+fn declare_statement(columns: &[Column]) -> String {
+    let slices = list(columns, |number, _| {
+        format!("${number}[base + 1:base + {CHUNK_ROWS}] AS c{number}")
+    });
+    format!(
+        "DECLARE quorate_rows NO SCROLL CURSOR FOR SELECT base, {slices} \
+         FROM generate_series(0, cardinality($1) - 1, {CHUNK_ROWS}) base"
+    )
+}
+
+/// The first step inserts no row, so an error of the statement itself fails the whole block.
+fn isolate_statement(insert_slice: &str, has_row_security: bool) -> String {
+    let mut codes = ROW_CLASSES.map(|class| format!("{class}000")).to_vec();
+    codes.extend(INPUT_CODES.map(String::from));
+    if has_row_security {
+        codes.push(NO_PRIVILEGE.into());
+    }
+    let codes = codes.join("' OR SQLSTATE '");
+    let body = format!(
+        "DECLARE
+            quorate_rows refcursor := 'quorate_rows';
+            quorate_chunk record;
+            quorate_done integer;
+            quorate_step integer := 0;
+            quorate_rejected json[] := ARRAY[]::json[];
+        BEGIN
+            SET LOCAL plan_cache_mode = force_generic_plan;
+            LOOP
+                FETCH quorate_rows INTO quorate_chunk;
+                EXIT WHEN NOT FOUND;
+                quorate_done := 0;
+                WHILE quorate_done < cardinality(quorate_chunk.c1) LOOP
+                    BEGIN
+                        {insert_slice};
+                    EXCEPTION WHEN SQLSTATE '{codes}' THEN
+                        IF quorate_step = 0 OR SQLSTATE IN ('XX001', 'XX002') THEN
+                            RAISE;
+                        ELSIF quorate_step > 1 THEN
+                            quorate_step := quorate_step / {FAN_OUT};
+                            CONTINUE;
+                        END IF;
+                        quorate_rejected := quorate_rejected || json_build_array(
+                            quorate_chunk.base + quorate_done, SQLSTATE, left(SQLERRM, 500));
+                    END;
+                    quorate_done := quorate_done + quorate_step;
+                    quorate_step := CASE
+                        WHEN quorate_done % {CHUNK_ROWS} = 0 THEN {CHUNK_ROWS}
+                        WHEN quorate_done % {FAN_OUT} = 0 THEN {FAN_OUT}
+                        ELSE 1 END;
+                END LOOP;
+            END LOOP;
+            PERFORM set_config('quorate.rejected', quorate_rejected::text, true);
+        END"
+    );
+    // A column may be named like a variable, such as `found`, or contain any dollar quote.
+    let literal = body.replace('\\', "\\\\").replace('\'', "''");
+    format!("DO E'#variable_conflict use_column\n{literal}'")
+}
+
+/// Numbers the columns from 1.
+fn list(columns: &[Column], format: impl Fn(usize, &Column) -> String) -> String {
+    let items = (1..)
+        .zip(columns)
+        .map(|(number, column)| format(number, column));
+    items.collect::<Vec<_>>().join(", ")
+}

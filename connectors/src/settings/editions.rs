@@ -1,0 +1,110 @@
+//! Selects the *edition* of a sink's settings that applies to a message: the rule and the shaping
+//! options under which it was accepted, with the current server, credentials and tuning.
+
+use std::ops::{Index, IndexMut};
+
+use quorate_model::ids::Offset;
+use quorate_model::message_log::FetchedMessage;
+use quorate_model::topic::filter::{TopicFilter, pattern_matches};
+
+use super::{InvalidSetting, Settings};
+
+/// A position in [`Settings::editions`], which is valid only for the same settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EditionId(usize);
+
+pub(crate) struct PerEdition<T>(Vec<T>);
+
+pub(super) struct Earlier {
+    end: Offset,
+    settings: Settings,
+}
+
+impl Settings {
+    /// Editions must be added oldest first.
+    pub(crate) fn add_earlier(&mut self, end: Offset, mut settings: Self) {
+        settings.reads_stream = self.reads_stream;
+        self.earlier.push(Earlier { end, settings });
+    }
+
+    /// Oldest first, so the last is `self`.
+    pub(crate) fn editions(&self) -> impl Iterator<Item = &Self> {
+        let earlier = self.earlier.iter().map(|edition| &edition.settings);
+        earlier.chain([self])
+    }
+
+    pub(crate) const fn current_edition(&self) -> EditionId {
+        EditionId(self.earlier.len())
+    }
+
+    pub(crate) fn edition(&self, id: EditionId) -> &Self {
+        if id == self.current_edition() {
+            return self;
+        }
+        &self.earlier[id.0].settings
+    }
+
+    pub(crate) fn per_edition<'a, T>(
+        &'a self,
+        build: impl FnMut(&'a Self) -> Result<T, InvalidSetting>,
+    ) -> Result<PerEdition<T>, InvalidSetting> {
+        let values: Result<_, _> = self.editions().map(build).collect();
+        values.map(PerEdition)
+    }
+
+    /// The result [covers](Self::covers) the message if any edition does. `is_retry` means that the
+    /// message has been a dead letter.
+    pub(crate) fn edition_of(&self, stored: &FetchedMessage<'_>, is_retry: bool) -> EditionId {
+        let current = self.current_edition();
+        if self.earlier.is_empty() || (is_retry && self.matches(stored.topic)) {
+            return current;
+        }
+        let by_offset = self
+            .earlier
+            .partition_point(|edition| edition.end <= stored.offset);
+        // A node that has yet to learn of an edit appends messages on the old topics after its end.
+        let older = (0..=by_offset).rev();
+        let newer = by_offset + 1..=current.0;
+        let mut candidates = older.chain(newer).map(EditionId);
+        candidates
+            .find(|id| self.edition(*id).covers(stored.topic))
+            .unwrap_or(current)
+    }
+
+    /// Whether this edition is meant for the topic. If not, its rule must not see the message.
+    pub(crate) fn covers(&self, topic: &str) -> bool {
+        self.reads_stream || self.matches(topic)
+    }
+
+    /// False for the messages of a sink's stream that this edition skips by their topic.
+    pub(crate) fn selects(&self, topic: &str) -> bool {
+        !self.reads_stream || self.matches(topic)
+    }
+
+    fn matches(&self, topic: &str) -> bool {
+        let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), topic);
+        self.topics.is_empty() || self.topics.iter().any(matches)
+    }
+
+    /// Fails with the reason for a dead letter if this edition's rule is for other topics.
+    pub(crate) fn check_topic(&self, topic: &str) -> Result<(), &'static str> {
+        if self.rule.is_some() && !self.covers(topic) {
+            return Err("the rule no longer selects this topic; add it to FROM, and retry");
+        }
+        Ok(())
+    }
+}
+
+impl<T> Index<EditionId> for PerEdition<T> {
+    type Output = T;
+
+    fn index(&self, id: EditionId) -> &T {
+        &self.0[id.0]
+    }
+}
+
+impl<T> IndexMut<EditionId> for PerEdition<T> {
+    fn index_mut(&mut self, id: EditionId) -> &mut T {
+        &mut self.0[id.0]
+    }
+}

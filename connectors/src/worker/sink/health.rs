@@ -1,0 +1,231 @@
+//! Tells a bad message from a bad target, by what has become of the other requests.
+//!
+//! A failure is a *strike* against its request only if the target has worked since that began to
+//! fail. While everything fails there are no strikes, so messages wait.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::contract::{Fault, SendError};
+
+/// The target is *down* once this many publishers have failed since its latest success.
+const DOWN_PUBLISHERS: usize = 8;
+/// The time between two requests to a target that is down.
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Limits how long one response can pause all publishers.
+const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(60);
+/// The accepted chance that a target which fails at random makes a message a dead letter.
+const FALSE_VERDICT_RATE: f64 = 1e-9;
+const MAX_FLAKINESS: f64 = 0.9;
+/// The weight of one attempt in the moving average of the flakiness.
+const FLAKINESS_WEIGHT: f64 = 1.0 / 32.0;
+/// How many times the usual strikes it takes if the target claims to be overloaded.
+const OVERLOAD_PATIENCE: u32 = 4;
+/// How long everything must have failed before the first bypass: once after a rejection, and
+/// otherwise for each of `max_attempts`.
+const BYPASS_DELAY: Duration = Duration::from_millis(1_500);
+/// The delay and the depth of bypasses double this often.
+const MAX_BYPASS_DOUBLINGS: u32 = 5;
+const PROVEN_SLOTS: usize = 2_048;
+
+/// Ascends in the order in which attempts start. The default precedes all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AttemptId(u64);
+
+/// The failures of one request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct History {
+    /// The first failed attempt that included its messages, perhaps as part of a larger request.
+    pub(super) first: Option<AttemptId>,
+    latest: Option<AttemptId>,
+    /// That of the latest attempt.
+    fault: Option<Fault>,
+    pub(super) failures: u32,
+    /// `strikes <= failures`.
+    pub(super) strikes: u32,
+}
+
+pub(super) struct Health {
+    max_attempts: u32,
+    /// Of the attempts that have delivered something, the one that started last.
+    newest_success: AttemptId,
+    /// `None` unless a request that started after `newest_success` has failed.
+    streak: Option<Streak>,
+    /// The share of strikes among the attempts of the requests that succeeded in the end.
+    flakiness: f64,
+    /// A direct-mapped cache of the publishers whose latest request has succeeded.
+    proven: Vec<Option<u64>>,
+}
+
+struct Streak {
+    /// At most `DOWN_PUBLISHERS`.
+    publishers: BTreeSet<u64>,
+    next_probe: Instant,
+    probe_interval: Duration,
+    bypasses: u32,
+    /// The wait restarts with each bypass, and with each failure that allows none.
+    bypass_wait_started: Instant,
+}
+
+impl AttemptId {
+    pub(super) const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+impl History {
+    /// That of a part of a request which has been failing since `first`.
+    pub(super) fn of_part(first: AttemptId) -> Self {
+        Self {
+            first: Some(first),
+            ..Self::default()
+        }
+    }
+}
+
+impl Health {
+    pub(super) fn new(max_attempts: u32) -> Self {
+        Self {
+            max_attempts,
+            newest_success: AttemptId::default(),
+            streak: None,
+            flakiness: 0.0,
+            proven: vec![None; PROVEN_SLOTS],
+        }
+    }
+
+    pub(super) const fn is_failing(&self) -> bool {
+        self.streak.is_some()
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.next_probe().is_some()
+    }
+
+    /// When the next request may start. `None` unless the target is down.
+    pub(super) fn next_probe(&self) -> Option<Instant> {
+        let streak = self.streak.as_ref()?;
+        (streak.publishers.len() >= DOWN_PUBLISHERS).then_some(streak.next_probe)
+    }
+
+    pub(super) fn on_probe(&mut self, now: Instant) {
+        if let Some(streak) = &mut self.streak {
+            streak.next_probe = now + streak.probe_interval;
+            streak.probe_interval = MAX_PROBE_INTERVAL.min(2 * streak.probe_interval);
+        }
+    }
+
+    /// Whether the publisher's next message is a good test of the target.
+    pub(super) fn is_proven(&self, publisher: u64) -> bool {
+        self.proven[slot(publisher)] == Some(publisher)
+    }
+
+    pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
+        self.proven[slot(publisher)] = Some(publisher);
+        for _ in 0..history.strikes {
+            self.flakiness += FLAKINESS_WEIGHT * (1.0 - self.flakiness);
+        }
+        self.flakiness *= 1.0 - FLAKINESS_WEIGHT;
+        if attempt > self.newest_success {
+            self.newest_success = attempt;
+            self.streak = None;
+        }
+    }
+
+    /// Adds the failure to `history`, and returns when its messages first failed.
+    pub(super) fn record_failure(
+        &self,
+        attempt: AttemptId,
+        fault: Fault,
+        history: &mut History,
+    ) -> AttemptId {
+        let first = *history.first.get_or_insert(attempt);
+        let previous = history.latest.replace(attempt).unwrap_or(attempt);
+        let has_worked_since = self.newest_success > previous;
+        // A quiet sink has no success between every two attempts.
+        let seems_to_work = self.newest_success > first && !self.is_failing();
+        // What the target has blamed on itself says nothing about another kind of failure.
+        if let Some(earlier @ (Fault::Overloaded | Fault::Unavailable)) =
+            history.fault.replace(fault)
+            && earlier != fault
+        {
+            history.strikes = 0;
+        }
+        history.failures += 1;
+        history.strikes += u32::from(has_worked_since || seems_to_work);
+        first
+    }
+
+    /// Counts a failure of this publisher against the target, unless that has worked since the
+    /// `first` one of the same messages.
+    pub(super) fn doubt(
+        &mut self,
+        first: AttemptId,
+        publisher: u64,
+        error: &SendError,
+        now: Instant,
+    ) {
+        self.proven[slot(publisher)].take_if(|proven| *proven == publisher);
+        if first <= self.newest_success {
+            return;
+        }
+        let streak = self.streak.get_or_insert_with(|| Streak {
+            publishers: BTreeSet::new(),
+            next_probe: now + MIN_PROBE_INTERVAL,
+            probe_interval: MIN_PROBE_INTERVAL,
+            bypasses: 0,
+            bypass_wait_started: now,
+        });
+        if streak.publishers.len() < DOWN_PUBLISHERS {
+            streak.publishers.insert(publisher);
+        }
+        let pause = error.retry_after.min(MAX_REQUESTED_PAUSE);
+        streak.next_probe = streak.next_probe.max(now + pause);
+        if !matches!(error.fault, Fault::Rejected | Fault::Ambiguous) {
+            streak.bypass_wait_started = now;
+        }
+    }
+
+    /// Whether a message that has failed by itself is to become a dead letter.
+    pub(super) fn blames_message(&self, history: History, error: &SendError) -> bool {
+        let for_flakiness = FALSE_VERDICT_RATE.log(self.flakiness.min(MAX_FLAKINESS));
+        let needed = self.max_attempts.max(for_flakiness.ceil() as u32);
+        match error.fault {
+            Fault::Rejected => history.strikes > 0 || !self.is_down(),
+            _ if !error.retry_after.is_zero() => false,
+            Fault::Ambiguous | Fault::Stalled => history.strikes >= needed,
+            Fault::Overloaded => history.strikes >= OVERLOAD_PATIENCE * needed,
+            Fault::Unavailable => false,
+        }
+    }
+
+    /// If every publisher's first message is bad, only a *bypass* can show that the target works:
+    /// right after a failure, the messages behind it are tried. Returns how many, if one is due.
+    ///
+    /// A target that recovers between the two requests makes a good message a dead letter, so
+    /// bypasses are rare, and none follows a request that has hung.
+    pub(super) fn bypass_depth(&self, error: &SendError, now: Instant) -> Option<usize> {
+        let streak = self.streak.as_ref()?;
+        let delay = match error.fault {
+            Fault::Rejected => BYPASS_DELAY,
+            Fault::Ambiguous if error.retry_after.is_zero() => BYPASS_DELAY * self.max_attempts,
+            _ => return None,
+        };
+        let factor = 1_u32 << streak.bypasses.min(MAX_BYPASS_DOUBLINGS);
+        (now >= streak.bypass_wait_started + delay * factor).then_some(factor as usize)
+    }
+
+    pub(super) const fn on_bypass(&mut self, now: Instant) {
+        if let Some(streak) = &mut self.streak {
+            streak.bypasses += 1;
+            streak.bypass_wait_started = now;
+        }
+    }
+}
+
+const fn slot(publisher: u64) -> usize {
+    publisher as usize % PROVEN_SLOTS
+}

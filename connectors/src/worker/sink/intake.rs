@@ -1,0 +1,242 @@
+//! Fills a sink's window. There are three kinds of read after the cursor:
+//!
+//! - The *scan* reads each message once, in order, while the window has room.
+//! - A *refill* reads the messages of deferred lanes again.
+//! - While the scan waits, the *sweep* reads on and settles what a `WHERE` excludes, so that this
+//!   does not fill the sink while its target is down or slow.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_model::ids::{Offset, StreamOffset};
+use quorate_model::message_log::objects::{ObjectOutcomes, SinkBatch};
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+use super::attempt::{Evaluator, has_filter};
+use super::outcomes::publisher;
+use super::reader::SinkReader;
+use super::window::{HeldAs, LaneKey, Loaded, Window};
+use crate::contract::{Order, Outcome};
+
+/// The sweep starts once the scan has not reached the end of the sink for this long.
+const MAX_HEALTHY_LAG: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_LOADED_RETRIES: usize = 4_096;
+
+/// How far the scan had come when a refill started.
+#[derive(Clone, Copy)]
+pub(super) struct Refill {
+    from: Offset,
+    scanned: Offset,
+    end: StreamOffset,
+}
+
+/// The messages of a read that are settled without a request.
+#[derive(Default)]
+pub(super) struct Screened {
+    pub(super) excluded: Vec<(Offset, HeldAs)>,
+    /// How many of those no earlier read has seen.
+    pub(super) newly_excluded: u64,
+    pub(super) invalid: Vec<(Loaded, Outcome)>,
+}
+
+pub(super) struct Intake<'a> {
+    reader: SinkReader<'a>,
+    order: Order,
+    /// The highest [`SinkBatch::end`] of the scan. `None` before its first read.
+    end: Option<StreamOffset>,
+    /// The excluded messages before this offset are settled. At least the window's `scanned`.
+    swept: Offset,
+    next_sweep: Instant,
+    /// The pending messages from when they are read until their outcome is committed.
+    loaded_retries: BTreeSet<Offset>,
+    screened: Screened,
+}
+
+impl<'a> Intake<'a> {
+    pub(super) fn new(reader: SinkReader<'a>, order: Order) -> Self {
+        Self {
+            reader,
+            order,
+            end: None,
+            swept: Offset::default(),
+            next_sweep: Instant::now() + MAX_HEALTHY_LAG,
+            loaded_retries: BTreeSet::new(),
+            screened: Screened::default(),
+        }
+    }
+
+    pub(super) fn take_screened(&mut self) -> Screened {
+        std::mem::take(&mut self.screened)
+    }
+
+    /// `None` stands for the committed cursor.
+    pub(super) fn scan_start(&self, window: &Window) -> Option<Offset> {
+        self.end.map(|_| window.scanned())
+    }
+
+    pub(super) async fn on_scanned(&mut self, read: &SinkBatch, window: &mut Window) {
+        let is_wanted = |window: &Window, lane| !window.is_deferred(lane);
+        self.admit(&read.batch, window, is_wanted).await;
+        window.on_scanned(read.batch.next);
+        self.swept = self.swept.max(read.batch.next);
+        self.end = self.end.max(Some(read.end));
+        if !read.has_more {
+            self.next_sweep = Instant::now() + MAX_HEALTHY_LAG;
+        }
+    }
+
+    pub(super) fn sweep_start(&self) -> Option<Offset> {
+        let is_needed = Instant::now() >= self.next_sweep
+            && self.reader.settings.editions().any(has_filter)
+            && self.reader.supports_gaps();
+        is_needed.then_some(self.swept)
+    }
+
+    pub(super) async fn on_swept(&mut self, read: &SinkBatch, window: &mut Window) {
+        self.admit(&read.batch, window, |_, _| false).await;
+        self.swept = self.swept.max(read.batch.next);
+        if !read.has_more {
+            self.next_sweep = Instant::now() + SWEEP_INTERVAL;
+        }
+    }
+
+    pub(super) fn refill(&self, from: Offset, window: &Window) -> Refill {
+        Refill {
+            from,
+            scanned: window.scanned(),
+            end: self.end.unwrap_or_default(),
+        }
+    }
+
+    pub(super) async fn on_refilled(
+        &mut self,
+        refill: Refill,
+        read: &SinkBatch,
+        window: &mut Window,
+    ) {
+        // A read ends after its last message. A replica that knows all that the scan had seen, and
+        // has nothing more, also vouches for the offsets in between.
+        let mut next = read.batch.next;
+        if !read.has_more && !read.is_blocked && read.end >= refill.end {
+            next = next.max(refill.scanned);
+        }
+        let plan = window.plan_refill(refill.from..next);
+        let evaluator = self.evaluator();
+        for stored in read.batch.messages() {
+            let lane = self.lane(&stored);
+            if plan
+                .get(&lane)
+                .is_some_and(|lacked| lacked.contains(&stored.offset))
+            {
+                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
+                consume_budget().await;
+            }
+        }
+        window.finish_refill(plan);
+    }
+
+    pub(super) fn has_loaded_retries(&self) -> bool {
+        !self.loaded_retries.is_empty()
+    }
+
+    /// No checkpoint may have committed while the `retries` were being read.
+    pub(super) async fn on_retries(&mut self, retries: &MessageBatch, window: &mut Window) {
+        let evaluator = self.evaluator();
+        for stored in retries.messages() {
+            let has_room = self.loaded_retries.len() < MAX_LOADED_RETRIES;
+            if has_room && self.loaded_retries.insert(stored.offset) {
+                self.load(
+                    &evaluator,
+                    &stored,
+                    self.lane(&stored),
+                    HeldAs::Pending,
+                    window,
+                );
+                consume_budget().await;
+            }
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, checkpoint: &ObjectOutcomes) {
+        let dead_letters = checkpoint.unacked.iter().map(|(offset, _)| offset);
+        for offset in checkpoint.acked.iter().chain(dead_letters) {
+            self.loaded_retries.remove(offset);
+        }
+    }
+
+    pub(super) fn on_removed(&mut self, offsets: &BTreeSet<Offset>) {
+        self.loaded_retries
+            .retain(|offset| !offsets.contains(offset));
+    }
+
+    /// Loads the messages of the lanes that are wanted. Of the others, it settles only the excluded.
+    async fn admit(
+        &mut self,
+        batch: &MessageBatch,
+        window: &mut Window,
+        is_wanted: fn(&Window, LaneKey) -> bool,
+    ) {
+        let evaluator = self.evaluator();
+        for stored in batch.messages() {
+            let lane = self.lane(&stored);
+            if is_wanted(window, lane) {
+                self.load(&evaluator, &stored, lane, HeldAs::AfterCursor, window);
+            } else if stored.offset >= self.swept {
+                let edition = self.reader.settings.edition_of(&stored, false);
+                if evaluator.screen(&stored, edition) == Some(Outcome::Skipped) {
+                    self.exclude(stored.offset, HeldAs::AfterCursor);
+                }
+            }
+            consume_budget().await;
+        }
+    }
+
+    fn load(
+        &mut self,
+        evaluator: &Evaluator<'_>,
+        stored: &FetchedMessage<'_>,
+        lane: LaneKey,
+        held_as: HeldAs,
+        window: &mut Window,
+    ) {
+        let edition = self
+            .reader
+            .settings
+            .edition_of(stored, held_as == HeldAs::Pending);
+        let copy = || Loaded {
+            offset: stored.offset,
+            time: stored.time,
+            topic: stored.topic.into(),
+            body: stored.body.into(),
+            lane,
+            edition,
+            held_as,
+        };
+        match evaluator.screen(stored, edition) {
+            None => window.push(copy()),
+            Some(Outcome::Skipped) => self.exclude(stored.offset, held_as),
+            Some(outcome) => self.screened.invalid.push((copy(), outcome)),
+        }
+    }
+
+    fn exclude(&mut self, offset: Offset, held_as: HeldAs) {
+        self.screened.excluded.push((offset, held_as));
+        if held_as == HeldAs::Pending || offset >= self.swept {
+            self.screened.newly_excluded += 1;
+        }
+    }
+
+    fn lane(&self, stored: &FetchedMessage<'_>) -> LaneKey {
+        match self.order {
+            Order::PerPublisher => publisher(stored),
+            Order::Total => 0,
+        }
+    }
+
+    fn evaluator(&self) -> Evaluator<'a> {
+        Evaluator::new(self.reader.host, self.reader.settings)
+    }
+}

@@ -1,0 +1,25 @@
+//! The worker of a sink: one delivery engine for all kinds. Its memory does not depend on its lag.
+//!
+//! - `driver`: the event loop, which runs the reads, requests and checkpoints side by side.
+//! - `intake`: what to read next, and what becomes of each message that is read.
+//! - `attempt`, `reader`: one request to the target, and one to the object shard.
+//! - `scheduler`: what to send next, and what follows from a response.
+//! - `outcomes`: what the next checkpoint commits.
+//! - `window`: the unsettled messages, by publisher.
+//! - `concurrency`, `health`: how much the target can take, and whether it works.
+
+mod attempt;
+mod concurrency;
+mod driver;
+mod health;
+mod intake;
+mod outcomes;
+mod reader;
+mod scheduler;
+#[cfg(test)]
+mod tests;
+mod v3;
+mod window;
+
+pub(super) use self::driver::run;
+pub(super) use self::reader::SinkReader;

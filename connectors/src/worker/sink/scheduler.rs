@@ -1,0 +1,566 @@
+//! Decides which request a sink makes next, and what follows from each response. Does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_model::ids::Offset;
+use tokio::time::Instant;
+
+use super::concurrency::{Concurrency, Load};
+use super::health::{AttemptId, Health, History};
+use super::window::{Demand, LaneKey, Loaded, Pace, Window};
+use crate::contract::{Fault, Limits, Outcome, SendError};
+use crate::settings::{BATCH_DELAY, InvalidSetting, MAX_BACKOFF, Settings};
+use crate::worker::retry::backoff;
+
+/// A failed request is split into this many, so that its good messages wait few round trips.
+const SPLIT_WAYS: usize = 8;
+/// However many requests are split, a new one may have this many messages.
+const MIN_SHRUNK_MESSAGES: usize = 32;
+/// A request is split after this many strikes, even if the target blames itself.
+const SPLIT_STRIKES: u32 = 3;
+/// The longest backoff after a strike, if retries fill the window or follow a dead letter.
+const HURRIED_BACKOFF: Duration = Duration::from_millis(250);
+/// A sink with a `max_rate` spreads each second's messages over at least this many requests.
+const PACED_REQUESTS_PER_SECOND: usize = 4;
+/// How much of the time that a timer was late a sink with a `max_rate` makes up for.
+const RATE_SLACK: Duration = Duration::from_millis(5);
+/// A target that has been down for this long is given a low concurrency again.
+const RESTART_AFTER: Duration = Duration::from_secs(2);
+
+/// Messages that are sent together. It has the claims on their lanes.
+pub(super) struct Request {
+    /// Lane by lane, and never empty.
+    pub(super) messages: Vec<Loaded>,
+    history: History,
+    bypass: Option<Bypass>,
+}
+
+/// The failed messages that a request with the next one of their lane is passing.
+struct Bypass {
+    /// At least one, each with its error.
+    passed: Vec<(Loaded, SendError)>,
+    /// The most that may be passed.
+    depth: usize,
+}
+
+/// What has become of an attempt.
+pub(super) struct Response {
+    /// For each message of the request. `None` if it has failed with `error`.
+    pub(super) outcomes: Vec<Option<Outcome>>,
+    pub(super) error: Option<SendError>,
+}
+
+pub(super) enum Next {
+    Send(AttemptId, Request),
+    WaitUntil(Instant),
+    /// For a response or a message.
+    Wait,
+}
+
+/// Repeated and new requests take turns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    Repeated,
+    New,
+}
+
+pub(super) struct Scheduler {
+    pub(super) window: Window,
+    health: Health,
+    concurrency: Concurrency,
+    /// By their due time and latest attempt, each with the end of the pause that the target wants.
+    backing_off: BTreeMap<(Instant, AttemptId), (Request, Instant)>,
+    /// The parts of split requests. The newest goes first.
+    parts: Vec<Request>,
+    /// These go before everything else.
+    bypasses: Vec<Request>,
+    /// The messages that have left the window, until the worker takes them.
+    settled: Vec<(Loaded, Outcome)>,
+    turn: Turn,
+    /// The most messages in a new request. It settles where about half of them have a bad one.
+    max_messages: usize,
+    down_since: Option<Instant>,
+    /// When `max_rate` allows the next request, and `batch_delay` the next that is not full.
+    next_send: Instant,
+    next_partial: Instant,
+    next_unpark: Instant,
+    batch_delay: Duration,
+    max_backoff: Duration,
+    /// In messages per second.
+    max_rate: Option<usize>,
+}
+
+impl Request {
+    const fn new(messages: Vec<Loaded>, history: History) -> Self {
+        Self {
+            messages,
+            history,
+            bypass: None,
+        }
+    }
+
+    fn lanes(&self) -> impl Iterator<Item = &[Loaded]> {
+        self.messages.chunk_by(|one, next| one.lane == next.lane)
+    }
+}
+
+impl Response {
+    pub(super) fn has_delivered(&self) -> bool {
+        self.outcomes.contains(&Some(Outcome::Delivered))
+    }
+
+    /// The target's first objection to a single message.
+    fn rejection(&self) -> Option<SendError> {
+        self.outcomes.iter().find_map(|outcome| match outcome {
+            Some(Outcome::Rejected(reason)) => Some(SendError::new(Fault::Rejected, reason)),
+            _ => None,
+        })
+    }
+
+    /// The repeated failures of one request may be its own fault, so only the first counts.
+    fn load(&self, history: History) -> Load {
+        match self.error.as_ref().map(|error| error.fault) {
+            Some(Fault::Overloaded | Fault::Stalled) if history.first.is_none() => Load::TurnedAway,
+            None if self.has_delivered() => Load::Served,
+            _ => Load::Unknown,
+        }
+    }
+}
+
+impl Scheduler {
+    pub(super) fn new(settings: &Settings, now: Instant) -> Result<Self, InvalidSetting> {
+        Ok(Self {
+            window: Window::default(),
+            health: Health::new(settings.max_attempts()?),
+            concurrency: Concurrency::new(),
+            backing_off: BTreeMap::new(),
+            parts: Vec::new(),
+            bypasses: Vec::new(),
+            settled: Vec::new(),
+            turn: Turn::New,
+            max_messages: usize::MAX,
+            down_since: None,
+            next_send: now,
+            next_partial: now,
+            next_unpark: now,
+            batch_delay: settings.duration(BATCH_DELAY)?,
+            max_backoff: settings.duration(MAX_BACKOFF)?,
+            max_rate: settings.max_rate()?,
+        })
+    }
+
+    pub(super) const fn concurrency(&self) -> &Concurrency {
+        &self.concurrency
+    }
+
+    pub(super) fn retrying(&self) -> usize {
+        self.backing_off.len()
+    }
+
+    /// Whether nothing has succeeded since a new request failed.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.health.is_failing()
+    }
+
+    /// Defers lanes of a full window. If all that it holds has failed, only a message that is yet to
+    /// be read can show that the target works, so one failed message makes way.
+    pub(super) fn make_room(&mut self, now: Instant) {
+        let demand = self.demand();
+        self.window.defer_heavy_lanes(demand);
+        let is_stuck = self.is_failing() && demand == Demand::Starved && self.window.is_full();
+        if is_stuck
+            && self.window.can_defer()
+            && let Some(last) = self.backing_off.last_entry()
+            && let (request, allowed) = last.get()
+            && *allowed <= now
+            && matches!(&request.messages[..], [message] if message.holds_cursor())
+            && let Some(since) = request.history.first
+        {
+            let (mut request, _) = last.remove();
+            self.window.park(request.messages.remove(0), since);
+        }
+    }
+
+    /// Where the next refill starts. While the target fails, parked lanes get one per `max_backoff`.
+    pub(super) fn refill_start(&mut self, now: Instant) -> Option<Offset> {
+        let may_unpark = !self.is_failing() || now >= self.next_unpark;
+        if may_unpark {
+            self.next_unpark = now + self.max_backoff;
+        }
+        self.window.refill_start(may_unpark)
+    }
+
+    fn demand(&self) -> Demand {
+        if self.window.has_ready_lane() {
+            Demand::Met
+        } else {
+            Demand::Starved
+        }
+    }
+
+    pub(super) fn take_settled(&mut self) -> Vec<(Loaded, Outcome)> {
+        std::mem::take(&mut self.settled)
+    }
+
+    pub(super) fn next(&mut self, mut limits: Limits, now: Instant) -> Next {
+        if let Some(request) = self.bypasses.pop() {
+            return self.start(request, now);
+        }
+        if self.window.is_empty() || !self.concurrency.has_room(limits.requests, now) {
+            return Next::Wait;
+        }
+        let allowed = self.next_send.max(self.health.next_probe().unwrap_or(now));
+        if allowed > now {
+            return Next::WaitUntil(allowed);
+        }
+        limits.messages = limits.messages.min(self.max_messages);
+        if let Some(max_rate) = self.max_rate {
+            limits.messages = limits
+                .messages
+                .min(max_rate.div_ceil(PACED_REQUESTS_PER_SECOND));
+        }
+        if self.health.is_down() {
+            limits.messages = 1;
+            let next_lane = self.window.promote(|lane| self.health.is_proven(lane));
+            if next_lane.is_some_and(|lane| self.health.is_proven(lane)) {
+                self.turn = Turn::New;
+            }
+        }
+        let request = match self.turn {
+            Turn::Repeated => self.repeat(now).or_else(|| self.compose(limits, now)),
+            Turn::New => self.compose(limits, now).or_else(|| self.repeat(now)),
+        };
+        if let Some(request) = request {
+            return self.start(request, now);
+        }
+        let next_retry = self.backing_off.keys().next().map(|(due, _)| *due);
+        let next_partial = self.window.has_ready_lane().then_some(self.next_partial);
+        let wake = [next_retry, next_partial].into_iter().flatten().min();
+        wake.map_or(Next::Wait, Next::WaitUntil)
+    }
+
+    fn repeat(&mut self, now: Instant) -> Option<Request> {
+        let request = match self.backing_off.first_entry() {
+            Some(first) if first.key().0 <= now => first.remove().0,
+            _ => self.parts.pop()?,
+        };
+        self.turn = Turn::New;
+        Some(request)
+    }
+
+    fn compose(&mut self, limits: Limits, now: Instant) -> Option<Request> {
+        if !self.window.has_ready_lane() {
+            return None;
+        }
+        if !self.window.can_fill(limits) {
+            if now < self.next_partial && self.concurrency.in_flight() > 0 {
+                return None;
+            }
+            self.next_partial = now + self.batch_delay;
+        }
+        let messages = self.window.take(limits);
+        let history = match self.window.pace(messages[0].lane) {
+            Pace::Bisecting { since, .. } | Pace::Parked { since } => History::of_part(since),
+            Pace::Full | Pace::Probation(_) => History::default(),
+        };
+        self.turn = Turn::Repeated;
+        Some(Request::new(messages, history))
+    }
+
+    fn start(&mut self, request: Request, now: Instant) -> Next {
+        if self.health.is_down() {
+            self.down_since.get_or_insert(now);
+            self.health.on_probe(now);
+        }
+        if now > self.next_send + RATE_SLACK {
+            self.next_send = now;
+        }
+        self.next_send += self.time_at_max_rate(request.messages.len());
+        Next::Send(self.concurrency.start(now), request)
+    }
+
+    fn time_at_max_rate(&self, messages: usize) -> Duration {
+        let seconds = self.max_rate.map(|rate| messages as f64 / rate as f64);
+        Duration::from_secs_f64(seconds.unwrap_or_default())
+    }
+
+    /// Returns the error for which messages have to be sent again, if any. `random` spreads retries.
+    pub(super) fn on_response(
+        &mut self,
+        attempt: AttemptId,
+        mut request: Request,
+        mut response: Response,
+        random: u64,
+        now: Instant,
+    ) -> Option<SendError> {
+        self.concurrency
+            .finish(attempt, response.load(request.history), now);
+        let unsent = response.outcomes.iter().flatten();
+        let unsent =
+            unsent.filter(|outcome| matches!(outcome, Outcome::Skipped | Outcome::Invalid(_)));
+        self.next_send -= self.time_at_max_rate(unsent.count());
+        if let Some(bypass) = request.bypass.take() {
+            if !response.has_delivered() {
+                return self.on_bypass_failed(attempt, request, bypass, &response, now);
+            }
+            for (message, error) in bypass.passed {
+                self.settle(message, Outcome::Rejected(error.reason));
+            }
+            request.history = History::default();
+        }
+        if response.has_delivered() {
+            self.on_success(attempt, &request, now);
+            // Whatever is left has failed after this success.
+            request.history = History::of_part(attempt.next());
+        } else if response.error.is_none() {
+            self.review_rejections(attempt, &request, &mut response, now);
+        }
+        request.messages = self.settle_all(request.messages, response.outcomes);
+        if request.messages.is_empty() {
+            return None;
+        }
+        let Some(error) = response.error else {
+            panic!("{attempt:?} has left messages unsettled without an error");
+        };
+        self.on_failure(attempt, request, error, random, now)
+    }
+
+    fn on_success(&mut self, attempt: AttemptId, request: &Request, now: Instant) {
+        self.health
+            .on_success(attempt, request.history, request.messages[0].lane);
+        if request.history.first.is_none() && 2 * request.messages.len() > self.max_messages {
+            self.max_messages += self.max_messages / 4;
+        }
+        let Some(down_since) = self.down_since.take_if(|_| !self.health.is_down()) else {
+            return;
+        };
+        if now >= down_since + RESTART_AFTER {
+            self.concurrency.restart();
+        }
+        for ((_, latest), (request, allowed)) in std::mem::take(&mut self.backing_off) {
+            self.backing_off
+                .insert((allowed, latest), (request, allowed));
+        }
+    }
+
+    /// The target has accepted no message of the request. If it rejects those of all publishers, it
+    /// is at fault itself, and the rejections become a failure of the whole request.
+    fn review_rejections(
+        &mut self,
+        attempt: AttemptId,
+        request: &Request,
+        response: &mut Response,
+        now: Instant,
+    ) {
+        let Some(error) = response.rejection() else {
+            return;
+        };
+        let mut history = request.history;
+        let first = self
+            .health
+            .record_failure(attempt, error.fault, &mut history);
+        for lane in request.lanes() {
+            self.health.doubt(first, lane[0].lane, &error, now);
+        }
+        if !self.health.blames_message(history, &error) {
+            for outcome in &mut response.outcomes {
+                outcome.take_if(|outcome| matches!(outcome, Outcome::Rejected(_)));
+            }
+            response.error = Some(error);
+        }
+    }
+
+    /// Returns the messages without an outcome, and releases the lanes that have none of those.
+    fn settle_all(&mut self, messages: Vec<Loaded>, outcomes: Vec<Option<Outcome>>) -> Vec<Loaded> {
+        assert_eq!(messages.len(), outcomes.len());
+        let mut failed: Vec<Loaded> = Vec::new();
+        let mut lanes: Vec<(LaneKey, usize)> = Vec::new();
+        for lane in messages.chunk_by(|one, next| one.lane == next.lane) {
+            lanes.push((lane[0].lane, lane.len()));
+        }
+        let mut results = messages.into_iter().zip(outcomes);
+        for (lane, count) in lanes {
+            let failed_before = failed.len();
+            for (message, outcome) in results.by_ref().take(count) {
+                match outcome {
+                    Some(outcome) => self.settle(message, outcome),
+                    None => failed.push(message),
+                }
+            }
+            if failed.len() == failed_before {
+                let pace = self.window.pace(lane).after_delivering(count);
+                self.window.release(lane, pace);
+            }
+        }
+        failed
+    }
+
+    fn settle(&mut self, message: Loaded, outcome: Outcome) {
+        self.window.forget(&message);
+        self.settled.push((message, outcome));
+    }
+
+    fn on_failure(
+        &mut self,
+        attempt: AttemptId,
+        mut request: Request,
+        error: SendError,
+        random: u64,
+        now: Instant,
+    ) -> Option<SendError> {
+        let lane = request.messages[0].lane;
+        let first = self
+            .health
+            .record_failure(attempt, error.fault, &mut request.history);
+        let history = request.history;
+        let is_single = request.messages.len() == 1;
+        let may_be_one_message = match error.fault {
+            Fault::Rejected | Fault::Ambiguous | Fault::Stalled => true,
+            Fault::Overloaded | Fault::Unavailable => history.strikes >= SPLIT_STRIKES,
+        };
+        if may_be_one_message && !is_single {
+            // A publisher that fails by itself has delayed no other.
+            if first == attempt && request.lanes().count() > 1 {
+                let size = self.max_messages.min(2 * request.messages.len());
+                self.max_messages = MIN_SHRUNK_MESSAGES.max(size - size / 4);
+            }
+            self.split(request, first);
+            return (error.fault != Fault::Rejected || self.health.is_down()).then_some(error);
+        }
+        self.health.doubt(first, lane, &error, now);
+        if is_single && self.health.blames_message(history, &error) {
+            self.settle(request.messages.remove(0), Outcome::Rejected(error.reason));
+            self.window.release(lane, Pace::Probation(1));
+            return None;
+        }
+        if let Some(depth) = self.health.bypass_depth(&error, now)
+            && let Some(next) = self.window.take_next(lane)
+        {
+            self.health.on_bypass(now);
+            let passed = Vec::new();
+            self.pass(request, Bypass { passed, depth }, error.clone(), next);
+            return Some(error);
+        }
+        let allowed = now + error.retry_after;
+        let due = now + self.pause(&request, &error, random);
+        self.backing_off
+            .insert((due.max(allowed), attempt), (request, allowed));
+        Some(error)
+    }
+
+    /// The backoff starts again with the first strike, so that the verdict takes a bounded time.
+    fn pause(&self, request: &Request, error: &SendError, random: u64) -> Duration {
+        let history = request.history;
+        if error.fault != Fault::Ambiguous || history.strikes == 0 || self.is_failing() {
+            return backoff(history.failures, self.max_backoff, random);
+        }
+        let is_congested = self.window.is_full() && self.demand() == Demand::Starved;
+        let follows_dead_letter = self.window.pace(request.messages[0].lane) == Pace::Probation(1);
+        let mut max_backoff = self.max_backoff;
+        if is_congested || follows_dead_letter {
+            max_backoff = max_backoff.min(HURRIED_BACKOFF);
+        }
+        backoff(history.strikes, max_backoff, random)
+    }
+
+    /// Different lanes can be tried at once. The halves of one lane must follow each other.
+    fn split(&mut self, mut request: Request, since: AttemptId) {
+        let lengths: Vec<usize> = request.lanes().map(<[Loaded]>::len).collect();
+        if let [suspects] = lengths[..] {
+            let lane = request.messages[0].lane;
+            self.window.put_back(request.messages);
+            self.window
+                .release(lane, Pace::Bisecting { suspects, since });
+            return;
+        }
+        for part in lengths.rchunks(lengths.len().div_ceil(SPLIT_WAYS)) {
+            let start = request.messages.len() - part.iter().sum::<usize>();
+            let messages = request.messages.drain(start..).collect();
+            self.parts
+                .push(Request::new(messages, History::of_part(since)));
+        }
+    }
+
+    /// Replaces the request's message, which has failed with `error`, with the `next` of its lane.
+    fn pass(&mut self, mut request: Request, mut bypass: Bypass, error: SendError, next: Loaded) {
+        assert_eq!(request.messages.len(), 1);
+        let failed = std::mem::replace(&mut request.messages[0], next);
+        bypass.passed.push((failed, error));
+        request.bypass = Some(bypass);
+        self.bypasses.push(request);
+    }
+
+    /// Tries one more message, or goes back to the first.
+    fn on_bypass_failed(
+        &mut self,
+        attempt: AttemptId,
+        mut request: Request,
+        bypass: Bypass,
+        response: &Response,
+        now: Instant,
+    ) -> Option<SendError> {
+        let error = response.error.clone().or_else(|| response.rejection());
+        if let Some(error) = &error
+            && matches!(error.fault, Fault::Rejected | Fault::Ambiguous)
+            && error.retry_after.is_zero()
+            && bypass.passed.len() < bypass.depth
+            && let Some(next) = self.window.take_next(request.messages[0].lane)
+        {
+            self.pass(request, bypass, error.clone(), next);
+            return Some(error.clone());
+        }
+        if error.is_none()
+            && let Some(outcome) = response.outcomes[0].clone()
+        {
+            // It was never sent, and would end the next bypass in the same way.
+            self.settle(request.messages.remove(0), outcome);
+        }
+        self.window.put_back(request.messages);
+        request.messages = bypass
+            .passed
+            .into_iter()
+            .map(|(message, _)| message)
+            .collect();
+        self.window.put_back(request.messages.split_off(1));
+        let due = now + backoff(request.history.failures, self.max_backoff, 0);
+        let allowed = now
+            + error
+                .as_ref()
+                .map_or(Duration::ZERO, |error| error.retry_after);
+        self.backing_off
+            .insert((due.max(allowed), attempt), (request, allowed));
+        error
+    }
+
+    /// The messages that are not in flight: at most `per_lane` of those that wait in each lane, and
+    /// as many of those in its request.
+    pub(super) fn idle_offsets(&self, per_lane: usize) -> Vec<Offset> {
+        let retries = self.backing_off.values().map(|(request, _)| request);
+        let lanes = retries.chain(&self.parts).flat_map(Request::lanes);
+        let claimed = lanes.flat_map(|lane| lane.iter().take(per_lane));
+        let messages = claimed.chain(self.window.waiting(per_lane));
+        messages.map(|message| message.offset).collect()
+    }
+
+    /// Forgets these messages, unless they are in flight.
+    pub(super) fn remove(&mut self, offsets: &BTreeSet<Offset>) {
+        let mut dissolve_if_affected = |request: &mut Request| {
+            let is_removed = |message: &Loaded| offsets.contains(&message.offset);
+            if !request.messages.iter().any(is_removed) {
+                return false;
+            }
+            let lanes: Vec<LaneKey> = request.lanes().map(|lane| lane[0].lane).collect();
+            self.window.put_back(std::mem::take(&mut request.messages));
+            for lane in lanes {
+                self.window.release(lane, Pace::Full);
+            }
+            true
+        };
+        self.backing_off
+            .retain(|_, (request, _)| !dissolve_if_affected(request));
+        self.parts
+            .retain_mut(|request| !dissolve_if_affected(request));
+        self.window.remove(offsets);
+    }
+}

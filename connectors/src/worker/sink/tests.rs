@@ -1,0 +1,489 @@
+//! A sink's worker between an in-memory shard and a scripted target, in paused time. Every test also
+//! checks that each publisher's messages arrive once and in order, and that none is lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate_model::cluster::{Cluster, ClusterName};
+use quorate_model::ids::{ClusterId, ObjectId, Offset, Timestamp};
+use quorate_model::object::{ConnectorSpec, Object, ObjectKind, ObjectName, ObjectSpec, Options};
+use quorate_model::stable_hash::stable_hash;
+use quorate_model::state::change::Change;
+use quorate_model::state::view::ClusterView;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::SinkReader;
+use crate::contract::{Attempt, Delivery, Fault, Limits, Order, SendError, Sending, Sink};
+use crate::settings::{Context, MAX_RATE, Settings};
+use crate::sockets::Sockets;
+use crate::worker::fixture::{MemoryHost, Shard};
+use crate::worker::retry::{Retrier, State, Status};
+use crate::worker::sink_log::SinkLog;
+
+const RULE: &str = r#"SELECT * FROM "t" WHERE payload.n > 0"#;
+const GOOD: &str = r#"{"n":1}"#;
+const EXCLUDED: &str = r#"{"n":0}"#;
+const UNPARSABLE: &str = "?";
+/// The target fails, rejects or never answers a request that has one of these.
+const FAILING: &str = r#"{"n":2}"#;
+const REJECTED: &str = r#"{"n":3}"#;
+const HANGING: &str = r#"{"n":4}"#;
+/// More than the window of these tests holds.
+const FLOOD: u64 = 9_000;
+const LATENCY: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Mood {
+    #[default]
+    Healthy,
+    Broken(Fault),
+    /// Fails every other request, at random.
+    Flaky,
+    /// Turns away what exceeds this many requests.
+    Limited(usize),
+    /// Serves one request at a time.
+    Serial,
+}
+
+#[derive(Default)]
+struct Target {
+    mood: Mood,
+    accepted: BTreeMap<Offset, u64>,
+    newest: BTreeMap<u64, Offset>,
+    requests: u64,
+    in_flight: usize,
+    max_in_flight: usize,
+    busy_until: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Setup {
+    batch_size: usize,
+    rule: Option<&'static str>,
+    max_rate: Option<&'static str>,
+    cluster_version: u16,
+}
+
+const SINGLE: Setup = Setup {
+    batch_size: 1,
+    rule: None,
+    max_rate: None,
+    cluster_version: 4,
+};
+const BATCHED: Setup = Setup {
+    batch_size: 100,
+    ..SINGLE
+};
+const FILTERED: Setup = Setup {
+    rule: Some(RULE),
+    ..SINGLE
+};
+
+struct Rig {
+    setup: Setup,
+    host: Arc<MemoryHost>,
+    target: Mutex<Target>,
+    status: Arc<Mutex<Status>>,
+}
+
+impl Target {
+    /// Returns when to respond, and with which fault.
+    fn receive(&mut self) -> (Instant, Option<Fault>) {
+        self.requests += 1;
+        self.in_flight += 1;
+        self.max_in_flight = self.max_in_flight.max(self.in_flight);
+        let random = stable_hash(self.requests, b"");
+        let now = Instant::now();
+        let due = now + LATENCY + Duration::from_millis(random % 101);
+        match self.mood {
+            Mood::Broken(fault) => (due, Some(fault)),
+            Mood::Flaky if random.is_multiple_of(2) => (due, Some(Fault::Ambiguous)),
+            Mood::Limited(limit) if self.in_flight > limit => (now, Some(Fault::Overloaded)),
+            Mood::Serial => {
+                let free = self.busy_until.unwrap_or(now).max(now);
+                (*self.busy_until.insert(free + LATENCY), None)
+            }
+            _ => (due, None),
+        }
+    }
+}
+
+impl Sink for Rig {
+    fn limits(&self) -> Limits {
+        Limits {
+            messages: self.setup.batch_size,
+            messages_per_publisher: self.setup.batch_size,
+            requests: 1_024,
+            order: Order::PerPublisher,
+            timeout_fault: Fault::Stalled,
+        }
+    }
+
+    fn connect(&self) -> Attempt<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn send<'a>(&'a self, request: &'a [&'a Delivery<'a>]) -> Sending<'a> {
+        let has = |payload: &str| {
+            request
+                .iter()
+                .any(|each| each.message.record.payload.starts_with(payload.as_bytes()))
+        };
+        Box::pin(async move {
+            if has(HANGING) {
+                return std::future::pending().await;
+            }
+            let (due, fault) = self.target.lock().receive();
+            sleep_until(due).await;
+            let mut target = self.target.lock();
+            target.in_flight -= 1;
+            let fault = fault
+                .or(has(FAILING).then_some(Fault::Ambiguous))
+                .or(has(REJECTED).then_some(Fault::Rejected));
+            if let Some(fault) = fault {
+                return Err(SendError::new(fault, "no"));
+            }
+            for delivery in request {
+                let publisher = delivery.message.publisher();
+                let previous = target.newest.insert(publisher, delivery.offset);
+                assert!(previous < Some(delivery.offset), "repeated or out of order");
+                target.accepted.insert(delivery.offset, publisher);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Rig {
+    fn new(setup: Setup) -> Self {
+        let mut view = ClusterView::new(0);
+        view.apply_change(&Change::ClusterSet(Cluster {
+            id: ClusterId::new(1),
+            name: ClusterName::new("test").unwrap(),
+            formed_at: Timestamp::default(),
+            version: setup.cluster_version,
+            awaited_cores: 0,
+        }));
+        let host = MemoryHost {
+            view: Some(view),
+            shard: Mutex::default(),
+        };
+        Self {
+            setup,
+            host: Arc::new(host),
+            target: Mutex::default(),
+            status: Arc::default(),
+        }
+    }
+
+    /// Runs a worker until the script has ended.
+    async fn run(&self, script: impl Future<Output = ()>) {
+        let mut spec = ConnectorSpec {
+            url: String::from("memory://server"),
+            sql: self.setup.rule.map(String::from),
+            ..ConnectorSpec::default()
+        };
+        if let Some(max_rate) = self.setup.max_rate {
+            spec.options.set(MAX_RATE.name, max_rate);
+        }
+        let context = Context::for_connection_test(Sockets::new(0));
+        let stop = context.stop.clone();
+        let log = SinkLog::new(self.host.clone());
+        // These leave the worker the smallest window.
+        let _other_sinks: Vec<_> = (0..64).map(|_| log.share_windows()).collect();
+        let reader = SinkReader {
+            object: &Object {
+                id: ObjectId::new(1),
+                name: ObjectName::new("test").unwrap(),
+                created: Timestamp::default(),
+                spec: ObjectSpec::new(ObjectKind::Sink, Vec::new()),
+            },
+            settings: &Settings::new(&spec, &Options::default(), &[], context).unwrap(),
+            host: &*self.host,
+            log: &log,
+        };
+        let status = Arc::clone(&self.status);
+        let mut retrier = Retrier::new(self.host.clone(), String::new(), status, stop.clone());
+        let script = async {
+            script.await;
+            stop.cancel();
+            log.commit_cursors().await
+        };
+        tokio::select! {
+            biased;
+            result = super::run(reader, self, &mut retrier) => result.unwrap(),
+            never = log.commit_cursors() => match never {},
+            never = log.wake_waiters() => match never {},
+            never = script => match never {},
+        }
+        for (offset, (_, payload)) in &self.shard().acked {
+            assert!(
+                *payload == EXCLUDED || self.has_accepted(*offset),
+                "{offset} is lost"
+            );
+        }
+    }
+
+    fn shard(&self) -> MutexGuard<'_, Shard> {
+        self.host.shard.lock()
+    }
+
+    fn set(&self, mood: Mood) {
+        self.target.lock().mood = mood;
+    }
+
+    /// The publishers from 0 on take turns.
+    fn publish(&self, publishers: u64, messages: u64, payload: &'static str) {
+        for number in 0..messages {
+            self.shard().append(number % publishers, payload);
+        }
+    }
+
+    fn has_accepted(&self, offset: Offset) -> bool {
+        self.target.lock().accepted.contains_key(&offset)
+    }
+
+    /// The numbers of accepted messages and of dead letters.
+    fn totals(&self) -> (usize, usize) {
+        (
+            self.target.lock().accepted.len(),
+            self.shard().dead_letters.len(),
+        )
+    }
+
+    async fn drain_within(&self, seconds: u64) {
+        for _ in 0..seconds {
+            wait(1).await;
+            if self.shard().held.is_empty() {
+                return;
+            }
+        }
+        panic!("not drained: {:?}", self.status.lock());
+    }
+
+    async fn expect_prompt_bystander(&self) {
+        let offset = self.shard().append(u64::MAX, GOOD);
+        wait(1).await;
+        assert!(self.has_accepted(offset), "{:?}", self.status.lock());
+    }
+}
+
+async fn wait(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrency_grows_for_a_distant_target() {
+    let rig = Rig::new(SINGLE);
+    rig.publish(500, 4_000, GOOD);
+    rig.run(rig.drain_within(4)).await;
+    assert_eq!(rig.shard().messages_read, 4_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrency_stays_near_what_the_target_can_take() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Serial);
+    rig.publish(500, 1_000, GOOD);
+    rig.run(rig.drain_within(105)).await;
+    assert!(rig.target.lock().max_in_flight <= 32);
+
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Limited(20));
+    rig.publish(500, 3_000, GOOD);
+    rig.run(rig.drain_within(40)).await;
+    assert_eq!(rig.totals(), (3_000, 0));
+    let requests = rig.target.lock().requests;
+    assert!(requests < 3_600, "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn floods_beyond_the_window_delay_no_bystander_and_survive_a_restart() {
+    for publishers in [1, 40] {
+        let batch_size = 120 / publishers as usize;
+        let rig = Rig::new(Setup {
+            batch_size,
+            ..SINGLE
+        });
+        rig.publish(publishers, 2 * FLOOD, GOOD);
+        rig.run(async {
+            wait(1).await;
+            rig.expect_prompt_bystander().await;
+        })
+        .await;
+        rig.run(rig.drain_within(40)).await;
+        assert_eq!(rig.totals(), (2 * FLOOD as usize + 1, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_message_holds_up_only_its_publisher_and_becomes_a_dead_letter() {
+    let unfinalized = Setup {
+        cluster_version: 3,
+        ..SINGLE
+    };
+    for setup in [SINGLE, BATCHED, unfinalized] {
+        for (payload, seconds) in [(REJECTED, 2), (FAILING, 20), (HANGING, 400)] {
+            let rig = Rig::new(setup);
+            rig.publish(1, 1, payload);
+            rig.publish(1, 3, GOOD);
+            rig.run(async {
+                wait(1).await;
+                rig.expect_prompt_bystander().await;
+                rig.drain_within(seconds).await;
+            })
+            .await;
+            assert_eq!(rig.totals(), (4, 1));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_messages_under_many_client_ids_delay_no_bystander() {
+    for (payload, publishers) in [(REJECTED, 200), (FAILING, 200), (HANGING, 8)] {
+        let rig = Rig::new(SINGLE);
+        rig.run(async {
+            rig.expect_prompt_bystander().await;
+            rig.publish(publishers, 1_000, payload);
+            for _ in 0..10 {
+                wait(2).await;
+                rig.expect_prompt_bystander().await;
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_full_of_bad_messages_is_read_past() {
+    let rig = Rig::new(SINGLE);
+    rig.publish(40, 40, format!("{FAILING}{}", " ".repeat(100_000)).leak());
+    rig.run(async {
+        wait(60).await;
+        rig.expect_prompt_bystander().await;
+        rig.drain_within(30).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (1, 40));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_bad_messages_of_batches_become_dead_letters() {
+    let rig = Rig::new(BATCHED);
+    for number in 0..3_000 {
+        let payload = match number % 202 {
+            0 => FAILING,
+            101 => REJECTED,
+            _ => GOOD,
+        };
+        rig.shard().append(number % 200, payload);
+    }
+    rig.run(rig.drain_within(30)).await;
+    assert_eq!(rig.totals(), (2_970, 30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sink_recovers_although_every_publisher_starts_with_bad_messages() {
+    for (payload, publishers) in [(FAILING, 1), (FAILING, 20), (REJECTED, 20)] {
+        let rig = Rig::new(SINGLE);
+        rig.publish(publishers, 2 * publishers, payload);
+        rig.publish(publishers, publishers, GOOD);
+        rig.run(rig.drain_within(180)).await;
+        assert_eq!(rig.totals(), (publishers as usize, 2 * publishers as usize));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_wait_while_everything_fails() {
+    for setup in [SINGLE, BATCHED] {
+        for (fault, publishers) in [
+            (Fault::Ambiguous, 1),
+            (Fault::Ambiguous, 100),
+            (Fault::Unavailable, 100),
+            (Fault::Overloaded, 100),
+            (Fault::Rejected, 100),
+        ] {
+            let rig = Rig::new(setup);
+            rig.run(async {
+                rig.expect_prompt_bystander().await;
+                rig.set(Mood::Broken(fault));
+                rig.publish(publishers, 5 * publishers, GOOD);
+                wait(60).await;
+                assert!(
+                    matches!(rig.status.lock().state, State::Failing(_)),
+                    "{fault:?}"
+                );
+                assert!(rig.target.lock().requests < 300, "{fault:?}");
+                rig.set(Mood::Healthy);
+                rig.drain_within(15).await;
+            })
+            .await;
+            // The first rejections are believed.
+            let believed = if fault == Fault::Rejected { 7 } else { 0 };
+            assert_eq!(rig.totals().1, believed, "{fault:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn target_that_fails_at_random_makes_no_dead_letters() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Flaky);
+    rig.publish(200, 2_000, GOOD);
+    rig.run(rig.drain_within(200)).await;
+    assert_eq!(rig.totals(), (2_000, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn excluded_messages_are_freed_while_the_target_is_down() {
+    // With many publishers, none is deferred and the sweep has to find them.
+    for (cluster_version, publishers, freed) in [(4, 1, 200), (4, FLOOD, 200), (3, 1, 0)] {
+        let rig = Rig::new(Setup {
+            cluster_version,
+            ..FILTERED
+        });
+        rig.set(Mood::Broken(Fault::Unavailable));
+        rig.publish(publishers, FLOOD, GOOD);
+        rig.publish(2, 200, EXCLUDED);
+        rig.run(async {
+            wait(4).await;
+            assert_eq!(rig.shard().acked.len(), freed);
+        })
+        .await;
+        assert_eq!(rig.status.lock().skipped, freed as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_messages_are_neither_sent_nor_retried() {
+    for payload in [GOOD, FAILING] {
+        let rig = Rig::new(Setup {
+            max_rate: Some("1"),
+            ..SINGLE
+        });
+        rig.publish(1, 100, payload);
+        rig.run(async {
+            wait(3).await;
+            rig.shard().held.clear();
+            wait(20).await;
+        })
+        .await;
+        assert!(rig.target.lock().requests <= 5);
+        assert_eq!(rig.status.lock().state, State::Running);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_of_dead_letters_needs_few_checkpoints_and_none_of_the_max_rate() {
+    let rig = Rig::new(Setup {
+        max_rate: Some("1"),
+        ..FILTERED
+    });
+    rig.publish(1, 5_000, UNPARSABLE);
+    rig.publish(1, 1, GOOD);
+    rig.run(rig.drain_within(1)).await;
+    assert_eq!(rig.totals(), (1, 5_000));
+    assert!(rig.shard().checkpoints <= 6);
+}

@@ -1,0 +1,458 @@
+//! The messages that a sink's worker has read and not yet settled, in one *lane* per publisher.
+//!
+//! A lane is in at most one request, which keeps its order. The lanes that are ready take turns.
+//!
+//! So that one backlog cannot fill the window, the heaviest lanes are *deferred*: they give up their
+//! newest messages, the scan passes over their later ones, and a *refill* reads those again.
+//!
+//! ```text
+//! a deferred lane:   settled | in a request | waiting | only in the shard | not yet scanned
+//!                                                  resume              scanned
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use quorate_model::ids::{Offset, Revision, Timestamp};
+use quorate_model::message_log::{Addressees, FetchedMessage, LoggedFor};
+
+use super::health::AttemptId;
+use crate::contract::Limits;
+use crate::settings::EditionId;
+
+/// The memory of a message beyond its topic and record, and that of a lane.
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
+const LANE_OVERHEAD_BYTES: usize = 384;
+/// A window has room for this many messages of any size, so that a few bad ones cannot fill it.
+const MIN_MESSAGES: usize = 16;
+const MAX_REQUEST_BYTES: usize = 1 << 20;
+const MAX_DEFERRED_LANES: usize = 1_024;
+
+/// The hash of the lane's publisher.
+pub(super) type LaneKey = u64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HeldAs {
+    AfterCursor,
+    /// It has a row of its own, as a retried dead letter does, and so does not hold the cursor.
+    Pending,
+}
+
+/// A copy of a stored message, which outlives the batch that it was read in.
+pub(super) struct Loaded {
+    pub(super) offset: Offset,
+    pub(super) time: Timestamp,
+    pub(super) topic: Box<str>,
+    pub(super) body: Box<[u8]>,
+    pub(super) lane: LaneKey,
+    pub(super) edition: EditionId,
+    pub(super) held_as: HeldAs,
+}
+
+/// How many of a lane's messages its next request takes. Only at `Full` does it share a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    #[default]
+    Full,
+    /// Half of the first `suspects`, which have been failing together `since` that attempt.
+    Bisecting { suspects: usize, since: AttemptId },
+    /// This many, after a dead letter.
+    Probation(usize),
+    /// The first, which has been failing `since` that attempt. See [`Window::park`].
+    Parked { since: AttemptId },
+}
+
+/// Whether the target could take more requests than the window offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    Met,
+    Starved,
+}
+
+#[derive(Default)]
+pub(super) struct Window {
+    /// Each lane is claimed, deferred, or has waiting messages.
+    lanes: BTreeMap<LaneKey, Lane>,
+    /// The unclaimed lanes that have waiting messages, each once.
+    ready: VecDeque<LaneKey>,
+    /// Where each deferred lane resumes. `resume < scanned`.
+    deferred: BTreeMap<LaneKey, Offset>,
+    /// Every earlier message is settled, in the window, or deferred.
+    scanned: Offset,
+    /// These two include the messages in requests.
+    messages: usize,
+    bytes: usize,
+    /// In bytes. Refills can add half as much again, and each read one batch.
+    capacity: usize,
+}
+
+#[derive(Default)]
+struct Lane {
+    waiting: VecDeque<Loaded>,
+    waiting_bytes: usize,
+    /// While a request has some of the lane's messages, the offset that the cursor must not pass.
+    claim: Option<Offset>,
+    pace: Pace,
+}
+
+impl Loaded {
+    pub(super) fn stored(&self) -> FetchedMessage<'_> {
+        FetchedMessage {
+            offset: self.offset,
+            view_revision: Revision::default(),
+            time: self.time,
+            topic: &self.topic,
+            filters: LoggedFor::default(),
+            addressees: Addressees::default(),
+            body: &self.body,
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.topic.len() + self.body.len()
+    }
+
+    fn weight(&self) -> usize {
+        self.size() + MESSAGE_OVERHEAD_BYTES
+    }
+
+    pub(super) fn holds_cursor(&self) -> bool {
+        self.held_as == HeldAs::AfterCursor
+    }
+}
+
+impl Pace {
+    const fn max_messages(self) -> usize {
+        match self {
+            Self::Full => usize::MAX,
+            Self::Bisecting { suspects, .. } => suspects.div_ceil(2),
+            Self::Probation(count) => count,
+            Self::Parked { .. } => 1,
+        }
+    }
+
+    pub(super) const fn after_delivering(self, count: usize) -> Self {
+        match self {
+            Self::Bisecting { suspects, since } if suspects > count => Self::Bisecting {
+                suspects: suspects - count,
+                since,
+            },
+            Self::Probation(allowed) if allowed == count => Self::Probation(8 * allowed),
+            _ => Self::Full,
+        }
+    }
+}
+
+impl Lane {
+    fn claim_next(&mut self) -> Option<Loaded> {
+        let message = self.waiting.pop_front()?;
+        self.waiting_bytes -= message.weight();
+        let claim = self.claim.get_or_insert(Offset::MAX);
+        if message.holds_cursor() {
+            *claim = message.offset.min(*claim);
+        }
+        Some(message)
+    }
+
+    /// Takes out the waiting messages that `is_removed` selects. It sees them in order.
+    fn extract(&mut self, is_removed: impl FnMut(&Loaded) -> bool) -> VecDeque<Loaded> {
+        let (removed, kept) = self.waiting.drain(..).partition(is_removed);
+        self.waiting = kept;
+        self.waiting_bytes -= removed.iter().map(Loaded::weight).sum::<usize>();
+        removed
+    }
+}
+
+impl Window {
+    pub(super) const fn set_capacity(&mut self, bytes: usize) {
+        self.capacity = bytes;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let bytes = self.bytes + self.lanes.len() * LANE_OVERHEAD_BYTES;
+        bytes >= self.capacity && self.messages >= MIN_MESSAGES
+    }
+
+    pub(super) fn has_ready_lane(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) const fn scanned(&self) -> Offset {
+        self.scanned
+    }
+
+    pub(super) fn on_scanned(&mut self, next: Offset) {
+        self.scanned = self.scanned.max(next);
+    }
+
+    /// Every earlier message is settled.
+    pub(super) fn cursor(&self) -> Offset {
+        let resumes = self.deferred.values().copied();
+        let mut cursor = resumes.fold(self.scanned, Offset::min);
+        for lane in self.lanes.values() {
+            let first = lane.waiting.iter().find(|message| message.holds_cursor());
+            cursor = cursor.min(first.map_or(Offset::MAX, |message| message.offset));
+            cursor = cursor.min(lane.claim.unwrap_or(Offset::MAX));
+        }
+        cursor
+    }
+
+    pub(super) fn push(&mut self, message: Loaded) {
+        let lane = self.lanes.entry(message.lane).or_default();
+        if lane.claim.is_none() && lane.waiting.is_empty() {
+            self.ready.push_back(message.lane);
+        }
+        self.messages += 1;
+        self.bytes += message.weight();
+        lane.waiting_bytes += message.weight();
+        lane.waiting.push_back(message);
+    }
+
+    /// Whether waiting for more messages would not make the next request larger.
+    pub(super) fn can_fill(&self, limits: Limits) -> bool {
+        let mut messages = 0;
+        let mut bytes = 0;
+        self.ready.iter().any(|key| {
+            let lane = &self.lanes[key];
+            messages += lane.waiting.len();
+            bytes += lane.waiting_bytes;
+            let is_limited =
+                lane.pace != Pace::Full || lane.waiting.len() >= limits.messages_per_publisher;
+            is_limited || messages >= limits.messages || bytes >= MAX_REQUEST_BYTES
+        })
+    }
+
+    /// Gives the next turn to the first ready lane that `is_preferred`, or else to the newest.
+    pub(super) fn promote(&mut self, is_preferred: impl Fn(LaneKey) -> bool) -> Option<LaneKey> {
+        let promoted = match self.ready.iter().position(|key| is_preferred(*key)) {
+            Some(index) => self.ready.remove(index)?,
+            None => self.ready.pop_back()?,
+        };
+        self.ready.push_front(promoted);
+        Some(promoted)
+    }
+
+    /// Claims the lanes whose turn it is, and returns their messages lane by lane.
+    pub(super) fn take(&mut self, limits: Limits) -> Vec<Loaded> {
+        let mut taken: Vec<Loaded> = Vec::new();
+        let mut bytes = 0;
+        while let Some(&key) = self.ready.front() {
+            let lane = self.lane(key);
+            let is_alone = lane.pace != Pace::Full;
+            if is_alone && !taken.is_empty() {
+                break;
+            }
+            let allowed = lane.pace.max_messages().min(limits.messages_per_publisher);
+            let end = limits.messages.min(taken.len().saturating_add(allowed));
+            while taken.len() < end
+                && bytes < MAX_REQUEST_BYTES
+                && let Some(next) = lane.waiting.front()
+                && taken
+                    .first()
+                    .is_none_or(|first| first.edition == next.edition)
+            {
+                bytes += next.size();
+                taken.extend(lane.claim_next());
+            }
+            if lane.claim.is_none() {
+                break;
+            }
+            self.ready.pop_front();
+            if is_alone {
+                break;
+            }
+        }
+        taken
+    }
+
+    /// Takes one more message of a claimed lane.
+    pub(super) fn take_next(&mut self, key: LaneKey) -> Option<Loaded> {
+        let lane = self.lane(key);
+        assert!(lane.claim.is_some(), "lane {key} is not claimed");
+        lane.claim_next()
+    }
+
+    /// Returns the newest messages of a claim to their lane.
+    pub(super) fn put_back(&mut self, messages: Vec<Loaded>) {
+        for message in messages.into_iter().rev() {
+            let lane = self.lane(message.lane);
+            assert!(lane.claim.is_some(), "lane {} is not claimed", message.lane);
+            lane.waiting_bytes += message.weight();
+            lane.waiting.push_front(message);
+        }
+    }
+
+    /// Frees the room of a message that has been taken.
+    pub(super) fn forget(&mut self, message: &Loaded) {
+        self.messages -= 1;
+        self.bytes -= message.weight();
+    }
+
+    pub(super) fn pace(&self, key: LaneKey) -> Pace {
+        self.lanes[&key].pace
+    }
+
+    /// Ends a claim, all of whose messages have been forgotten or put back.
+    pub(super) fn release(&mut self, key: LaneKey, pace: Pace) {
+        let lane = self.lane(key);
+        assert!(lane.claim.take().is_some(), "lane {key} is not claimed");
+        lane.pace = pace;
+        if lane.waiting.capacity() > 4 * lane.waiting.len().max(1) {
+            lane.waiting.shrink_to_fit();
+        }
+        if lane.waiting.is_empty() {
+            self.remove_if_unused(key);
+        } else if matches!(pace, Pace::Bisecting { .. }) {
+            // Only single messages show that the target is down, so get to them quickly.
+            self.ready.push_front(key);
+        } else {
+            self.ready.push_back(key);
+        }
+    }
+
+    /// The waiting messages, at most `per_lane` of each lane.
+    pub(super) fn waiting(&self, per_lane: usize) -> impl Iterator<Item = &Loaded> {
+        let lanes = self.lanes.values();
+        lanes.flat_map(move |lane| lane.waiting.iter().take(per_lane))
+    }
+
+    /// Forgets the waiting messages at these offsets.
+    pub(super) fn remove(&mut self, offsets: &BTreeSet<Offset>) {
+        let keys: Vec<LaneKey> = self.lanes.keys().copied().collect();
+        for key in keys {
+            for message in self
+                .lane(key)
+                .extract(|message| offsets.contains(&message.offset))
+            {
+                self.forget(&message);
+            }
+            self.remove_if_unused(key);
+        }
+        let has_waiting = |lane: &Lane| !lane.waiting.is_empty();
+        self.ready
+            .retain(|key| self.lanes.get(key).is_some_and(has_waiting));
+    }
+
+    pub(super) fn is_deferred(&self, key: LaneKey) -> bool {
+        self.deferred.contains_key(&key)
+    }
+
+    /// Cuts the heavy lanes down to half of the window together. What they give up is read twice,
+    /// so while the target is kept busy, only a lane that stands out counts as heavy.
+    pub(super) fn defer_heavy_lanes(&mut self, demand: Demand) {
+        let min_bytes = match demand {
+            Demand::Met => self.capacity / 32,
+            Demand::Starved => self.capacity / MAX_DEFERRED_LANES,
+        };
+        let mut heavy: Vec<LaneKey> = self.deferred.keys().copied().collect();
+        for (key, lane) in &self.lanes {
+            if lane.waiting_bytes > min_bytes && !self.is_deferred(*key) {
+                heavy.push(*key);
+            }
+        }
+        heavy.truncate(MAX_DEFERRED_LANES);
+        let share = self.share(heavy.len());
+        for key in heavy {
+            // The lane keeps at least one message, and so its turn.
+            self.cut(key, share.max(1));
+        }
+    }
+
+    fn is_parked(&self, key: LaneKey) -> bool {
+        matches!(self.pace(key), Pace::Parked { .. })
+    }
+
+    pub(super) fn can_defer(&self) -> bool {
+        self.deferred.len() < MAX_DEFERRED_LANES
+    }
+
+    /// Ends a claim, and defers the whole lane from the failed `message` on.
+    pub(super) fn park(&mut self, message: Loaded, since: AttemptId) {
+        let key = message.lane;
+        self.put_back(vec![message]);
+        self.cut(key, 0);
+        self.release(key, Pace::Parked { since });
+    }
+
+    fn cut(&mut self, key: LaneKey, share: usize) {
+        let lane = self.lane(key);
+        if lane.waiting_bytes <= share {
+            return;
+        }
+        let mut earlier_bytes = 0;
+        let removed = lane.extract(|message| {
+            let is_excess = earlier_bytes >= share;
+            earlier_bytes += message.weight();
+            is_excess && message.holds_cursor()
+        });
+        if let Some(first) = removed.front() {
+            self.deferred.insert(key, first.offset);
+        }
+        for message in &removed {
+            self.forget(message);
+        }
+    }
+
+    fn share(&self, heavy_lanes: usize) -> usize {
+        self.capacity / 2 / heavy_lanes.max(1)
+    }
+
+    /// The deferred lanes that have at most `max_bytes` waiting, each with where it resumes.
+    fn deferred_below(&self, max_bytes: usize) -> impl Iterator<Item = (LaneKey, Offset)> {
+        let deferred = self.deferred.iter().map(|(key, resume)| (*key, *resume));
+        deferred.filter(move |(key, _)| self.lanes[key].waiting_bytes <= max_bytes)
+    }
+
+    /// Where to read for the deferred lanes that run low. The one that is furthest behind goes
+    /// first, so that lanes come to share their reads.
+    pub(super) fn refill_start(&self, may_unpark: bool) -> Option<Offset> {
+        if self.bytes > self.capacity + self.capacity / 2 && self.messages >= MIN_MESSAGES {
+            return None;
+        }
+        let low = self.deferred_below(self.share(self.deferred.len()) / 2);
+        low.filter(|(key, _)| may_unpark || !self.is_parked(*key))
+            .map(|(_, resume)| resume)
+            .min()
+    }
+
+    /// The deferred lanes that have room for a read of `offsets`, each with the part that it lacks.
+    /// Their messages in that part must be pushed before [`Self::finish_refill`]. Parked lanes
+    /// return one at a time.
+    pub(super) fn plan_refill(&self, offsets: Range<Offset>) -> BTreeMap<LaneKey, Range<Offset>> {
+        let end = offsets.end.min(self.scanned);
+        self.deferred_below(self.share(self.deferred.len()))
+            .filter(|(_, resume)| offsets.contains(resume))
+            .filter(|(key, resume)| *resume == offsets.start || !self.is_parked(*key))
+            .map(|(key, resume)| (key, resume..end))
+            .collect()
+    }
+
+    pub(super) fn finish_refill(&mut self, plan: BTreeMap<LaneKey, Range<Offset>>) {
+        for (key, offsets) in plan {
+            if offsets.end < self.scanned {
+                self.deferred.insert(key, offsets.end);
+            } else {
+                self.deferred.remove(&key);
+                self.remove_if_unused(key);
+            }
+        }
+    }
+
+    fn remove_if_unused(&mut self, key: LaneKey) {
+        let lane = &self.lanes[&key];
+        if lane.claim.is_none() && lane.waiting.is_empty() && !self.is_deferred(key) {
+            self.lanes.remove(&key);
+        }
+    }
+
+    fn lane(&mut self, key: LaneKey) -> &mut Lane {
+        match self.lanes.get_mut(&key) {
+            Some(lane) => lane,
+            None => panic!("lane {key} is in use, but missing"),
+        }
+    }
+}

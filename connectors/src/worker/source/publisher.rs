@@ -1,0 +1,99 @@
+//! Publishes a source's messages in order, and finds those that Quorate rejects.
+
+use quorate_model::access::UserName;
+use quorate_mqtt::codec::parse_properties;
+use quorate_mqtt::packet::Publication;
+use quorate_mqtt::reason::ReasonCode;
+
+use crate::contract::{Incoming, IncomingMessage, Unavailable};
+use crate::worker::host::Host;
+
+pub(super) struct Publisher<'a> {
+    host: &'a dyn Host,
+    principal: String,
+    /// The most messages in one call. The broker refuses all that follow a rejected one, so without
+    /// a limit, a batch of rejected messages would take quadratic time.
+    window: usize,
+}
+
+/// What has happened to the first of some messages.
+pub(super) enum Step {
+    /// This many, and at least one.
+    Published(usize),
+    Skipped,
+    /// Only a change of the settings, limits or ACL rules can help.
+    Rejected(String),
+}
+
+/// The user name and client ID of the source `name`.
+pub(super) fn principal(name: &str) -> String {
+    format!("{}{name}", UserName::SOURCE_PREFIX)
+}
+
+impl<'a> Publisher<'a> {
+    pub(super) fn new(host: &'a dyn Host, source_name: &str) -> Self {
+        Self {
+            host,
+            principal: principal(source_name),
+            window: usize::MAX,
+        }
+    }
+
+    pub(super) async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
+        assert!(!batch.is_empty(), "there is nothing to publish");
+        let mut messages = Vec::new();
+        for incoming in batch.iter().take(self.window) {
+            match incoming {
+                Incoming::Message(message) => messages.push(message),
+                _ if !messages.is_empty() => break,
+                Incoming::Invalid { reason, .. } => return Ok(Step::Rejected(reason.clone())),
+                Incoming::Skipped => return Ok(Step::Skipped),
+            }
+        }
+        let mut buffers = vec![Vec::new(); messages.len()];
+        let mut publications = Vec::with_capacity(messages.len());
+        for (message, buffer) in messages.iter().zip(&mut buffers) {
+            publications.push(publication(message, buffer));
+        }
+        match self.host.publish(&self.principal, &publications).await {
+            Ok(()) => {
+                self.window = self.window.saturating_mul(4);
+                Ok(Step::Published(messages.len()))
+            }
+            Err((0, reason)) => {
+                self.window = messages.len().div_ceil(2);
+                self.classify(reason, &messages[0].topic)
+            }
+            Err((published, _)) => Ok(Step::Published(published)),
+        }
+    }
+
+    fn classify(&self, reason: ReasonCode, topic: &str) -> Result<Step, Unavailable> {
+        match reason {
+            ReasonCode::ServerBusy | ReasonCode::ServerUnavailable | ReasonCode::QuotaExceeded => {
+                Err(Unavailable::new(format!(
+                    "Quorate cannot take the messages now: {reason}"
+                )))
+            }
+            ReasonCode::NotAuthorized => Ok(Step::Rejected(format!(
+                "the user `{}` may not publish to {topic:?}",
+                self.principal
+            ))),
+            _ => Ok(Step::Rejected(format!(
+                "{reason}: Quorate rejects the message to {topic:?}"
+            ))),
+        }
+    }
+}
+
+fn publication<'m>(message: &'m IncomingMessage, buffer: &'m mut Vec<u8>) -> Publication<'m> {
+    let mut properties = parse_properties(&message.properties, buffer).unwrap_or_default();
+    properties.expiry_s = message.expiry_s;
+    Publication {
+        topic: &message.topic,
+        payload: &message.payload,
+        qos: message.qos,
+        retain: message.retain,
+        properties,
+    }
+}

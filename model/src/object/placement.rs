@@ -1,0 +1,206 @@
+//! Which node runs a connector. Every node derives that from its own view.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::catalog::Catalog;
+use super::definition::{Object, ObjectName, ObjectSpec};
+use crate::digest::RowHasher;
+use crate::ids::{NodeId, ObjectId, Timestamp};
+use crate::stable_hash::stable_hash;
+use crate::table::Schema;
+
+/// The SemVer build metadata that ends the version of a member without Kafka support. A node thus
+/// declares it in the command with which it comes up.
+pub const NO_KAFKA_SUFFIX: &str = "+no-kafka";
+/// How long a connector's previous node may still commit its progress.
+pub const HANDOVER_MS: u64 = 30_000;
+
+/// A connector's latest move away from a node that could not reach its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Relocation {
+    pub from: NodeId,
+    /// Runs the connector whenever it is serving.
+    pub to: NodeId,
+    pub time: Timestamp,
+}
+
+/// A copy of what placement depends on, so that the view is locked only briefly.
+#[derive(Clone, Debug)]
+pub struct ConnectorPlacement {
+    catalog: Catalog,
+    serving: Vec<NodeId>,
+    /// Those of `serving` that may be given a Kafka connector.
+    with_kafka: Vec<NodeId>,
+}
+
+impl Relocation {
+    pub fn is_recent(&self, now: Timestamp) -> bool {
+        now.millis_since(self.time) < HANDOVER_MS
+    }
+}
+
+impl ConnectorPlacement {
+    /// `nodes` are the serving members, each with its version.
+    pub(crate) fn new<'a>(
+        catalog: Catalog,
+        nodes: impl Iterator<Item = (NodeId, &'a str)>,
+        cluster_version: u16,
+    ) -> Self {
+        let mut serving = Vec::new();
+        let mut with_kafka = Vec::new();
+        for (node, version) in nodes {
+            serving.push(node);
+            // Nodes of version 3 choose among all, and every node must come to the same result.
+            if cluster_version < 4 || !version.ends_with(NO_KAFKA_SUFFIX) {
+                with_kafka.push(node);
+            }
+        }
+        Self {
+            catalog,
+            serving,
+            with_kafka,
+        }
+    }
+
+    pub const fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// The first of the connector's [candidates](Self::candidates).
+    pub fn node_of(&self, connector: &Object) -> Option<NodeId> {
+        let eligible = self.eligible(&connector.spec).iter().copied();
+        eligible.max_by_key(self.ranking(&connector.name, &connector.spec))
+    }
+
+    /// The nodes that can run a connector, best first. It need not exist yet.
+    pub fn candidates(&self, name: &ObjectName, spec: &ObjectSpec) -> Vec<NodeId> {
+        let mut nodes = self.eligible(spec).to_vec();
+        nodes.sort_by_cached_key(self.ranking(name, spec));
+        nodes.reverse();
+        nodes
+    }
+
+    /// The candidates that come before `node`, which need not be serving.
+    pub fn preferred_to(&self, node: NodeId, connector: &Object) -> impl Iterator<Item = NodeId> {
+        let rank = self.ranking(&connector.name, &connector.spec);
+        let eligible = self.eligible(&connector.spec);
+        let is_ineligible = self.serving.contains(&node) && !eligible.contains(&node);
+        let own = rank(&node);
+        let others = eligible.iter().copied();
+        others.filter(move |other| is_ineligible || rank(other) > own)
+    }
+
+    /// Whether nodes are serving, but none was built with what the connector needs.
+    pub fn is_unsupported(&self, spec: &ObjectSpec) -> bool {
+        !self.serving.is_empty() && self.eligible(spec).is_empty()
+    }
+
+    fn eligible(&self, spec: &ObjectSpec) -> &[NodeId] {
+        match spec.connector() {
+            Some(connector) if connector.url.starts_with("kafka") => &self.with_kafka,
+            _ => &self.serving,
+        }
+    }
+
+    /// The destination of a relocation ranks highest, and rendezvous hashing orders the others.
+    fn ranking(&self, name: &ObjectName, spec: &ObjectSpec) -> impl Fn(&NodeId) -> (bool, u64) {
+        let existing = self.catalog.find(spec.kind(), name);
+        let relocation = existing.and_then(|object| self.catalog.relocation(object.id));
+        move |node| {
+            let is_destination = relocation.is_some_and(|relocation| relocation.to == *node);
+            let weight = stable_hash(node.get(), name.as_str().as_bytes());
+            (is_destination, weight)
+        }
+    }
+}
+
+pub(crate) struct Relocations;
+
+impl Schema for Relocations {
+    const TAG: u8 = 84;
+    type Key = ObjectId;
+    type Value = Relocation;
+
+    fn hash(id: &ObjectId, relocation: &Relocation, hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+        hasher.write_u64(relocation.from.get());
+        hasher.write_u64(relocation.to.get());
+        hasher.write_u64(relocation.time.get());
+    }
+
+    fn row_bytes(_: &ObjectId, _: &Relocation) -> usize {
+        32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::{CatalogCommand, ObjectKind, Options};
+
+    fn execute(catalog: &mut Catalog, command: CatalogCommand) {
+        catalog.apply(catalog.decide(command, Timestamp::default()).unwrap());
+    }
+
+    fn three_nodes(url: &str) -> (ConnectorPlacement, Object) {
+        let mut spec = ObjectSpec::new(ObjectKind::Source, Vec::new());
+        url.clone_into(&mut spec.connector_mut().unwrap().url);
+        let mut catalog = Catalog::default();
+        let create = CatalogCommand::Create {
+            name: ObjectName::new("orders").unwrap(),
+            spec,
+            secrets: Options::default(),
+        };
+        execute(&mut catalog, create);
+        let source = catalog.connectors().next().unwrap().clone();
+        let placement = ConnectorPlacement {
+            catalog,
+            serving: (1..=3).map(NodeId::new).collect(),
+            with_kafka: Vec::new(),
+        };
+        (placement, source)
+    }
+
+    #[test]
+    fn relocation_holds_only_while_its_destination_serves() {
+        let (mut placement, source) = three_nodes("mqtt://server");
+        let candidates = placement.candidates(&source.name, &source.spec);
+        let [from, _, to] = candidates.try_into().unwrap();
+        assert_eq!(placement.node_of(&source), Some(from));
+        let id = source.id;
+        execute(
+            &mut placement.catalog,
+            CatalogCommand::Relocate { id, from, to },
+        );
+        assert_eq!(placement.node_of(&source), Some(to));
+        assert!(placement.preferred_to(from, &source).eq([to]));
+        placement.serving.retain(|node| *node != to);
+        assert_eq!(placement.node_of(&source), Some(from));
+    }
+
+    #[test]
+    fn kafka_support_counts_only_once_the_upgrade_is_finalized() {
+        let (_, source) = three_nodes("kafka://server/topic");
+        let has_node = |cluster_version| {
+            let nodes = [(NodeId::new(1), "0.4.0+no-kafka")].into_iter();
+            let placement = ConnectorPlacement::new(Catalog::default(), nodes, cluster_version);
+            placement.node_of(&source).is_some()
+        };
+        assert_eq!([3, 4].map(has_node), [true, false]);
+    }
+
+    #[test]
+    fn only_a_node_with_kafka_gets_a_kafka_connector() {
+        let (mut placement, source) = three_nodes("kafka://server/topic");
+        assert!(placement.is_unsupported(&source.spec));
+        assert_eq!(placement.node_of(&source), None);
+        for capable in (1..=3).map(NodeId::new) {
+            placement.with_kafka = vec![capable];
+            assert_eq!(placement.node_of(&source), Some(capable));
+            for node in &placement.serving {
+                let is_first = placement.preferred_to(*node, &source).next().is_none();
+                assert_eq!(is_first, *node == capable);
+            }
+        }
+    }
+}
