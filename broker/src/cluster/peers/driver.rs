@@ -193,9 +193,10 @@ async fn send_via_relay(
             if probe(sender.peer.node, transport).await {
                 return;
             }
+            // Only now is the route at fault. The first failure may have been a restart of the peer.
+            sender.set_relayed(true);
         }
     };
-    sender.set_relayed(true);
     tokio::select! {
         () = send_frames(inner, sender, stream) => {}
         () = direct_route_restored => {}

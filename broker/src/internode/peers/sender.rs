@@ -151,7 +151,7 @@ struct State {
     /// This node failed to reach the peer directly, and the peer has sent no ack since. Unlike
     /// `is_suspect`, this affects the `Load`.
     is_unreachable: bool,
-    /// The link currently runs through a core.
+    /// The link runs through a core, and the direct route has failed again since.
     is_relayed: bool,
     /// Whether any lane is stalled.
     is_stalled: bool,
