@@ -12,9 +12,11 @@ use crate::contract::{Fault, SendError};
 
 /// The target is *down* once this many publishers have failed since its latest success.
 const DOWN_PUBLISHERS: usize = 8;
+/// Two are enough once it has rejected this many of their messages.
+const DOWN_REJECTIONS: usize = 32;
 /// The time between two requests to a target that is down.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// Limits how long one response can pause all publishers.
 const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(60);
 /// The accepted chance that a target which fails at random makes a message a dead letter.
@@ -24,11 +26,13 @@ const MAX_FLAKINESS: f64 = 0.9;
 const FLAKINESS_WEIGHT: f64 = 1.0 / 32.0;
 /// How many times the usual strikes it takes if the target claims to be overloaded.
 const OVERLOAD_PATIENCE: u32 = 4;
-/// How long everything must have failed before the first bypass: once after a rejection, and
-/// otherwise for each of `max_attempts`.
+/// How long everything must have failed before the first bypass: once after a rejection or for a
+/// repeat offender, and otherwise for each of `max_attempts`.
 const BYPASS_DELAY: Duration = Duration::from_millis(1_500);
 /// The delay and the depth of bypasses double this often.
-const MAX_BYPASS_DOUBLINGS: u32 = 5;
+const MAX_BYPASS_DOUBLINGS: u32 = 12;
+/// Rejected messages may be bypassed for this part of that delay, however many they are.
+const BYPASS_TIME_DIVISOR: u32 = 16;
 const PROVEN_SLOTS: usize = 2_048;
 
 /// Ascends in the order in which attempts start. The default precedes all.
@@ -58,11 +62,21 @@ pub(super) struct Health {
     flakiness: f64,
     /// A direct-mapped cache of the publishers whose latest request has succeeded.
     proven: Vec<Option<u64>>,
+    /// The publisher of the latest dead letter, until a retry of one of its messages succeeds.
+    offender: Option<u64>,
+}
+
+/// A bypass goes on until it has reached both limits.
+#[derive(Clone, Copy)]
+pub(super) struct BypassLimits {
+    pub(super) messages: usize,
+    pub(super) until: Instant,
 }
 
 struct Streak {
     /// At most `DOWN_PUBLISHERS`.
     publishers: BTreeSet<u64>,
+    rejections: usize,
     next_probe: Instant,
     probe_interval: Duration,
     bypasses: u32,
@@ -94,6 +108,7 @@ impl Health {
             streak: None,
             flakiness: 0.0,
             proven: vec![None; PROVEN_SLOTS],
+            offender: None,
         }
     }
 
@@ -108,7 +123,9 @@ impl Health {
     /// When the next request may start. `None` unless the target is down.
     pub(super) fn next_probe(&self) -> Option<Instant> {
         let streak = self.streak.as_ref()?;
-        (streak.publishers.len() >= DOWN_PUBLISHERS).then_some(streak.next_probe)
+        let publishers = streak.publishers.len();
+        let rejects_all = publishers > 1 && streak.rejections >= DOWN_REJECTIONS;
+        (publishers >= DOWN_PUBLISHERS || rejects_all).then_some(streak.next_probe)
     }
 
     pub(super) fn on_probe(&mut self, now: Instant) {
@@ -125,6 +142,9 @@ impl Health {
 
     pub(super) fn on_success(&mut self, attempt: AttemptId, history: History, publisher: u64) {
         self.proven[slot(publisher)] = Some(publisher);
+        if history.failures > 0 && self.is_offender(publisher) {
+            self.offender = None;
+        }
         for _ in 0..history.strikes {
             self.flakiness += FLAKINESS_WEIGHT * (1.0 - self.flakiness);
         }
@@ -174,6 +194,7 @@ impl Health {
         }
         let streak = self.streak.get_or_insert_with(|| Streak {
             publishers: BTreeSet::new(),
+            rejections: 0,
             next_probe: now + MIN_PROBE_INTERVAL,
             probe_interval: MIN_PROBE_INTERVAL,
             bypasses: 0,
@@ -187,6 +208,22 @@ impl Health {
         if !matches!(error.fault, Fault::Rejected | Fault::Ambiguous) {
             streak.bypass_wait_started = now;
         }
+    }
+
+    /// Counts a rejected message against the target, if its publisher counts.
+    pub(super) fn count_rejection(&mut self, publisher: u64) {
+        if let Some(streak) = &mut self.streak {
+            streak.rejections += usize::from(streak.publishers.contains(&publisher));
+        }
+    }
+
+    pub(super) const fn on_dead_letter(&mut self, publisher: u64) {
+        self.offender = Some(publisher);
+    }
+
+    /// Whether the publisher's failures get a quick verdict. A gateway can have many bad messages.
+    pub(super) fn is_offender(&self, publisher: u64) -> bool {
+        self.offender == Some(publisher)
     }
 
     /// Whether a message that has failed by itself is to become a dead letter.
@@ -203,19 +240,29 @@ impl Health {
     }
 
     /// If every publisher's first message is bad, only a *bypass* can show that the target works:
-    /// right after a failure, the messages behind it are tried. Returns how many, if one is due.
+    /// right after a failure, the messages behind it are tried. `None` unless one is due.
     ///
     /// A target that recovers between the two requests makes a good message a dead letter, so
     /// bypasses are rare, and none follows a request that has hung.
-    pub(super) fn bypass_depth(&self, error: &SendError, now: Instant) -> Option<usize> {
+    pub(super) fn due_bypass(
+        &self,
+        publisher: u64,
+        error: &SendError,
+        now: Instant,
+    ) -> Option<BypassLimits> {
         let streak = self.streak.as_ref()?;
-        let delay = match error.fault {
-            Fault::Rejected => BYPASS_DELAY,
-            Fault::Ambiguous if error.retry_after.is_zero() => BYPASS_DELAY * self.max_attempts,
-            _ => return None,
-        };
         let factor = 1_u32 << streak.bypasses.min(MAX_BYPASS_DOUBLINGS);
-        (now >= streak.bypass_wait_started + delay * factor).then_some(factor as usize)
+        let mut delay = BYPASS_DELAY * factor;
+        let mut until = now;
+        match error.fault {
+            Fault::Rejected => until += delay / BYPASS_TIME_DIVISOR,
+            _ if !error.retry_after.is_zero() => return None,
+            Fault::Ambiguous if self.is_offender(publisher) => {}
+            Fault::Ambiguous => delay *= self.max_attempts,
+            _ => return None,
+        }
+        let messages = factor as usize;
+        (now - streak.bypass_wait_started >= delay).then_some(BypassLimits { messages, until })
     }
 
     pub(super) const fn on_bypass(&mut self, now: Instant) {

@@ -7,8 +7,8 @@ use quorate_model::ids::Offset;
 use tokio::time::Instant;
 
 use super::concurrency::{Concurrency, Load};
-use super::health::{AttemptId, Health, History};
-use super::window::{Demand, LaneKey, Loaded, Pace, Window};
+use super::health::{AttemptId, BypassLimits, Health, History};
+use super::window::{Demand, HeldAs, LaneKey, Loaded, Pace, Window};
 use crate::contract::{Fault, Limits, Outcome, SendError};
 use crate::settings::{BATCH_DELAY, InvalidSetting, MAX_BACKOFF, Settings};
 use crate::worker::retry::backoff;
@@ -40,8 +40,7 @@ pub(super) struct Request {
 struct Bypass {
     /// At least one, each with its error.
     passed: Vec<(Loaded, SendError)>,
-    /// The most that may be passed.
-    depth: usize,
+    limits: BypassLimits,
 }
 
 /// What has become of an attempt.
@@ -166,7 +165,7 @@ impl Scheduler {
     /// Defers lanes of a full window. If all that it holds has failed, only a message that is yet to
     /// be read can show that the target works, so one failed message makes way.
     pub(super) fn make_room(&mut self, now: Instant) {
-        let demand = self.demand();
+        let demand = self.window.demand();
         self.window.defer_heavy_lanes(demand);
         let is_stuck = self.is_failing() && demand == Demand::Starved && self.window.is_full();
         if is_stuck
@@ -189,14 +188,6 @@ impl Scheduler {
             self.next_unpark = now + self.max_backoff;
         }
         self.window.refill_start(may_unpark)
-    }
-
-    fn demand(&self) -> Demand {
-        if self.window.has_ready_lane() {
-            Demand::Met
-        } else {
-            Demand::Starved
-        }
     }
 
     pub(super) fn take_settled(&mut self) -> Vec<(Loaded, Outcome)> {
@@ -305,6 +296,7 @@ impl Scheduler {
                 return self.on_bypass_failed(attempt, request, bypass, &response, now);
             }
             for (message, error) in bypass.passed {
+                self.health.on_dead_letter(message.lane);
                 self.settle(message, Outcome::Rejected(error.reason));
             }
             request.history = History::default();
@@ -360,8 +352,10 @@ impl Scheduler {
         let first = self
             .health
             .record_failure(attempt, error.fault, &mut history);
-        for lane in request.lanes() {
-            self.health.doubt(first, lane[0].lane, &error, now);
+        for (message, outcome) in request.messages.iter().zip(&response.outcomes) {
+            if matches!(outcome, Some(Outcome::Rejected(_))) {
+                self.doubt(first, message, &error, now);
+            }
         }
         if !self.health.blames_message(history, &error) {
             for outcome in &mut response.outcomes {
@@ -369,6 +363,21 @@ impl Scheduler {
             }
             response.error = Some(error);
         }
+    }
+
+    /// Counts the failure against the target, unless it is a rejection that was to be expected: that
+    /// of a former dead letter, or of the message behind one.
+    fn doubt(&mut self, first: AttemptId, message: &Loaded, error: &SendError, now: Instant) {
+        if error.fault != Fault::Rejected {
+            return self.health.doubt(first, message.lane, error, now);
+        }
+        if message.held_as == HeldAs::Pending {
+            return;
+        }
+        if self.window.pace(message.lane) != Pace::Probation(1) {
+            self.health.doubt(first, message.lane, error, now);
+        }
+        self.health.count_rejection(message.lane);
     }
 
     /// Returns the messages without an outcome, and releases the lanes that have none of those.
@@ -428,18 +437,19 @@ impl Scheduler {
             self.split(request, first);
             return (error.fault != Fault::Rejected || self.health.is_down()).then_some(error);
         }
-        self.health.doubt(first, lane, &error, now);
+        self.doubt(first, &request.messages[0], &error, now);
         if is_single && self.health.blames_message(history, &error) {
             self.settle(request.messages.remove(0), Outcome::Rejected(error.reason));
+            self.health.on_dead_letter(lane);
             self.window.release(lane, Pace::Probation(1));
             return None;
         }
-        if let Some(depth) = self.health.bypass_depth(&error, now)
+        if let Some(limits) = self.health.due_bypass(lane, &error, now)
             && let Some(next) = self.window.take_next(lane)
         {
             self.health.on_bypass(now);
             let passed = Vec::new();
-            self.pass(request, Bypass { passed, depth }, error.clone(), next);
+            self.pass(request, Bypass { passed, limits }, error.clone(), next);
             return Some(error);
         }
         let allowed = now + error.retry_after;
@@ -455,8 +465,10 @@ impl Scheduler {
         if error.fault != Fault::Ambiguous || history.strikes == 0 || self.is_failing() {
             return backoff(history.failures, self.max_backoff, random);
         }
-        let is_congested = self.window.is_full() && self.demand() == Demand::Starved;
-        let follows_dead_letter = self.window.pace(request.messages[0].lane) == Pace::Probation(1);
+        let is_congested = self.window.is_full() && self.window.demand() == Demand::Starved;
+        let lane = request.messages[0].lane;
+        let follows_dead_letter =
+            self.window.pace(lane) == Pace::Probation(1) || self.health.is_offender(lane);
         let mut max_backoff = self.max_backoff;
         if is_congested || follows_dead_letter {
             max_backoff = max_backoff.min(HURRIED_BACKOFF);
@@ -504,7 +516,7 @@ impl Scheduler {
         if let Some(error) = &error
             && matches!(error.fault, Fault::Rejected | Fault::Ambiguous)
             && error.retry_after.is_zero()
-            && bypass.passed.len() < bypass.depth
+            && (bypass.passed.len() < bypass.limits.messages || now < bypass.limits.until)
             && let Some(next) = self.window.take_next(request.messages[0].lane)
         {
             self.pass(request, bypass, error.clone(), next);

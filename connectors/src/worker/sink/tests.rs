@@ -396,6 +396,37 @@ async fn sink_recovers_although_every_publisher_starts_with_bad_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_runs_of_rejected_messages_are_passed() {
+    let rig = Rig::new(SINGLE);
+    rig.publish(10, 400, REJECTED);
+    rig.publish(10, 10, GOOD);
+    rig.run(rig.drain_within(240)).await;
+    assert_eq!(rig.totals(), (10, 400));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_gateway_waits_long_only_for_its_first_bad_message() {
+    for setup in [SINGLE, BATCHED] {
+        let rig = Rig::new(setup);
+        for _ in 0..10 {
+            rig.publish(1, 1, FAILING);
+            rig.publish(1, 3, GOOD);
+        }
+        rig.run(rig.drain_within(75)).await;
+        assert_eq!(rig.totals(), (30, 10));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_of_a_few_publishers_wait_while_all_are_rejected() {
+    let rig = Rig::new(SINGLE);
+    rig.set(Mood::Broken(Fault::Rejected));
+    rig.publish(3, 900, GOOD);
+    rig.run(wait(60)).await;
+    assert_eq!(rig.totals(), (0, 31));
+}
+
+#[tokio::test(start_paused = true)]
 async fn messages_wait_while_everything_fails() {
     for setup in [SINGLE, BATCHED] {
         for (fault, publishers) in [
@@ -415,7 +446,7 @@ async fn messages_wait_while_everything_fails() {
                     matches!(rig.status.lock().state, State::Failing(_)),
                     "{fault:?}"
                 );
-                assert!(rig.target.lock().requests < 300, "{fault:?}");
+                assert!(rig.target.lock().requests < 400, "{fault:?}");
                 rig.set(Mood::Healthy);
                 rig.drain_within(15).await;
             })

@@ -181,6 +181,14 @@ impl Window {
         !self.ready.is_empty()
     }
 
+    pub(super) fn demand(&self) -> Demand {
+        if self.ready.iter().all(|key| self.is_parked(*key)) {
+            Demand::Starved
+        } else {
+            Demand::Met
+        }
+    }
+
     pub(super) const fn scanned(&self) -> Offset {
         self.scanned
     }
