@@ -161,22 +161,37 @@ impl Stream<'_> {
         })
     }
 
-    /// Whether the message and those that may follow it can have filled the stream by `at`.
+    fn publisher(&self, sent: &SentMessage) -> &str {
+        &self.history.connections[&sent.first_connection].client
+    }
+
+    /// Whether the size limit can have removed the message by `at`: as the oldest of all, or as the
+    /// oldest of a largest holder.
     fn may_be_removed(&self, stored: &Stored<'_>, at: Micros) -> bool {
         let Some(max_bytes) = self.max_bytes else {
             return false;
         };
-        let mut bytes = 0;
-        for sent in published_to(self.history, self.object) {
+        let mut held = BTreeMap::<&str, u64>::new();
+        // Both count from the message on.
+        let mut later_bytes = 0;
+        let mut level = 0;
+        for sent in published_to(self.history, self.object).filter(|sent| sent.sent_at <= at) {
+            let copies = 1 + u64::from(sent.retransmitted_at.is_some());
+            let bytes = copies * (u64::from(sent.message.padding) + MAX_OVERHEAD_BYTES);
+            *held.entry(self.publisher(sent)).or_default() += bytes;
             let is_earlier = sent
                 .acknowledged_at
                 .is_some_and(|at| at < stored.sent.sent_at);
-            if !is_earlier && sent.sent_at <= at {
-                let copies = 1 + u64::from(sent.retransmitted_at.is_some());
-                bytes += copies * (u64::from(sent.message.padding) + MAX_OVERHEAD_BYTES);
+            if is_earlier {
+                continue;
+            }
+            later_bytes += bytes;
+            if self.publisher(sent) == self.publisher(stored.sent) {
+                level += bytes;
             }
         }
-        bytes >= max_bytes
+        let bytes_at_level: u64 = held.values().map(|&bytes| bytes.min(level)).sum();
+        later_bytes.max(bytes_at_level) >= max_bytes
     }
 
     fn check_contents(&self, result: &mut CheckResult) {
@@ -301,17 +316,18 @@ impl Reader<'_> {
         if offsets.is_empty() {
             return;
         }
-        // A stream removes its oldest messages, so the newest skipped one decides.
-        let newest = self.stream.contents.range(offsets).rfind(|(_, stored)| {
+        let mut publishers = BTreeSet::new();
+        for (offset, stored) in self.stream.contents.range(offsets).rev() {
             let topic = &stored.sent.message.topic;
-            topics::matches(self.filter.topics, topic)
+            let is_required = topics::matches(self.filter.topics, topic)
                 && !self.stream.object.may_drop(topic)
-                && !self.stream.is_rolled_back(stored, at)
-        });
-        if let Some((offset, stored)) = newest
-            && !self.stream.may_be_removed(stored, at)
-        {
-            self.report(result, *offset, at, "had skipped");
+                && !self.stream.is_rolled_back(stored, at);
+            // A publisher loses its oldest messages, so its newest skipped one decides.
+            let decides = is_required && publishers.insert(self.stream.publisher(stored.sent));
+            if decides && !self.stream.may_be_removed(stored, at) {
+                self.report(result, *offset, at, "had skipped");
+                return;
+            }
         }
     }
 
@@ -398,6 +414,34 @@ mod tests {
                 "{start} {reads}"
             );
         }
+    }
+
+    #[test]
+    fn full_stream_may_remove_newer_messages_only_of_its_largest_holder() {
+        // The stream has room for five. One publisher has sent `a` and `b`, another the rest.
+        let violations = |reads| {
+            let mut streams = Object::streams();
+            streams[0].kind = Kind::Stream {
+                max_bytes: Some(6 * MAX_OVERHEAD_BYTES - 1),
+            };
+            let mut script = Script::new()
+                .create(streams)
+                .connect(1, "small", "rep1")
+                .connect(2, "large", "rep1")
+                .connect(3, "reader", "rep1")
+                .subscribe(3, "$stream/events@earliest", 1);
+            for (publisher, id) in [(1, "a"), (1, "b"), (2, "c"), (2, "d"), (2, "e"), (2, "f")] {
+                script = script.publish(publisher, id, "events/0", 1).acknowledge(id);
+            }
+            let script = read(script, 3, "a0 b1 c2 d3 e4 f5")
+                .connect(4, "late", "rep1")
+                .subscribe(4, "$stream/events@earliest", 1);
+            read(script, 4, reads).finish().violations(check_continuity)
+        };
+        assert_eq!(violations("b1 c2 d3 e4 f5"), 0);
+        assert_eq!(violations("a0 b1 d3 e4 f5"), 0);
+        assert_eq!(violations("a0 b1 e4 f5"), 1);
+        assert_eq!(violations("a0 d3 e4 f5"), 1);
     }
 
     #[test]
