@@ -9,6 +9,7 @@ use std::{fmt, io};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::Runtime;
+use quorate_outbound::RESOLVER;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use tokio::runtime::Handle;
 
@@ -17,14 +18,15 @@ pub trait Resolve: Send + Sync + fmt::Debug + 'static {
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
-/// The operating system's resolver. Queried on every dial, because DNS records can change.
+/// The operating system's resolver. Queried on every dial, because DNS records can change. While
+/// it fails, nodes are dialled at their previous addresses.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemResolver;
 
 impl Resolve for SystemResolver {
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let address = address.to_owned();
-        async move { Ok(tokio::net::lookup_host(address).await?.collect()) }.boxed()
+        async move { RESOLVER.resolve_or_recall(&address).await }.boxed()
     }
 }
 

@@ -1,8 +1,11 @@
 //! The route to one server: opens streams to it, and addresses requests for it.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -10,6 +13,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request, StatusCode, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::Intercept;
 use rustls_pki_types::ServerName;
@@ -21,6 +25,7 @@ use tower_service::Service;
 
 use crate::error::{HttpError, flatten};
 use crate::proxy::{InvalidProxy, Proxies, bare_host};
+use crate::resolver::RESOLVER;
 use crate::tls::TlsOptions;
 
 /// For connecting through a proxy, including TLS. Shorter than a sink's connection test and its
@@ -194,8 +199,28 @@ fn origin(url: &Uri) -> String {
     format!("{scheme}://{authority}")
 }
 
-fn tcp_connector() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
+/// Has hyper use [`RESOLVER`].
+#[derive(Clone, Copy)]
+struct ResolverService;
+
+impl Service<Name> for ResolverService {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, host: Name) -> Self::Future {
+        // hyper replaces the port.
+        let name = format!("{host}:0");
+        Box::pin(async move { Ok(RESOLVER.resolve(&name).await?.into_iter()) })
+    }
+}
+
+fn tcp_connector() -> HttpConnector<ResolverService> {
+    let mut tcp = HttpConnector::new_with_resolver(ResolverService);
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp

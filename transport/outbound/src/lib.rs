@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `tls` | [`TlsOptions`], and the [`provider`] behind every TLS and QUIC connection. |
 //! | `proxy` | [`Proxies`]: which forward proxy, if any, leads to a server. |
+//! | `resolver` | [`Resolver`]: name lookups, apart from other blocking work. |
 //! | `connector` | Opens a stream to a server: directly, through a proxy or over a Unix socket. |
 //! | `client`, `error` | [`HttpClient`] and its failures. |
 //!
@@ -14,6 +15,7 @@ mod client;
 mod connector;
 mod error;
 mod proxy;
+mod resolver;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -21,4 +23,5 @@ mod tls;
 pub use self::client::{Body, HttpClient, HttpFuture};
 pub use self::error::HttpError;
 pub use self::proxy::{InvalidProxy, Proxies};
+pub use self::resolver::{RESOLVER, Resolver};
 pub use self::tls::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust, provider};
