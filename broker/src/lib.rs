@@ -58,6 +58,7 @@ pub use telemetry::incidents::{DeliveryFailure, Incident, IncidentKind, RequestF
 pub use telemetry::metrics::Metrics;
 pub use telemetry::reader_lag::ReaderLag;
 pub use telemetry::refusals::{RefusalCause, Refusals, RefusedConnection};
+pub use telemetry::scanners::Scanner;
 pub use telemetry::trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};
 pub use telemetry::traffic::{
     BranchReport, MAX_REPORTED_BRANCHES, MessagePreview, Rate, TreeKey, TreeReport, Watched,

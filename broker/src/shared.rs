@@ -26,6 +26,7 @@ use crate::state::routing::Router;
 use crate::state::session::SessionNumbers;
 use crate::telemetry::disconnects::RecentDisconnects;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::scanners::Scanners;
 use crate::telemetry::statistics::Statistics;
 use crate::telemetry::trace::Tracer;
 use crate::telemetry::traffic::TopicWatches;
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) stream_gap_warning: LogThrottle,
     /// Pace the scans of streams, and the seeks in them.
     pub(crate) scan_debts: Debts,
+    pub(crate) scanners: Scanners,
     pub(crate) seek_debts: Debts,
     /// Between the principals that replay or scan streams, on all reactors.
     pub(crate) read_contention: Mutex<Contention>,
@@ -149,6 +151,7 @@ impl Shared {
             reserved_prefix_warning: LogThrottle::default(),
             stream_gap_warning: LogThrottle::default(),
             scan_debts: Debts::default(),
+            scanners: Scanners::default(),
             seek_debts: Debts::default(),
             read_contention: Mutex::default(),
         }

@@ -48,6 +48,8 @@ pub struct CoreConfig {
     /// If false, the message log is never trimmed, even of messages that no session needs.
     pub trims_message_log: bool,
     pub serves_clients: bool,
+    /// The node's memory in bytes, if known. The message log's indexes take a part of it.
+    pub memory_limit: Option<u64>,
     /// Called after a large part of the state was dropped. The allocator may otherwise keep that
     /// memory for the threads that allocated it.
     pub release_free_memory: fn(),
@@ -125,6 +127,7 @@ impl CoreConfig {
             },
             trims_message_log: true,
             serves_clients: true,
+            memory_limit: None,
             release_free_memory: || {},
             hash_seed: RandomState::new().hash_one(node.get()),
         }

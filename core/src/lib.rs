@@ -30,6 +30,7 @@
 //! - `lease`: supporting leases, and detecting failed nodes.
 //! - `watermark`: tracking which revision every serving node has applied.
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
+//! - `scrub`: verifying the stores in the background, and repairing damaged records.
 //! - `sessions`: wills and expiry for clients of failed nodes, and session queries.
 //! - `membership`: admission, removal, node certificates and reconciling the Raft voters.
 //! - `backup`: copies the data of all Raft groups, and builds new stores from a copy.
@@ -61,6 +62,7 @@ mod raft;
 mod runtime;
 #[cfg(test)]
 mod samples;
+mod scrub;
 mod sessions;
 mod state;
 mod watermark;
@@ -69,8 +71,10 @@ pub use api::queries::{ClusterReport, QueryError};
 pub use backup::create::BackupStream;
 pub use backup::export::RaftGroup;
 pub use backup::file::{BackupError, BackupHeader};
+pub use backup::offline::{OfflineBackup, OfflineError, StoppedCore};
+pub use backup::omission::{Omission, Part};
 pub use backup::rebuild::Contents;
-pub use backup::restore::{check_backup_integrity, restore_backup, verify_backup};
+pub use backup::restore::{VerifiedBackup, check_backup_integrity, restore_backup, verify_backup};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
 pub use clock::{SystemClock, TimeSource};
@@ -84,14 +88,17 @@ pub use local::error::NodeError;
 pub use local::identity::{
     Candidacy, Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
 };
-pub use local::platform::{DiskError, FaultPoint, Platform};
+pub use local::platform::{DiskError, DiskSpace, DiskUsage, FaultPoint, Platform};
 pub use membership::join_error::JoinError;
 pub use membership::operation::{
     LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
 };
 pub use message_log::retention::drops::{BacklogLoss, DropCause};
+pub use message_log::retention::lost::{LostByHolder, LostMessages};
 pub use message_log::retention::total_backlog::ShardBacklog;
-pub use metrics::{CoreMetrics, ProposalMetrics, RaftLatencies, Role, ShardMetrics};
+pub use metrics::{
+    CoreMetrics, ProposalMetrics, RaftLatencies, ReplicaProgress, Role, ShardMetrics, VoterHealth,
+};
 pub use node::core_node::{CoreNode, Phase};
 pub use quorate_model::protocol::control::{DiskState, NodeReport};
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};
@@ -103,5 +110,7 @@ pub use raft::replica::StartError;
 pub use raft::supervisor::CoreFailure;
 pub use raft::types::{Outcomes, TypeConfig};
 pub use runtime::{RaftRuntime, TaskContext, random_u64, set_context_provider, spawn};
+pub use scrub::discard::{DiscardError, DiscardMode};
+pub use scrub::status::{ScrubStatus, Unrepaired};
 pub use state::core::Core;
 pub use state::observer::{ApplyObserver, NoObserver};

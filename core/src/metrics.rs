@@ -57,6 +57,8 @@ pub struct ShardMetrics {
     pub offsets: Range<Offset>,
     /// Covers the addressed messages among them, which are kept for a grace period.
     pub addressed: Range<Offset>,
+    /// The memory that the index by filter takes, with its cache.
+    pub index_bytes: u64,
     /// Approximately how many messages the replica stores, and their size on disk.
     pub messages: u64,
     pub bytes: u64,
@@ -100,4 +102,29 @@ pub(crate) const fn role_from_state(state: ServerState) -> Role {
         ServerState::Leader => Role::Leader,
         ServerState::Shutdown => Role::Stopped,
     }
+}
+
+/// Whether a replica could help its group to commit at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaProgress {
+    /// The node IDs of the voters. A joint configuration has two sets.
+    pub voter_sets: Vec<BTreeSet<u64>>,
+    /// The log index of `voter_sets`.
+    pub membership_index: Option<u64>,
+    pub has_caught_up: bool,
+}
+
+/// A Raft group's voters, as its leader sees them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VoterHealth {
+    pub term: u64,
+    /// Two sets while the voters are being changed. A commit needs a majority of each.
+    pub voter_sets: Vec<BTreeSet<u64>>,
+    /// The leader, and the voters that respond to it and have nearly all of its log.
+    pub in_sync: BTreeSet<u64>,
+}
+
+impl VoterHealth {
+    /// Allows for the entries that are in flight under load.
+    pub(crate) const MAX_LAG_ENTRIES: u64 = 128;
 }

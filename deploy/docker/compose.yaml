@@ -16,7 +16,7 @@ name: quorate
 x-node: &node
   image: quorate
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 60s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

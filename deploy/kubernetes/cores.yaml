@@ -111,7 +111,7 @@ spec:
         app.kubernetes.io/component: core
     spec:
       serviceAccountName: quorate-core
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -189,6 +189,16 @@ spec:
             httpGet: { path: /readyz, port: admin, scheme: HTTP }
             periodSeconds: 5
             timeoutSeconds: 5
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /usr/local/bin/quorate
+                  - node
+                  - health
+                  - --safe-to-stop
+                  - --only-catch-up
+                  - --wait=4m
           resources:
             requests: { cpu: 250m, memory: 256Mi }
             limits: { memory: 2Gi }

@@ -163,6 +163,14 @@ groups:
           summary: Core {{ $labels.instance }} has less than `sessions.min_free_disk` free.
           description: It has stopped storing messages. Free space; it then catches up by itself.
 
+      - alert: QuorateDataDamaged
+        expr: quorate_scrub_unrepaired > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Core {{ $labels.instance }} has damaged data that it cannot repair.
+          description: Run `quorate cluster alarms`, which says what is affected and what to do.
+
       - alert: QuorateDiskSlow
         expr: quorate_disk_slow == 1
         for: 5m
@@ -350,6 +358,14 @@ groups:
         annotations:
           summary: The certificate {{ $labels.certificate }} of {{ $labels.instance }} has expired.
           description: New TLS connections fail. Replace the file; see `quorate cluster alarms`.
+
+      - alert: QuorateBackupOverdue
+        expr: min by (job, namespace) (quorate_backup_overdue) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: No backup of {{ $labels.job }} has succeeded within cluster.max_backup_age.
+          description: Check the log of the backup job, and run it again.
 
   - name: quorate-latency
     rules:

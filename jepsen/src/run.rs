@@ -62,6 +62,9 @@ pub(crate) async fn run(
         recorder.record(Event::LogLimit { bytes });
     }
     cluster.form().await?;
+    if plan.settings.has_zones() {
+        cluster.await_zone_tolerance().await?;
+    }
     let operator = Arc::new(Operator::new(cluster, recorder));
     let rights = operator.set_up(plan).await?;
     let webhook = Webhook::start(cluster.harness_ip(), &plan.settings, recorder).await;

@@ -68,7 +68,16 @@ impl Verdict {
     pub(crate) fn analyse(plan: &Plan, history: &IndexedHistory) -> Self {
         let cores = (1..=plan.settings.cores).map(|number| format!("core{number}"));
         let cores: Vec<String> = cores.collect();
-        let tolerance = Tolerance::noisy(history, &cores);
+        let narrow = |tolerance: Tolerance| {
+            if plan.settings.has_zones() {
+                tolerance.for_zone_losses()
+            } else if plan.settings.has_five_full_replicas() {
+                tolerance.without_shard_outages()
+            } else {
+                tolerance
+            }
+        };
+        let tolerance = narrow(Tolerance::noisy(history, &cores));
         let properties = properties::ALL.iter().map(|property| PropertyResult {
             name: property.name.to_owned(),
             description: property.description.to_owned(),
@@ -88,7 +97,7 @@ impl Verdict {
             validity,
             reasons,
             properties,
-            stalls: properties::stalls(history, &Tolerance::exact(history, &cores)),
+            stalls: properties::stalls(history, &narrow(Tolerance::exact(history, &cores))),
             totals: RunTotals::from_history(history),
         }
     }

@@ -86,6 +86,8 @@ pub enum AdminCommand {
         hash: KeyHash,
         expires: Timestamp,
     },
+    /// Notes that a backup has reached safe storage.
+    RecordBackup,
 }
 
 impl AdminCommand {
@@ -93,7 +95,7 @@ impl AdminCommand {
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             Self::CreateKey { name, .. } => name.as_ref().map_or(0, String::len),
-            Self::RevokeKey { .. } => 0,
+            Self::RevokeKey { .. } | Self::RecordBackup => 0,
             Self::RemoveOperator { name } => name.as_str().len(),
             Self::AddOperator {
                 name,
@@ -155,6 +157,23 @@ impl AuditRecord {
 pub struct AuditEntry {
     pub time: Timestamp,
     pub record: AuditRecord,
+}
+
+/// The time of the last [`AdminCommand::RecordBackup`].
+pub(crate) struct LastBackup;
+
+impl Schema for LastBackup {
+    const TAG: u8 = 183;
+    type Key = ();
+    type Value = Timestamp;
+
+    fn hash(_: &(), time: &Timestamp, hasher: &mut RowHasher) {
+        hasher.write_u64(time.get());
+    }
+
+    fn row_bytes(_: &(), _: &Timestamp) -> usize {
+        8
+    }
 }
 
 pub(crate) struct ApiKeys;

@@ -3,15 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
-const CAPACITY: usize = 4_096;
-/// A source with no more entries than this loses them only to age.
-const SHARE: usize = 16;
-
 /// Each entry is charged to a *source* `S`. At `CAPACITY`, the largest source loses its oldest
 /// entry if it is over its `SHARE`. Otherwise the oldest of all goes, so that stale entries do not
 /// confine each new source to a single one.
 #[derive(Debug)]
-pub struct FairMap<K, S, V> {
+pub struct FairMap<K, S, V, const CAPACITY: usize = 4_096, const SHARE: usize = 16> {
     entries: BTreeMap<K, Entry<S, V>>,
     /// The key of every entry, by its sequence number.
     by_age: BTreeMap<u64, K>,
@@ -29,7 +25,9 @@ struct Entry<S, V> {
     value: V,
 }
 
-impl<K, S, V> Default for FairMap<K, S, V> {
+impl<K, S, V, const CAPACITY: usize, const SHARE: usize> Default
+    for FairMap<K, S, V, CAPACITY, SHARE>
+{
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -41,7 +39,9 @@ impl<K, S, V> Default for FairMap<K, S, V> {
     }
 }
 
-impl<K: Ord + Clone, S: Ord + Clone, V> FairMap<K, S, V> {
+impl<K: Ord + Clone, S: Ord + Clone, V, const CAPACITY: usize, const SHARE: usize>
+    FairMap<K, S, V, CAPACITY, SHARE>
+{
     pub fn get(&self, key: &K) -> Option<&V> {
         self.entries.get(key).map(|entry| &entry.value)
     }
@@ -54,6 +54,11 @@ impl<K: Ord + Clone, S: Ord + Clone, V> FairMap<K, S, V> {
     pub fn range(&self, keys: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
         let entries = self.entries.range(keys);
         entries.map(|(key, entry)| (key, &entry.value))
+    }
+
+    pub fn newest_first(&self) -> impl Iterator<Item = &V> {
+        let keys = self.by_age.values().rev();
+        keys.map(|key| &self.entries[key].value)
     }
 
     /// Makes this the newest entry. Returns the value that was evicted for it, if any.
@@ -102,6 +107,9 @@ impl<K: Ord + Clone, S: Ord + Clone, V> FairMap<K, S, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const CAPACITY: usize = 4_096;
+    const SHARE: usize = 16;
 
     /// Each entry has a source of its own.
     fn full_map() -> FairMap<usize, usize, usize> {

@@ -6,6 +6,7 @@
 //! identity.damaged  an unreadable identity file; a core deletes it once it has joined again
 //! raft-ID/       the Raft log and snapshots that the node wrote under node ID `ID`
 //!   messages/    the stored messages of persistent MQTT sessions (the message log)
+//! ballast        keeps disk space for the node to start and recover on a full disk
 //! clock-skew     how far a core's wall clock is ahead of the others, if it ever has been
 //! discovery-off  exists if an operator has disabled the automatic search for other nodes
 //! admin.sock     the admin API socket
@@ -13,17 +14,26 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
+use std::os::unix::fs::{
+    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown,
+};
 use std::path::{Path, PathBuf};
 
-use quorate_core::{DiskError, NodeIdentity};
+use quorate_core::{DiskError, DiskUsage, NodeIdentity};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_replicant::ReplicantIdentity;
-use rustix::fs::{CWD, Mode, RenameFlags, renameat_with};
+use ring::rand::{SecureRandom, SystemRandom};
+use rustix::fs::{CWD, FallocateFlags, Mode, RenameFlags, fallocate, renameat_with};
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
+pub(crate) const MESSAGE_LOG_DIR: &str = "messages";
+const LOCK_FILE: &str = "lock";
+const IDENTITY_FILE: &str = "identity";
+const BALLAST_FILE: &str = "ballast";
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
 const DAMAGED_IDENTITY_FILE: &str = "identity.damaged";
 const CLOCK_SKEW_FILE: &str = "clock-skew";
 const CLOCK_SKEW_FORMAT: Format = Format::new(*b"QSKW", 1);
@@ -69,7 +79,7 @@ impl DataDir {
         let path = path.canonicalize().map_err(unusable)?;
         check_mode(&path)?;
         let lock = private_file_options()
-            .open(path.join("lock"))
+            .open(path.join(LOCK_FILE))
             .map_err(unusable)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path, _lock: lock }),
@@ -89,7 +99,7 @@ impl DataDir {
     }
 
     pub(crate) fn message_log_path(&self, node: NodeId) -> PathBuf {
-        self.store_path(node).join("messages")
+        self.store_path(node).join(MESSAGE_LOG_DIR)
     }
 
     /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
@@ -210,6 +220,47 @@ impl DataDir {
         write().map_err(|cause| new_disk_error("write", file, cause))
     }
 
+    pub(crate) fn usage(&self) -> Result<DiskUsage, DiskError> {
+        let measure = || -> io::Result<DiskUsage> {
+            let ballast = self.path.join(BALLAST_FILE).metadata();
+            let mut usage = DiskUsage {
+                ballast: ballast.map_or(0, |file| file.len()),
+                ..DiskUsage::default()
+            };
+            for store in self.stores()? {
+                for entry in fs::read_dir(store)? {
+                    let path = entry?.path();
+                    if path.ends_with(MESSAGE_LOG_DIR) {
+                        usage.messages += allocated_bytes(&path)?;
+                    } else {
+                        usage.metadata += allocated_bytes(&path)?;
+                    }
+                }
+            }
+            Ok(usage)
+        };
+        measure().map_err(|cause| new_disk_error("measure", &self.path, cause))
+    }
+
+    pub(crate) fn resize_ballast(&self, bytes: u64) -> Result<(), DiskError> {
+        let path = self.path.join(BALLAST_FILE);
+        let resize = || {
+            let file = private_file_options().open(&path)?;
+            let length = file.metadata()?.len();
+            if bytes > length {
+                // A partial allocation would leave the disk full.
+                return allocate(&file, length, bytes).inspect_err(|_| _ = file.set_len(length));
+            }
+            if bytes < length {
+                file.set_len(bytes)?;
+                // A journal makes freed blocks available only once it has committed.
+                file.sync_all()?;
+            }
+            Ok(())
+        };
+        resize().map_err(|cause| new_disk_error("resize", &path, cause))
+    }
+
     pub(crate) fn is_discovery_enabled(&self) -> bool {
         !self.path.join(DISCOVERY_OFF_FILE).exists()
     }
@@ -231,8 +282,104 @@ impl DataDir {
     }
 
     fn identity_file(&self) -> PathBuf {
-        self.path.join("identity")
+        self.path.join(IDENTITY_FILE)
     }
+}
+
+/// The data directory of a stopped core, which is only read. No node starts there meanwhile.
+pub(crate) struct StoppedDir {
+    pub(crate) node: NodeId,
+    /// `None` if the file is missing or damaged.
+    pub(crate) identity: Option<NodeIdentity>,
+    pub(crate) store: PathBuf,
+    _lock: Option<File>,
+}
+
+impl StoppedDir {
+    pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
+        let unusable = |cause| DataDirError::Unusable {
+            path: path.to_owned(),
+            cause,
+        };
+        let lock = match File::open(path.join(LOCK_FILE)) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => None,
+            lock => Some(lock.map_err(unusable)?),
+        };
+        match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(DataDirError::Locked(path.to_owned())),
+            Err(TryLockError::Error(cause)) => return Err(unusable(cause)),
+        }
+        let bytes = fs::read(path.join(IDENTITY_FILE)).unwrap_or_default();
+        let identity = match NodeIdentity::decode(&bytes) {
+            Err(cause @ (FrameError::OlderVersion { .. } | FrameError::NewerVersion { .. })) => {
+                return Err(unusable(io::Error::other(cause)));
+            }
+            identity => identity.ok(),
+        };
+        let node = match identity.as_ref().and_then(NodeIdentity::store_owner) {
+            Some(node) => node,
+            None => owner_of_only_store(path).map_err(unusable)?,
+        };
+        Ok(Self {
+            node,
+            identity,
+            store: path.join(format!("{STORE_PREFIX}{node}")),
+            _lock: lock,
+        })
+    }
+}
+
+fn owner_of_only_store(path: &Path) -> io::Result<NodeId> {
+    let mut owners = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let name = entry?.file_name();
+        let id = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(STORE_PREFIX));
+        owners.extend(id.and_then(|id| u64::from_str_radix(id, 16).ok()));
+    }
+    match owners[..] {
+        [owner] => Ok(NodeId::new(owner)),
+        [] => Err(io::Error::other("it holds no core's data")),
+        _ => Err(io::Error::other(
+            "it has several stores, and no identity that names one",
+        )),
+    }
+}
+
+/// The disk space of `path` and of all that is below it. Files can vanish meanwhile.
+fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let measure = || -> io::Result<u64> {
+        let metadata = path.symlink_metadata()?;
+        let mut bytes = metadata.blocks() * BLOCK_BYTES;
+        if metadata.is_dir() {
+            for entry in fs::read_dir(path)? {
+                bytes += allocated_bytes(&entry?.path())?;
+            }
+        }
+        Ok(bytes)
+    };
+    match measure() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        result => result,
+    }
+}
+
+/// Extends `file` from `start` to `end` bytes, all of which take disk space.
+fn allocate(file: &File, start: u64, end: u64) -> io::Result<()> {
+    let is_supported = fallocate(file, FallocateFlags::empty(), 0, end).is_ok();
+    if is_supported && file.metadata()?.blocks() * BLOCK_BYTES >= end {
+        return Ok(());
+    }
+    // ZFS only pretends to allocate, and would compress zeroes.
+    let mut chunk = vec![0; 1 << 20];
+    for offset in (start..end).step_by(chunk.len()) {
+        let filled = SystemRandom::new().fill(&mut chunk);
+        filled.map_err(|_| io::Error::other("the random number generator failed"))?;
+        file.write_all_at(&chunk, offset)?;
+    }
+    file.set_len(end)
 }
 
 /// Whether `bytes` are the undamaged identity of a core or a replicant, in any format version.

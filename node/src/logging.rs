@@ -10,6 +10,7 @@ use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{Layer, fmt, registry, reload};
 
 use crate::terminal::ColorChoice;
+use crate::terminal::stderr::Stderr;
 
 #[derive(Debug, Error)]
 pub(crate) enum LoggingError {
@@ -37,7 +38,7 @@ pub(crate) fn init(config: &LogConfig) -> Result<SetLevel, LoggingError> {
     let targets: Targets = directives(&config.level).parse()?;
     let (filter, handle) = reload::Layer::new(targets);
     let output = fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(|| Stderr)
         // Otherwise a failed write to stderr is reported on stderr, which would panic.
         .log_internal_errors(false);
     let palette = ColorChoice::Auto.palette(io::stderr().is_terminal());

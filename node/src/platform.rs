@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 #[cfg(debug_assertions)]
 use quorate_core::FaultPoint;
-use quorate_core::{DiskError, NodeIdentity, Platform};
+use quorate_core::{DiskError, DiskSpace, DiskUsage, NodeIdentity, Platform};
 use quorate_core::{IoMode, SystemClock, TimeSource};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError};
@@ -110,9 +110,23 @@ impl Platform for OsPlatform {
         random()
     }
 
-    fn free_disk_bytes(&self) -> Option<u64> {
+    fn disk_space(&self) -> Option<DiskSpace> {
         let disk = rustix::fs::statvfs(self.dir.path()).ok()?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        let kept_for_root = disk.f_bfree.saturating_sub(disk.f_bavail);
+        let blocks = disk.f_blocks.saturating_sub(kept_for_root);
+        // Some network file systems report no size.
+        (blocks > 0).then(|| DiskSpace {
+            size: blocks.saturating_mul(disk.f_frsize),
+            free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        })
+    }
+
+    fn disk_usage(&self) -> Result<DiskUsage, DiskError> {
+        self.dir.usage()
+    }
+
+    fn resize_ballast(&self, bytes: u64) -> Result<(), DiskError> {
+        self.dir.resize_ballast(bytes)
     }
 
     /// In debug builds, tests simulate a crash at the fault point named by `CRASH_QUORATE_AT`.

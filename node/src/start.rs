@@ -41,7 +41,7 @@ use crate::memory;
 use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
 use crate::process::{NodeRuntimes, Signals};
-use crate::terminal::{Failure, Output};
+use crate::terminal::{Failure, Output, stderr};
 use crate::{config, logging, mqtt, pki, process, watched_file};
 
 /// How long shutdown waits for in-flight admin requests.
@@ -49,6 +49,8 @@ const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long shutdown waits for clients to be disconnected after a fatal error of the core or
 /// replicant.
 const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// A replicant needs only the room to write its identity.
+const REPLICANT_BALLAST_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
@@ -67,6 +69,8 @@ pub(crate) struct StartArgs {
 pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Result<(), Failure> {
     let sources = config::sources(args.config.as_deref(), &args.set, dir)?;
     let loaded = quorate_conf::load(&sources)?;
+    stderr::start_queue()
+        .map_err(|error| Failure::internal(format!("cannot start the log writer: {error}")))?;
     let logging = logging::init(&loaded.config.log);
     let set_log_level = logging.map_err(|error| Failure::internal(error.to_string()))?;
     let config = &loaded.config;
@@ -79,13 +83,16 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     process::tune_allocator();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
+    if config.node.roles.is_core() {
+        quorate_raft_store::reserve_descriptors();
+    }
     let runtimes = NodeRuntimes::new(config.node.roles)?;
     let live_config = Arc::new(LiveConfig::new(sources, loaded, set_log_level));
     let result = runtimes
         .admin
         .block_on(serve(live_config, &runtimes, args.until_stdin_closes));
     runtimes.shutdown();
-    Ok(result?)
+    Ok(result.map_err(problems::retry_if_disk_is_full)?)
 }
 
 /// Locks the data directory, starts all components and stops them again on exit. Runs in the admin
@@ -100,6 +107,8 @@ async fn serve(
     let admin_tls = load_admin_tls(&config)?;
     let dir = DataDir::open(&config.node.data_dir)
         .map_err(|error| problems::from_data_dir_error(&error))?;
+    // The disk may be full. The node takes the space back once it runs.
+    resize_ballast(&dir, 0);
     let socket = AdminSocket::bind(&dir.path().join(ADMIN_SOCKET_FILE)).await;
     let socket = socket.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?;
     let listener = TcpListener::bind(config.admin.bind)
@@ -221,7 +230,7 @@ async fn serve(
     );
     let mut mqtt = runtimes.cluster.spawn(mqtt);
     let result = tokio::select! {
-        () = handle_signals(&mut signals, &local_node) => Ok(()),
+        () = planned_stop(&mut signals, &local_node) => Ok(()),
         Ok(()) = stdin_eof(), if until_stdin_closes => Ok(()),
         // Completes only if the core or replicant hits a fatal error.
         failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
@@ -256,6 +265,15 @@ async fn serve(
     // Requests that are still running after the timeout are abandoned.
     let _ = tokio::time::timeout(ADMIN_SHUTDOWN_TIMEOUT, admin).await;
     result
+}
+
+/// Completes when the node has been signalled to stop, and may do so. It serves as usual meanwhile.
+async fn planned_stop(signals: &mut Signals, node: &LocalNode) {
+    handle_signals(signals, node).await;
+    tokio::select! {
+        () = admin::wait_until_safe_to_stop(node) => {}
+        () = handle_signals(signals, node) => {}
+    }
 }
 
 /// Reloads the configuration on SIGHUP. Returns on any other signal.
@@ -299,8 +317,12 @@ async fn start_role(
     port_check.map_err(|error| problems::from_node_error(&NodeError::Socket(error)))?;
     if config.node.roles == Roles::Replicant {
         let settings = replicant_settings(config, components)?;
-        let node = Replicant::start(settings, platform);
+        let node = Replicant::start(settings, Arc::clone(&platform) as _);
         let node = node.map_err(|error| problems::from_replicant_error(&error))?;
+        let space = platform.disk_space();
+        if space.is_some_and(|space| space.free > 2 * REPLICANT_BALLAST_BYTES) {
+            resize_ballast(platform.dir(), REPLICANT_BALLAST_BYTES);
+        }
         return Ok(ClusterHandle::Replicant(node));
     }
     let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
@@ -308,6 +330,12 @@ async fn start_role(
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
     let node = node.map_err(|error| problems::from_node_error(&error))?;
     Ok(ClusterHandle::Core(node))
+}
+
+fn resize_ballast(dir: &DataDir, bytes: u64) {
+    if let Err(error) = dir.resize_ballast(bytes) {
+        tracing::warn!(%error, "cannot adjust the reserved disk space");
+    }
 }
 
 /// Returns the keys of the cookie and of the replicant secret.
@@ -371,6 +399,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         },
         shards: config.sessions.shard_count(config.cluster.bootstrap_expect),
         shard_replicas: config.sessions.log_replicas,
+        zone: config.node.zone.clone(),
         timing: config.cluster.timeouts(),
         transport: transport_config(config),
         environment: Environment {
@@ -401,6 +430,7 @@ fn replicant_settings(
         problem.with_hint("create one on a core: quorate token create --role replicant")
     })?;
     Ok(ReplicantSettings {
+        zone: config.node.zone.clone(),
         name: config.node.name.clone(),
         cluster_name: config.cluster.name.clone(),
         // Configuration validation ensures that a replicant has discovery; the fallback channel

@@ -23,6 +23,16 @@ pub struct StoreConfig {
     pub snapshot_sync_bytes: usize,
     /// Where snapshots are encoded, read and restored, and where uncached log entries are read.
     pub offload: Offload,
+    pub on_damage: DamagePolicy,
+}
+
+/// What a store does about a damaged log entry or snapshot point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DamagePolicy {
+    /// The whole store fails.
+    Fail,
+    /// The record is marked, and only its reads fail. The store's owner must repair it.
+    Mark,
 }
 
 /// Where to run work that would block an async runtime thread.
@@ -73,6 +83,7 @@ impl Default for StoreConfig {
             queue_capacity: 1024,
             snapshot_sync_bytes: 1 << 20,
             offload: Offload::Blocking,
+            on_damage: DamagePolicy::Fail,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Errors of the Raft store.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 
@@ -29,6 +30,9 @@ pub enum StoreError {
     },
     #[error("{location} is corrupt: {detail}")]
     Corrupt { location: String, detail: String },
+    /// The only error that is not fatal. The record is listed in the store's [`Damage`].
+    #[error("{location} is damaged on this core, and awaits repair")]
+    Damaged { location: String },
     /// A record is encoded in a later format version than this build can read.
     #[error(
         "{location} was written in format version {found}, but this build supports only up to \
@@ -127,16 +131,72 @@ impl From<StoreError> for io::Error {
     }
 }
 
-/// Holds the first error of the store. Every store error is fatal: the node awaits `failed()`, then
-/// stops and reports the error. Clones share the same state.
+/// The damaged records that await repair. After a restart, they are found again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Damage {
+    /// The term of each damaged entry, by index. All are in the log.
+    pub entries: BTreeMap<u64, u64>,
+    /// The indexes of the damaged snapshot points.
+    pub points: BTreeSet<u64>,
+    /// Whether a snapshot has been found damaged since the current one was written.
+    pub snapshot: bool,
+}
+
+/// Holds the store's [`Damage`] and its first fatal error: the node awaits `failed()`, then stops
+/// and reports the error. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct StoreHealth {
     first_error: watch::Sender<Option<StoreError>>,
+    damage: watch::Sender<Damage>,
+    is_closed: watch::Sender<bool>,
 }
 
 impl StoreHealth {
+    /// The result holds a lock.
+    pub fn damage(&self) -> watch::Ref<'_, Damage> {
+        self.damage.borrow()
+    }
+
+    pub fn watch_damage(&self) -> watch::Receiver<Damage> {
+        self.damage.subscribe()
+    }
+
+    /// `update` returns whether it has changed anything.
+    pub(crate) fn update_damage(&self, update: impl FnOnce(&mut Damage) -> bool) {
+        self.damage.send_if_modified(update);
+    }
+
+    /// Forgets the damage to the entries and points that have left the log.
+    pub(crate) fn retain_damage(&self, is_in_log: impl Fn(u64) -> bool) {
+        self.update_damage(|damage| {
+            let count = damage.entries.len() + damage.points.len();
+            damage.entries.retain(|index, _| is_in_log(*index));
+            damage.points.retain(|index| is_in_log(*index));
+            damage.entries.len() + damage.points.len() < count
+        });
+    }
+
+    /// Waits until the entry at `index` is not marked as damaged.
+    pub async fn repaired(&self, index: u64) -> Result<(), StoreError> {
+        let mut damage = self.watch_damage();
+        let mut is_closed = self.is_closed.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_closed.wait_for(|is_closed| *is_closed) => Err(StoreError::Stopped),
+            _ = damage.wait_for(|damage| !damage.entries.contains_key(&index)) => Ok(()),
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closed.send_replace(true);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
     /// Records `error`, unless an earlier error is already recorded.
-    pub(crate) fn fail(&self, error: &StoreError) {
+    pub fn fail(&self, error: &StoreError) {
         self.first_error.send_if_modified(|slot| {
             let is_first = slot.is_none();
             if is_first {

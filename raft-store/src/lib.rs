@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A single [`IoWorker`] writes all keys. It drains the job queue, writes the jobs in order,
-//! syncs once, and only then acknowledges them. Only [`ChunkFiles`] bypass it. [`open()`] cleans up
-//! after a crash and rejects stores that are corrupt or in an unknown format.
+//! syncs once, and only then acknowledges them. Only [`ChunkFiles`] and repairs bypass it.
+//! [`open()`] cleans up after a crash and rejects stores that are corrupt or in an unknown format.
 //!
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
@@ -18,6 +18,7 @@
 //! - `engine`: the key-value engines.
 //! - `format`: how Raft's types are stored as keys and values.
 //! - `log`: the in-memory state of the log, and the read path.
+//! - `scrub`: verifying the stored records, and replacing damaged ones.
 //! - `write`: the write path.
 //! - `snapshot`: building, storing and reading snapshots.
 //! - `store`: startup, seeding a new store, and the implementations of openraft's storage traits.
@@ -30,6 +31,7 @@ mod error;
 mod format;
 mod log;
 mod machine;
+mod scrub;
 mod snapshot;
 mod store;
 mod write;
@@ -42,21 +44,24 @@ pub mod types {
     pub use crate::snapshot::file::Snapshot;
 }
 
-pub use config::{Offload, StoreConfig};
+pub use config::{DamagePolicy, Offload, StoreConfig};
 pub use engine::chunk_files::ChunkFiles;
+pub use engine::descriptors::reserve_descriptors;
 pub use engine::memory::MemoryEngine;
 pub use engine::segments::{SegmentEngine, SegmentOptions};
 pub use engine::sled::SledEngine;
-pub use engine::{Engine, KeyValue, Tree, Write};
-pub use error::{StoreError, StoreHealth};
+pub use engine::{Engine, FilePosition, KeyValue, ScrubStep, Tree, Write};
+pub use error::{Damage, StoreError, StoreHealth};
 pub use format::types::{Payload, StoreTypes};
 pub use log::LogReader;
 pub use machine::{Capture, Machine, MachineError, PointRecord, SnapshotDecoder, SnapshotEncoder};
+pub use scrub::StoreScrubber;
 pub use snapshot::builder::SnapshotBuilder;
 pub use snapshot::file::{ChunkHasher, SnapshotFile};
 pub use snapshot::meter::StoreMeter;
 pub use snapshot::{SnapshotStore, SnapshotWriter};
 pub use store::log::LogStore;
+pub use store::offline::OfflineStore;
 pub use store::seed::Seeder;
 pub use store::state_machine::StateMachineStore;
 pub use store::{OpenedStore, open};

@@ -40,6 +40,13 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
+    /// Called when the store closes, with the last applied entry. A point there lets the next
+    /// startup do without the entries since the previous one, which may be damaged by then.
+    fn take_final_point(&mut self, index: u64) -> Option<PointRecord> {
+        let _ = index;
+        None
+    }
+
     /// Advances the machine from its previous point, or from the snapshot, to the point at entry
     /// `index`, in place of applying the entries in between. Called at startup, after the snapshot
     /// has been restored. The machine must be able to capture the restored point.
@@ -110,6 +117,7 @@ pub(crate) trait DynMachine<R>: Send + Sync {
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> R;
     fn capture(&self) -> Capture;
     fn take_snapshot_point(&mut self) -> Option<PointRecord>;
+    fn take_final_point(&mut self, index: u64) -> Option<PointRecord>;
     fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError>;
     fn decoder(&self) -> SnapshotDecoder<Box<dyn Any + Send>>;
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send>;
@@ -134,6 +142,10 @@ impl<M: Machine> DynMachine<M::Reply> for M {
 
     fn take_snapshot_point(&mut self) -> Option<PointRecord> {
         Machine::take_snapshot_point(self)
+    }
+
+    fn take_final_point(&mut self, index: u64) -> Option<PointRecord> {
+        Machine::take_final_point(self, index)
     }
 
     fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError> {

@@ -11,9 +11,11 @@ const COOLDOWN: Duration = Duration::from_secs(20);
 
 /// Spreads replicants over the cores without coordination, by rendezvous hashing: each replicant
 /// ranks the cores by a hash of both node IDs and uses the best one that has not failed recently.
+/// The cores of its own zone rank above all others.
 #[derive(Debug)]
 pub(crate) struct CoreSelector {
     node: NodeId,
+    in_own_zone: Vec<NodeId>,
     /// Failed cores and the end of their cooldown, earliest failure first.
     failed: Vec<(NodeId, Instant)>,
     /// The current core and when it was chosen.
@@ -24,9 +26,14 @@ impl CoreSelector {
     pub(crate) const fn new(node: NodeId) -> Self {
         Self {
             node,
+            in_own_zone: Vec::new(),
             failed: Vec::new(),
             current: None,
         }
+    }
+
+    pub(crate) fn set_own_zone(&mut self, cores: Vec<NodeId>) {
+        self.in_own_zone = cores;
     }
 
     /// Returns the core to use now, or `None` if `cores` is empty.
@@ -97,7 +104,10 @@ impl CoreSelector {
     /// The eligible core that this node ranks highest.
     fn best(&self, cores: &[NodeId], is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let eligible = cores.iter().copied().filter(|core| is_eligible(*core));
-        eligible.max_by_key(|core| mix(self.node.get() ^ mix(core.get())))
+        eligible.max_by_key(|core| {
+            let hash = mix(self.node.get() ^ mix(core.get()));
+            (self.in_own_zone.contains(core), hash)
+        })
     }
 }
 
@@ -134,6 +144,20 @@ mod tests {
                 .values()
                 .all(|count| (900..1_100).contains(count))
         );
+    }
+
+    #[test]
+    fn prefers_its_own_zone_unless_that_lags() {
+        let cores = cores(&[11, 12, 13]);
+        let now = Instant::now();
+        for &near in &cores {
+            let mut selector = CoreSelector::new(NodeId::new(7));
+            selector.set_own_zone(vec![near]);
+            assert_eq!(selector.choose(&cores, now), Some(near));
+            assert!(selector.avoid(near, &cores, now));
+            assert_ne!(selector.choose(&cores, now), Some(near));
+            assert_eq!(selector.choose(&cores, now + 2 * COOLDOWN), Some(near));
+        }
     }
 
     #[test]

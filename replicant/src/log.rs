@@ -97,6 +97,11 @@ impl LogCores for ReplicantLog {
             .unwrap_or_default()
     }
 
+    fn is_in_own_zone(&self, core: NodeId) -> bool {
+        let node = self.identity.origin().node;
+        self.view.read(|view| view.share_zone(node, core)) == Some(true)
+    }
+
     fn local_node(&self) -> Option<NodeId> {
         None
     }

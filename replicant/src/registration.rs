@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_model::cluster::profile::Profile;
 use quorate_model::ids::{Incarnation, Origin, Revision};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply, RequestRejection};
@@ -23,6 +24,7 @@ use crate::upstream::ProposeError;
 use crate::view::View;
 
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
+const PROFILE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Registration {
     settings: Arc<ReplicantSettings>,
@@ -62,7 +64,11 @@ impl Registration {
         loop {
             let registered_at = self.register(transport).await?;
             self.status.advance(StageEvent::MarkedUp);
-            self.resync_until_marked_down(registered_at).await;
+            tokio::select! {
+                biased;
+                () = self.resync_until_marked_down(registered_at) => {}
+                () = self.report_zone() => {}
+            }
             if self.is_deregistering.load(Relaxed) {
                 return std::future::pending().await;
             }
@@ -73,6 +79,25 @@ impl Registration {
             self.status.update_readiness();
             self.start_next_incarnation(transport, expired)?;
         }
+    }
+
+    /// Brings this node's zone in the cluster state up to date. Never returns.
+    async fn report_zone(&self) {
+        let node = self.identity.origin().node;
+        let zone = &self.settings.zone;
+        while self.view.read(|view| view.zone(node) == zone.as_ref()) != Some(true) {
+            if self.view.read(|view| view.accepts_profiles()) == Some(true) {
+                let command = Command::SetProfile(Box::new(Profile {
+                    zone: zone.clone(),
+                    ..Profile::default()
+                }));
+                if let Err(error) = self.proposer.propose(vec![command]).await {
+                    tracing::debug!(%error, "failed to report this node's zone; retrying");
+                }
+            }
+            tokio::time::sleep(PROFILE_RETRY_DELAY).await;
+        }
+        std::future::pending::<()>().await;
     }
 
     /// A cluster that is too old is not fatal, because the view may be from a core that lags.

@@ -118,6 +118,7 @@ impl Replication<'_> {
         let mut divergence_log = LogThrottle::default();
         loop {
             let cores = self.view.cores(self.identity);
+            selector.set_own_zone(self.in_own_zone(&cores));
             let Some(core) = selector.choose(&cores, Instant::now()) else {
                 backoff.wait().await;
                 continue;
@@ -243,10 +244,20 @@ impl Replication<'_> {
         }
     }
 
+    fn in_own_zone(&self, cores: &[NodeId]) -> Vec<NodeId> {
+        let Some(zone) = &self.settings.zone else {
+            return Vec::new();
+        };
+        let is_near =
+            |core: &NodeId| self.view.read(|view| view.zone(*core) == Some(zone)) == Some(true);
+        cores.iter().copied().filter(is_near).collect()
+    }
+
     /// Returns whether to leave `core`, which works, for the one that `selector` prefers. A core that
     /// has joined or restarted takes minutes to load a large state; `selector` is told to avoid it.
     async fn try_preferred_core(&self, core: NodeId, selector: &mut CoreSelector) -> bool {
         let cores = self.view.cores(self.identity);
+        selector.set_own_zone(self.in_own_zone(&cores));
         let preferred = match selector.choose(&cores, Instant::now()) {
             Some(preferred) if preferred == core => return false,
             Some(preferred) if cores.contains(&core) => preferred,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::zone::Zone;
 use quorate_model::timing::Timing;
 use quorate_transport::{
     CookieKey, Credentials, Environment, ForwardHandler, JoinToken, TransportConfig,
@@ -23,6 +24,7 @@ pub struct ReplicantSettings {
     pub version: String,
     /// The memory that the node may use, if it is known. It bounds the default quotas.
     pub memory_limit: Option<u64>,
+    pub zone: Option<Zone>,
     /// The cores' shared secret. Used only without `token` and `replicant_secret`.
     pub cookie: Option<CookieKey>,
     /// The shared secret that admits replicants. Used only without `token`.

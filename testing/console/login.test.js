@@ -136,6 +136,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     ['DELETE', 'cluster/config/mqtt.max_inflight'],
     ['POST', 'cluster/upgrade/finalize'],
     ['POST', 'backup'],
+    ['POST', 'backup/last'],
     ['POST', 'publish', { topic: 'kept', payload: '', retain: true }],
     ['POST', 'trace', { topic: '#' }],
   ]) {

@@ -227,7 +227,13 @@ test('the publisher that floods a stream is named and purged', async (tab) => {
 
 test('delayed messages are cancelled', async (tab) => {
   for (const lamp of [1, 2, 3]) await publish(`$delayed/7200/lamp/${lamp}`);
+  const noisy = await cluster.connect('scheduler', { node: 'rep1' });
+  await noisy.publishAsync('$delayed/7200/noise', '', { qos: 1 });
   await open(tab, 'delayed');
+  await tab.button('Purge publisher', tab.rows('Delayed messages', 'noise')).click();
+  await tab.button('Discard', tab.dialog).click();
+  await tab.submit(tab.dialog, { 'Accept the loss': true }, 'Discard');
+  await tab.seesNoRow('Delayed messages', 'noise');
   await tab.seesRow('Delayed messages', 'lamp/1', 'in 2 h', MARKUP);
   await tab.complete(tab.button('Cancel', tab.rows('Delayed messages', 'lamp/1')), 'Discard');
   await tab.seesNoRow('Delayed messages', 'lamp/1');

@@ -134,6 +134,18 @@ test('an upgrade can be finalized only once all nodes have been upgraded', async
   await tab.sees('Upgrade finalized', tab.page);
 });
 
+test('the last successful backup is shown', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Operations');
+  await tab.sees('Never');
+  await cluster.request('POST', 'backup/last');
+  await tab.page.getByText('Never', { exact: true }).waitFor({ state: 'detached' });
+  await editResponses(tab, 'backup/last', (status) => {
+    Object.assign(status, { max_age: '1d', is_overdue: true });
+  });
+  await tab.sees('Overdue');
+});
+
 // Last, because it kills a node.
 test('a change reports its warnings, and the nodes that have not confirmed it', async (tab) => {
   await tab.logIn();

@@ -84,6 +84,7 @@ impl<'a> Bench<'a> {
         let mut bench = Self { options, state };
         let quotas = QuotasConfig::default().values(SmallestMemory {
             of_cores: Some(QUOTA_MEMORY),
+            of_serving_cores: None,
             of_replicants: Some(QUOTA_MEMORY),
         });
         let commands = vec![

@@ -95,13 +95,15 @@ pub(crate) fn on_disconnected(entry: &mut SessionEntry, shared: &Shared, turn: &
             _ => cause.name().to_owned(),
         },
     );
-    shared.disconnects.record(Disconnect {
+    let disconnect = Disconnect {
         client: client.clone(),
         address: entry.access.identity().address,
         time,
         epoch: entry.epoch,
         cause,
-    });
+    };
+    let holder = entry.access.identity().holder();
+    shared.disconnects.record(holder, disconnect);
     let transition = Transition::Disconnected {
         disconnected_at: time.get(),
         reason: cause.name(),

@@ -292,12 +292,20 @@ impl LogClient {
                 });
             }
         }
+        self.check_overfull(shard);
         if log_shard.writer.finish_write(bytes) {
             self.mailboxes
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
         // The reactors that appended lingering messages come back for them.
         self.write();
+    }
+
+    pub(crate) fn check_overfull(&self, shard: u8) {
+        let writer = &self.shard(shard).writer;
+        self.control.view(&mut |view| {
+            writer.set_shard_overfull(view.log_limits().overfull_shards.contains(&shard));
+        });
     }
 
     /// Makes the node follow the tail of each shard, now or once the log exists. Returns whether a

@@ -39,6 +39,7 @@ use crate::state::session::{SessionEntry, Sessions};
 use crate::telemetry::disconnects::Disconnect;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::refusals::{RefusalCause, RefusedConnection};
+use crate::telemetry::scanners::Scanner;
 use crate::telemetry::trace::Tracer;
 use crate::telemetry::traffic::{Rate, TreeKey, TreeReport, Watched};
 use crate::util::ids::{ReactorNumber, SessionAddr, SessionKey};
@@ -123,6 +124,11 @@ impl BrokerAdmin {
 
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
+    }
+
+    /// Some of the principals whose scans of streams have been paced for several seconds.
+    pub fn scanners(&self) -> Vec<Scanner> {
+        self.0.scanners.list(self.0.clock.now())
     }
 
     pub fn tracer(&self) -> &Tracer {

@@ -78,7 +78,8 @@ impl Monitor {
     /// `elapsed` is the time since the previous tick, excluding any for which the process was
     /// suspended. `memory` is `None` if the node has no memory limit.
     pub fn tick(&mut self, elapsed: Duration, memory: Option<MemoryUsage>) {
-        self.shared.metrics.health.set_memory(memory);
+        let clients = self.shared.metrics.clients.load(Ordering::Relaxed);
+        self.shared.metrics.health.set_memory(memory, clients);
         self.shared.tracer.expire(self.shared.clock.now());
         self.shared.topic_watches.expire(self.shared.clock.now());
         let mut conditions = Vec::new();
@@ -87,7 +88,8 @@ impl Monitor {
         let health = &self.shared.metrics.health;
         if let Some(usage) = memory.filter(|_| health.is_refusing()) {
             let percent = usage.percent();
-            conditions.push(Condition::LowMemory { percent });
+            let has_room = health.has_room(clients, true);
+            conditions.push(Condition::LowMemory { percent, has_room });
         }
         if !conditions.is_empty() && self.warning.should_log(self.shared.clock.now()) {
             for condition in &conditions {

@@ -246,7 +246,7 @@ impl Reactor {
         self.wake_ups.start_turn(WAKE_UP_SLOTS_PER_TURN);
         self.waiting.admission.start_turn();
         self.turn.start();
-        let yielded = self.connections.take_paused(PauseReason::Yielded);
+        let yielded = self.connections.take_yielded();
         self.handle_events(events, yielded);
         self.serve_waiters();
         for _ in 0..EXTRA_POLLS_PER_TURN {
@@ -273,6 +273,7 @@ impl Reactor {
             self.drain_packet_queue(key);
         }
         self.advance_object_sweep();
+        self.advance_queue_review();
         self.queue_handler().advance();
         self.run_effects();
         for session in self.delivery.take_overflowed() {
@@ -495,6 +496,11 @@ impl Reactor {
     fn serve_waiters(&mut self) {
         let resources: Vec<Resource> = self.connections.awaited_resources().collect();
         for resource in resources {
+            if let Resource::Log(shard) = resource
+                && self.shared.log.shard(shard).writer.is_shard_overfull()
+            {
+                self.shared.log.check_overfull(shard);
+            }
             // Serve one even if the budget is spent, so that other work cannot starve them.
             while self.serve_next_waiter(resource) && !self.turn.is_over_budget() {}
         }
@@ -784,6 +790,20 @@ impl Reactor {
         }
     }
 
+    fn resume_link_waiters(&mut self) {
+        for waiter in self.forwarder.review_links(&self.shared) {
+            if !self.forwarder.shares().release(waiter) {
+                continue;
+            }
+            self.resume(waiter.user.key, PauseReason::LinkBusy);
+            if waiter.has_large_message() {
+                self.drain_packet_queue(waiter.user.key);
+                // Only sending it shows whether the link is busy again.
+                self.forward_handler().send_batches();
+            }
+        }
+    }
+
     fn resume(&mut self, key: ConnectionKey, reason: PauseReason) {
         if self.connections.unpause(key, reason) {
             self.connections.wake(key);
@@ -896,9 +916,7 @@ impl Reactor {
             Effect::ResumePublishers => {
                 self.forwarder.forget_congestion();
                 self.unpause(PauseReason::DestinationCongested);
-                for key in self.forwarder.review_links(&self.shared) {
-                    self.resume(key, PauseReason::LinkBusy);
-                }
+                self.resume_link_waiters();
             }
             Effect::Redispatch(undelivered) => self.redispatch(undelivered),
             // The node's routes and rules may be outdated.
@@ -1005,10 +1023,7 @@ impl Reactor {
             // The end of the turn starts the reads.
             Timer::Scans => {}
             Timer::Seeks => self.subscribe_handler().start_waiting_seeks(),
-            Timer::Queues => {
-                let stalled = self.queue_handler().on_timer();
-                self.disconnect_each(stalled, DisconnectReason::new(ReasonCode::QuotaExceeded));
-            }
+            Timer::Queues => self.queues.start_review(),
             Timer::Admission => {
                 self.admission_handler().on_timer();
                 let limit = self.waiting.admission.backlog_limit();
@@ -1523,6 +1538,14 @@ impl Reactor {
         true
     }
 
+    fn advance_queue_review(&mut self) {
+        if self.queues.is_reviewing() {
+            let stalled = self.queue_handler().advance_review();
+            self.disconnect_each(stalled, DisconnectReason::new(ReasonCode::QuotaExceeded));
+            self.run_effects();
+        }
+    }
+
     fn advance_object_sweep(&mut self) {
         let started_at = self.turn.work();
         while !self.turn.must_yield(started_at)
@@ -1712,6 +1735,30 @@ impl Reactor {
         health.answer_probe(self.turn.reactor());
         if health.pressure() < Pressure::Critical {
             self.unpause(PauseReason::MemoryLow);
+        } else {
+            self.trickle_publishes();
+        }
+    }
+
+    /// Lets a few paused clients publish one small message each. A consumer's acks may wait behind
+    /// it, and a client of the reserve may have come to clear retained messages.
+    fn trickle_publishes(&mut self) {
+        const CLIENTS_PER_PROBE: usize = 8;
+        let reason = PauseReason::MemoryLow;
+        let is_consuming = |key: SessionKey| self.sessions[key].session.inflight_messages() > 0;
+        let chosen = self
+            .connections
+            .take_some_paused(reason, CLIENTS_PER_PROBE, |connection| {
+                connection.usage.uses_memory_reserve
+                    || connection.session().is_some_and(is_consuming)
+            });
+        for key in chosen {
+            if self.connections.unpause(key, reason) {
+                self.connections.replace_has_turn(key, true);
+                self.drain_packet_queue(key);
+                self.resume_reads(key);
+                self.connections.replace_has_turn(key, false);
+            }
         }
     }
 
@@ -1939,6 +1986,7 @@ impl Reactor {
             turn: &mut self.turn,
             connections: &mut self.connections,
             sessions: &mut self.sessions,
+            forwarder: &mut self.forwarder,
             log_reader: &self.log_reader,
             is_mailbox_congested: self.delivery.dispatches().is_congested(),
         }

@@ -1,14 +1,15 @@
 //! The most recent disconnects on this node, which are kept after their sessions end.
 
-use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
+use quorate_listener::network;
 use quorate_model::ids::{Epoch, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 
-const CAPACITY: usize = 10_000;
+use crate::telemetry::recent::Recent;
+use crate::util::content_hash;
 
 #[derive(Clone, Debug)]
 pub struct Disconnect {
@@ -19,22 +20,22 @@ pub struct Disconnect {
     pub cause: DisconnectCause,
 }
 
-/// Holds the newest first, and forgets the oldest when it is full.
+/// The origin of a disconnect is its client's address and principal.
 #[derive(Debug, Default)]
-pub(crate) struct RecentDisconnects(Mutex<VecDeque<Disconnect>>);
+pub(crate) struct RecentDisconnects(Mutex<Recent<(IpAddr, u64), Disconnect>>);
 
 impl RecentDisconnects {
-    pub(crate) fn record(&self, disconnect: Disconnect) {
-        let mut recent = self.0.lock();
-        recent.truncate(CAPACITY - 1);
-        recent.push_front(disconnect);
+    pub(crate) fn record(&self, holder: u64, disconnect: Disconnect) {
+        let origin = (network(disconnect.address), holder);
+        let client = content_hash(disconnect.client.as_str().as_bytes());
+        self.0.lock().record(origin, Some(client), disconnect);
     }
 
     pub(crate) fn newest(&self, client: Option<&ClientId>, limit: usize) -> Vec<Disconnect> {
         let recent = self.0.lock();
         let is_selected = |entry: &&Disconnect| client.is_none_or(|client| *client == entry.client);
         recent
-            .iter()
+            .newest_first()
             .filter(is_selected)
             .take(limit)
             .cloned()

@@ -1,7 +1,7 @@
 //! The broker's health: its memory pressure, and the conditions that keep it from serving clients.
 //! The monitor writes it; the reactors and the node's probes read it.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use thiserror::Error;
@@ -10,6 +10,9 @@ use crate::util::ids::ReactorNumber;
 
 /// A level of pressure ends this many percentage points below where it starts.
 const HYSTERESIS_PERCENT: u64 = 5;
+/// The *reserve* has one connection for this much of the limit. At 16 KiB each, which is the most
+/// that a client can hold without being shed, they take 3% of it.
+const LIMIT_BYTES_PER_RESERVED_CLIENT: u64 = 512 << 10;
 
 /// How close the node is to its memory limit. Each level includes the measures of the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,9 +20,9 @@ pub enum Pressure {
     Normal,
     /// The clients that hold the most memory are disconnected.
     Elevated,
-    /// New connections and subscriptions are refused.
+    /// New connections and subscriptions are refused, beyond a reserve.
     High,
-    /// Publishers are paused.
+    /// Publishers are paused, apart from a trickle for those that may free memory.
     Critical,
 }
 
@@ -81,8 +84,12 @@ pub enum Condition {
     StalledWrites { shard: usize, seconds: u64 },
     #[error("no read from shard {shard} of the message log has completed for {seconds}s")]
     StalledReads { shard: usize, seconds: u64 },
-    #[error("{percent}% of node.max_memory is in use; refusing connections and subscriptions")]
-    LowMemory { percent: u64 },
+    #[error("{percent}% of node.max_memory is in use; limiting connections and subscriptions")]
+    LowMemory {
+        percent: u64,
+        /// Whether the reserve has room for any client.
+        has_room: bool,
+    },
     #[error("refusing messages for persistent sessions: the disks of the message log are full")]
     LogFull,
 }
@@ -93,6 +100,8 @@ pub struct Health {
     pressure: AtomicU8,
     /// `None` without a limit.
     memory: Mutex<Option<MemoryUsage>>,
+    /// The fewest clients that the node has had since it began to refuse. Any more use the reserve.
+    unreserved_clients: AtomicUsize,
     /// Clients disconnected to free memory.
     pub shed_clients: AtomicU64,
     /// One bit for each reactor that has yet to handle its latest probe.
@@ -111,9 +120,22 @@ impl Health {
         Pressure::ALL[usize::from(self.pressure.load(Ordering::Relaxed))]
     }
 
-    /// Whether new connections and subscriptions are refused.
+    /// Whether new connections and subscriptions are refused, beyond the reserve.
     pub(crate) fn is_refusing(&self) -> bool {
         self.pressure() >= Pressure::High
+    }
+
+    /// Whether a node with `clients` clients has memory for another. Stored data is freed only by
+    /// the clients that consume or clear it, so refusing them all would make the pressure
+    /// permanent. Half of the reserve is for those that ask to resume a session.
+    pub(crate) fn has_room(&self, clients: usize, is_clean_start: bool) -> bool {
+        if !self.is_refusing() {
+            return true;
+        }
+        let limit = self.memory().map_or(0, |usage| usage.limit);
+        let reserve = (limit / LIMIT_BYTES_PER_RESERVED_CLIENT) as usize;
+        let usable = if is_clean_start { reserve / 2 } else { reserve };
+        clients < self.unreserved_clients.load(Ordering::Relaxed) + usable
     }
 
     /// The latest sample, or `None` if the node has no memory limit.
@@ -121,7 +143,13 @@ impl Health {
         *self.memory.lock()
     }
 
-    pub(crate) fn set_memory(&self, usage: Option<MemoryUsage>) {
+    pub(crate) fn set_memory(&self, usage: Option<MemoryUsage>, clients: usize) {
+        if self.is_refusing() {
+            self.unreserved_clients
+                .fetch_min(clients, Ordering::Relaxed);
+        } else {
+            self.unreserved_clients.store(clients, Ordering::Relaxed);
+        }
         *self.memory.lock() = usage;
         let pressure = usage.map_or(Pressure::Normal, |usage| self.pressure().next(usage));
         self.pressure.store(pressure as u8, Ordering::Relaxed);
@@ -181,7 +209,7 @@ mod tests {
             (84, Elevated),
             (64, Normal),
         ] {
-            health.set_memory(Some(MemoryUsage { used, limit: 100 }));
+            health.set_memory(Some(MemoryUsage { used, limit: 100 }), 0);
             assert_eq!(health.pressure(), expected, "{used}");
         }
     }

@@ -2,20 +2,20 @@
 //! rate-limited log. They are kept apart from the disconnects, which a flood must not displace.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use parking_lot::Mutex;
+use quorate_listener::network;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 use tokio::time::Instant;
 
 use crate::telemetry::incidents::{Incident, Incidents, Occurrence, shorten};
+use crate::telemetry::recent::Recent;
 use crate::util::{LogThrottle, content_hash};
 
-const CAPACITY: usize = 10_000;
 const MAX_REPORTED_INCIDENTS: usize = 10;
 const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
@@ -148,8 +148,7 @@ pub struct Refusals {
 
 #[derive(Debug, Default)]
 struct Records {
-    /// The newest first. The oldest is forgotten at `CAPACITY`.
-    newest: VecDeque<RefusedConnection>,
+    newest: Recent<IpAddr, RefusedConnection>,
     counts: [Counts; RefusalCause::ALL.len()],
     /// By the hash of the client ID, and by address, because any device can present an ID.
     logins: Incidents<(u64, IpAddr), RefusalCause>,
@@ -211,8 +210,10 @@ impl Refusals {
         counts.in_window += 1;
         let occurrence = Occurrence::once("", detail);
         let source = (address, None);
-        if let Some(client) = refusal.client.filter(|client| !client.is_empty()) {
-            let key = ((content_hash(client.as_bytes()), address), cause);
+        let client = refusal.client.filter(|client| !client.is_empty());
+        let client = client.map(|client| content_hash(client.as_bytes()));
+        if let Some(client) = client {
+            let key = ((client, address), cause);
             records
                 .logins
                 .record(key, source, occurrence, Instant::now());
@@ -222,8 +223,7 @@ impl Refusals {
                 .handshakes
                 .record(key, source, occurrence, Instant::now());
         }
-        records.newest.truncate(CAPACITY - 1);
-        records.newest.push_front(refused);
+        records.newest.record(network(address), client, refused);
     }
 
     /// The latest refusals of the client ID, by cause and address.
@@ -271,7 +271,7 @@ impl Refusals {
         let is_selected =
             |refused: &&RefusedConnection| client.is_none() || refused.client.as_deref() == client;
         let records = self.records.lock();
-        let selected = records.newest.iter().filter(is_selected);
+        let selected = records.newest.newest_first().filter(is_selected);
         selected.take(limit).cloned().collect()
     }
 }
@@ -288,6 +288,7 @@ fn latest(mut incidents: Vec<(RefusalCause, &Incident)>) -> Vec<(RefusalCause, I
 mod tests {
     use super::*;
     use crate::telemetry::incidents::MAX_TEXT_BYTES;
+    use crate::telemetry::recent::CAPACITY;
 
     #[test]
     fn flood_of_refusals_is_bounded_and_stops_being_recent() {
@@ -311,7 +312,8 @@ mod tests {
         }
 
         let newest = refusals.newest(Some(&client), usize::MAX);
-        assert_eq!(newest.len(), CAPACITY);
+        assert_eq!(newest.len(), CAPACITY - 1);
+        assert_eq!(refusals.newest(Some("bystander"), usize::MAX).len(), 1);
         assert_eq!(newest[0].client.as_ref().unwrap().len(), MAX_TEXT_BYTES);
         let count = CAPACITY as u64 + 1;
         assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS - 1)), count);

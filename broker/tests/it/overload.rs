@@ -258,7 +258,20 @@ fn rising_memory_pressure_refuses_clients_and_then_pauses_publishers() {
     let mut watcher = broker.watcher("t");
     let mut publisher = broker.client(Version::V5, "publisher");
     report_memory(&mut monitor, 88);
+    let mut reserve = Vec::new();
+    for number in 0..16 {
+        reserve.push(broker.client(Version::V5, &format!("clean {number}")));
+    }
     broker.expect_refusal(&Connect::new(Version::V5, "new"), ReasonCode::ServerBusy);
+    for number in 0..16 {
+        reserve.push(broker.connect(&persistent_connect(Version::V5, &number.to_string())));
+    }
+    broker.expect_refusal(
+        &persistent_connect(Version::V5, "new"),
+        ReasonCode::ServerBusy,
+    );
+    reserve[0].expect_nothing_pending();
+    report_memory(&mut monitor, 88);
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     assert_eq!(
         watcher.subscribe(&[("u", options)]),
@@ -266,7 +279,10 @@ fn rising_memory_pressure_refuses_clients_and_then_pauses_publishers() {
     );
     assert!(matches!(
         health(&broker).conditions()[..],
-        [Condition::LowMemory { .. }]
+        [Condition::LowMemory {
+            has_room: false,
+            ..
+        }]
     ));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"flows"));
     watcher.expect_message("t", b"flows");
@@ -281,6 +297,25 @@ fn rising_memory_pressure_refuses_clients_and_then_pauses_publishers() {
     publisher.expect_puback(1);
     watcher.expect_message("t", b"waits");
     assert!(health(&broker).conditions().is_empty());
+}
+
+#[test]
+fn critical_memory_pressure_lets_a_client_subscribe_and_clear_a_retained_message() {
+    let broker = single_reactor();
+    let mut monitor = broker.broker().monitor();
+    let mut publisher = broker.client(Version::V5, "publisher");
+    publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"old"));
+    report_memory(&mut monitor, 95);
+    let mut cleaner = broker.watcher("t");
+    cleaner.expect_message("t", b"old");
+    cleaner.send_publish(&retained_message("t", QoS::AtMostOnce, b""));
+    std::thread::scope(|scope| {
+        let receiver = scope.spawn(|| drop(cleaner.expect_message("t", b"")));
+        wait_until(|| {
+            report_memory(&mut monitor, 95);
+            receiver.is_finished()
+        });
+    });
 }
 
 #[test]

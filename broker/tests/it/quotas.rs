@@ -12,7 +12,9 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::users::{broker_with_users, connect_as};
-use crate::support::{Client, TestBroker, last_will, message, retained_message, wait_until};
+use crate::support::{
+    Client, TestBroker, last_will, message, persistent_connect, retained_message, wait_until,
+};
 
 fn requests(filters: &[String]) -> Vec<(&str, SubscriptionOptions)> {
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
@@ -119,6 +121,27 @@ fn client_joins_thousands_of_groups_unless_their_names_are_long() {
     let long = (0..6).map(|n| format!("$share/{n}{}/#", "x".repeat(60_000)));
     assert_eq!(granted(&mut second, long), 5);
     assert_eq!(granted(&mut second, ["x".repeat(60_000)]), 1);
+}
+
+#[test]
+fn long_filters_of_subscribers_do_not_get_a_publisher_refused() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let level = "x".repeat(60_000);
+    for session in 0..8 {
+        let id = session.to_string();
+        let mut client = broker.connect(&persistent_connect(Version::V5, &id));
+        for number in 16 * session..16 * (session + 1) {
+            let suffix = if number < 64 { "" } else { "/#" };
+            let filter = format!("{level}/{}{suffix}", overlapping(number, 7));
+            let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+            client.subscribe(&[(filter.as_str(), options)]);
+        }
+    }
+    let topic = format!("{level}/x/x/x/x/x/x/x");
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let reason = publisher.publish_for_reason(&message(&topic, QoS::AtLeastOnce, b""));
+    assert!(!reason.is_error(), "{reason:?}");
 }
 
 #[test]

@@ -74,6 +74,11 @@ section! {
         #[key(path().optional(), example = "/etc/quorate/declarations.toml")]
         pub declarations: Option<PathBuf>,
 
+        /// How long ago the last successful backup may be before the alarm backup_overdue is
+        /// raised, or "off". A backup job reports success with `quorate backup record`.
+        #[key(duration().or_off(), default = "off", live = true)]
+        pub max_backup_age: Option<HumanDuration>,
+
         /// Timing profile: "default", or "fast" for tests and local development. With "fast",
         /// discovered cores form a cluster after 1 s instead of 5 s, and certificates and auth.file
         /// are checked every 250 ms instead of every 5 s. Leases are the same in both profiles, so

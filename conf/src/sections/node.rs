@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::zone::Zone;
 use toml::Value;
 
 use super::declare::section;
@@ -11,7 +12,8 @@ use crate::diagnostics::{ConfigError, Problem};
 use crate::value::byte_size::ByteSize;
 use crate::value::secret::Secret;
 use crate::value::syntax::{
-    Syntax, ValueType, items_of, node_name, path, secret, size, string, text_of, unknown_value,
+    Syntax, ValueType, items_of, node_name, path, secret, size, string, text_of, to_problem,
+    unknown_value,
 };
 
 /// A smaller limit would leave an idle node under memory pressure.
@@ -39,6 +41,12 @@ section! {
         #[key(Syntax::new(ValueType::StringList, roles), default = ["core", "replicant"])]
         pub roles: Roles,
 
+        /// Availability zone or rack of this node. If the cores are in at least three zones, none
+        /// of which has half of them, the cluster survives the loss of any one zone. A node prefers
+        /// the cores of its own zone for its feed and for reading backlogs. Unset by default.
+        #[key(string(zone).optional(), example = "eu-west-1a")]
+        pub zone: Option<Zone>,
+
         /// Directory for the node's persistent data. A relative path is resolved against the
         /// working directory.
         #[key(path(), default = "quorate-data")]
@@ -47,8 +55,8 @@ section! {
         /// Memory that a node with MQTT listeners tries to stay within: a size, "off", or "auto"
         /// for the limit of its cgroup or else the machine's physical memory. At 70% the node
         /// disconnects the clients that hold the most memory, at 85% it refuses connections and
-        /// subscriptions, and at 92% it pauses publishers. On any node, it also bounds the
-        /// cluster's quotas that are "auto".
+        /// subscriptions beyond a small reserve, and at 92% it pauses publishers. On any node, it
+        /// also bounds the message log's index, and the cluster's quotas that are "auto".
         #[key(Syntax::new(ValueType::Size, memory_limit), default = "auto")]
         pub max_memory: MemoryLimit,
 
@@ -85,6 +93,10 @@ fn memory_limit(value: &Value) -> Result<(MemoryLimit, Value), ConfigError> {
             Ok((MemoryLimit::Size(limit), Value::from(limit.to_string())))
         }
     }
+}
+
+fn zone(text: &str) -> Result<Zone, Problem> {
+    Zone::new(text).map_err(to_problem)
 }
 
 fn roles(value: &Value) -> Result<(Roles, Value), ConfigError> {

@@ -15,24 +15,25 @@ section! {
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts
-        /// 8KB more. Further subscriptions are refused. "auto" is 25% of a core's memory, and at
-        /// most 50% of a replicant's.
+        /// 8KB more. Further subscriptions are refused. "auto" is 23% of a core's memory, half of
+        /// that if it serves clients, and at most 40% of a replicant's.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_route_bytes: Option<ByteSize>,
 
         /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
-        /// Further sessions and subscriptions are refused. "auto" is 33% of a core's memory.
+        /// Further sessions and subscriptions are refused. "auto" is 28% of a core's memory, and
+        /// half of that if it serves clients.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_session_bytes: Option<ByteSize>,
 
         /// Maximum size of all wills, which every core holds. Further connections with a will are
-        /// refused. "auto" is 12% of a core's memory.
+        /// refused. "auto" is 10% of a core's memory, and half of that if it serves clients.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_will_bytes: Option<ByteSize>,
 
         /// Maximum size of all retained messages, which every node holds. A message takes about 500
         /// bytes more than its topic and payload. Further messages are not retained. "auto" is 5%
-        /// of a core's memory, and at most 15% of a replicant's.
+        /// of a core's memory, and at most 12% of a replicant's.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_retained_bytes: Option<ByteSize>,
 
@@ -43,7 +44,8 @@ section! {
 
         /// Maximum size of all delayed messages. Their payloads stay on disk, and each counts 512
         /// bytes more for the memory that it takes on a core. Further ones are refused, apart from
-        /// those already on their way. "auto" is 4% of a core's memory.
+        /// those already on their way. "auto" is 4% of a core's memory, and at most a quarter of
+        /// the disk space for streams and queues.
         #[key(size(1..=u64::MAX).or_auto(), default = "auto", live = true)]
         pub max_delayed_bytes: Option<ByteSize>,
 
@@ -86,17 +88,13 @@ impl QuotasConfig {
             configured.map(ByteSize::bytes).or(auto).unwrap_or(fallback)
         };
         let or_unlimited = |limit: Option<u32>| limit.map_or(u64::MAX, u64::from);
-        // The retained messages can take their share twice, with the replaced ones. All tables
-        // together then stay below the 85% at which a node refuses connections.
-        let on_all_nodes = |core_percent, replicant_percent| {
-            let on_cores = share(memory.of_cores, core_percent);
-            let on_replicants = share(memory.of_replicants, replicant_percent);
-            on_cores.into_iter().chain(on_replicants).min()
-        };
-        let routes = on_all_nodes(25, 50);
-        let sessions = share(memory.of_cores, 33);
-        let wills = share(memory.of_cores, 12);
-        let retained = on_all_nodes(5, 15);
+        let min = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        // These tables grow with the fleet, whose connections need the other half.
+        let for_fleet = min(memory.of_cores, memory.of_serving_cores.map(|all| all / 2));
+        let routes = min(share(for_fleet, 23), share(memory.of_replicants, 40));
+        let sessions = share(for_fleet, 28);
+        let wills = share(for_fleet, 10);
+        let retained = min(share(memory.of_cores, 5), share(memory.of_replicants, 12));
         let delayed = share(memory.of_cores, 4);
         let fallback = Quotas::DEFAULT;
         Quotas {
@@ -117,20 +115,44 @@ impl QuotasConfig {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::cluster::memory::{OBJECT_INDEX_PERCENT, SESSION_INDEX_PERCENT};
+
     use super::*;
+
+    /// Memory pressure ends below 65%. The replaced retained messages take that share again.
+    #[test]
+    fn full_default_quotas_and_indexes_cause_no_memory_pressure() {
+        let view = |quotas: &Quotas| quotas.route_bytes + 2 * quotas.retained_bytes;
+        for (of_serving_cores, max_percent) in [(Some(10_000), 60), (None, 90)] {
+            let quotas = QuotasConfig::default().values(SmallestMemory {
+                of_cores: Some(10_000),
+                of_serving_cores,
+                of_replicants: None,
+            });
+            let on_cores = quotas.session_bytes + quotas.will_bytes + quotas.delayed_bytes;
+            let indexes = SESSION_INDEX_PERCENT + OBJECT_INDEX_PERCENT;
+            assert!((view(&quotas) + on_cores) / 100 + indexes < max_percent);
+        }
+        let quotas = QuotasConfig::default().values(SmallestMemory {
+            of_replicants: Some(100),
+            ..SmallestMemory::default()
+        });
+        assert!(view(&quotas) < 65);
+    }
 
     #[test]
     fn default_sizes_follow_the_memory_and_the_rest_match_the_state_machine() {
         let expected = Quotas {
-            route_bytes: 500,
-            session_bytes: 3_300,
-            will_bytes: 1_200,
-            retained_bytes: 150,
+            route_bytes: 400,
+            session_bytes: 2_800,
+            will_bytes: 1_000,
+            retained_bytes: 120,
             delayed_bytes: 400,
             ..Quotas::DEFAULT
         };
         let memory = SmallestMemory {
             of_cores: Some(10_000),
+            of_serving_cores: None,
             of_replicants: Some(1_000),
         };
         let config = QuotasConfig::default();

@@ -1,5 +1,6 @@
 //! The `[sessions]` section.
 
+use quorate_model::cluster::log_layout::default_replication;
 use quorate_model::limits::MAX_SHARDS;
 
 use super::declare::section;
@@ -23,14 +24,15 @@ section! {
         pub log_shards: Option<u8>,
 
         /// Replication factor of each shard, capped at the number of core nodes. A shard accepts
-        /// writes while a majority of its replicas is up. Takes effect only on the node that forms
-        /// the cluster.
-        #[key(integer(1..=7), default = 3)]
-        pub log_replicas: u8,
+        /// writes while a majority of its replicas is up. By default it is 3, and becomes 5 once
+        /// the cluster has five core nodes. A change takes effect when all core nodes have it.
+        #[key(integer(1..=7).optional(), example = 3)]
+        pub log_replicas: Option<u8>,
 
         /// Approximate maximum size of the message log on each core's disk, at least 64000000
         /// bytes. Once backlogs fill 60% of it, an alarm names the user or client that holds the
-        /// most. Above 87%, that holder loses its oldest messages. Use the same value on all cores.
+        /// most. Above 87%, that holder loses its oldest messages. A lower limit applies if the
+        /// cores' disks are too small for this one. Use the same value on all cores.
         #[key(size(MIN_LOG_BYTES..=u64::MAX), default = "4GB", live = true)]
         pub max_log_bytes: ByteSize,
 
@@ -64,7 +66,8 @@ section! {
 
         /// Free disk space below which a core stops storing messages for persistent sessions and
         /// hands over any leadership. A shard accepts messages only while a majority of its
-        /// replicas has this much. Use the same value on all cores.
+        /// replicas has this much. At most a quarter of the disk is kept free. Use the same value
+        /// on all cores.
         #[key(size(1..=u64::MAX), default = "500MB", live = true)]
         pub min_free_disk: ByteSize,
     }
@@ -75,7 +78,10 @@ impl SessionsConfig {
     /// gain little from dividing it, and would pay for a Raft entry in each shard.
     pub fn shard_count(&self, expected_cores: Option<u16>) -> u8 {
         let cores = expected_cores.unwrap_or(1).min(MAX_SHARDS as u16) as u8;
-        let automatic = if cores > self.log_replicas { cores } else { 1 };
+        let replicas = self
+            .log_replicas
+            .unwrap_or(default_replication(cores.into()));
+        let automatic = if cores > replicas { cores } else { 1 };
         self.log_shards.unwrap_or(automatic)
     }
 }

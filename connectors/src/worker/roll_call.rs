@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
-/// Between two comparisons of a presence table. Also the longest rest after a roll call.
+/// The time between two comparisons of a presence table, and the longest pause after a roll call.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 /// A chunk should be delivered within this time, because new events wait behind it.
 const CHUNK_TIME: Duration = Duration::from_secs(1);

@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_model::ids::{NodeId, Revision, ShardIndex, Timestamp};
+use quorate_model::ids::{NodeId, ShardIndex, Timestamp};
 use quorate_model::protocol::frame::{self, Format};
-use quorate_model::protocol::wire::{self, RaftCommand};
+use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::{ClusterState, SourcePositions, StateSnapshot};
 use quorate_raft_store::LogReader;
-use quorate_raft_store::types::EntryPayload;
 use quorate_transport::Service;
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::file::Record;
 use crate::backup::rebuild::HASH_SEED;
+use crate::backup::replay::Replay;
 use crate::message_log::export::ShardExport;
 use crate::message_log::shards::Shards;
 use crate::peers::client::Peers;
@@ -99,7 +99,7 @@ pub(crate) struct ReplicaPosition {
     pub(crate) voters: Vec<NodeId>,
 }
 
-enum Export {
+pub(super) enum Export {
     State(StateSnapshot),
     Shard(u8, Box<ShardExport>),
 }
@@ -292,7 +292,7 @@ impl ExportService {
 }
 
 impl Export {
-    async fn next(&mut self) -> Result<Option<Record>, String> {
+    pub(super) async fn next(&mut self) -> Result<Option<Record>, String> {
         match self {
             Self::State(snapshot) => Ok(snapshot.next_chunk().map(Record::State)),
             Self::Shard(shard, export) => {
@@ -333,16 +333,10 @@ fn apply_remaining_entries(
     let last = log.last_log_id().map_or(0, |last| last.index);
     for index in state.revision().get() + 1..=last {
         let entry = log.entry(index).map_err(|error| error.to_string())?;
-        match entry
-            .ok_or("the Raft log changed while it was copied")?
-            .payload
-        {
-            EntryPayload::Normal(payload) => {
-                let batch = wire::decode_batch(&payload.0).map_err(|error| error.to_string())?;
-                state.apply(Revision::new(index), &batch, &payload.0);
-            }
-            _ => state.skip(Revision::new(index)),
-        }
+        let entry = entry.ok_or("the Raft log changed while it was copied")?;
+        state
+            .apply_entry(&entry)
+            .map_err(|error| error.to_string())?;
     }
     Ok(state.snapshot())
 }

@@ -23,6 +23,7 @@ use quorate_raft_store::StoreError;
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::backup::omission::Omission;
 use crate::local::platform::DiskError;
 
 const MAGIC: &[u8; 16] = b"quorate backup\n\0";
@@ -39,7 +40,7 @@ pub struct BackupHeader {
     pub cluster_version: u16,
     /// The release that wrote the backup.
     pub release: String,
-    /// Everything that was acknowledged before this time is included.
+    /// Everything that was acknowledged before this time is included, but for any omissions.
     pub started: Timestamp,
 }
 
@@ -66,6 +67,8 @@ enum Item {
     Aborted {
         reason: String,
     },
+    /// Follows the header of a backup of stopped cores, unless that is complete.
+    Omissions(Vec<Omission>),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -140,6 +143,10 @@ impl Encoder {
         self.item(&Item::Record(record))
     }
 
+    pub(crate) fn omissions(&mut self, omissions: Vec<Omission>) -> Vec<u8> {
+        self.item(&Item::Omissions(omissions))
+    }
+
     pub(crate) fn finish(mut self, result: Result<(), String>) -> Vec<u8> {
         let digest = self.hasher.digest128();
         self.item(&match result {
@@ -163,6 +170,7 @@ pub(crate) struct Decoder<R> {
     input: R,
     hasher: Xxh3,
     has_ended: bool,
+    pub(crate) omissions: Option<Vec<Omission>>,
 }
 
 impl<R: Read> Decoder<R> {
@@ -179,6 +187,7 @@ impl<R: Read> Decoder<R> {
             input,
             hasher: Xxh3::new(),
             has_ended: false,
+            omissions: None,
         };
         let header: BackupHeader = frame::decode(HEADER_FORMAT, &decoder.read_frame()?)?;
         version::check(header.cluster_version).map_err(|_| BackupError::TooNew)?;
@@ -198,6 +207,11 @@ impl<R: Read> Decoder<R> {
             &compression::decompress(&bytes, MAX_FRAME_BYTES)?,
         )? {
             Item::Record(record) => Ok(Some(record)),
+            Item::Omissions(_) if self.omissions.is_some() => damaged("a part is repeated"),
+            Item::Omissions(omissions) => {
+                self.omissions = Some(omissions);
+                self.next_record()
+            }
             Item::Aborted { reason } => Err(BackupError::Aborted(reason)),
             Item::End { digest } if digest != expected => {
                 damaged("parts are missing or out of order")

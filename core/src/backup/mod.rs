@@ -12,10 +12,14 @@
 //! - `source`: reads one copy of each Raft group, from this core or from others.
 //! - `rebuild`: validates a stream of records, and writes stores from it.
 //! - `create`, `restore`: the two ends of a backup.
+//! - `offline`, `replay`, `omission`: a backup from the stores of stopped cores, and what it lacks.
 
 pub(crate) mod create;
 pub(crate) mod export;
 pub(crate) mod file;
+pub(crate) mod offline;
+pub(crate) mod omission;
 pub(crate) mod rebuild;
+mod replay;
 pub(crate) mod restore;
 pub(crate) mod source;

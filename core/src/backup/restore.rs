@@ -11,9 +11,16 @@ use quorate_model::ids::{Incarnation, NodeId, Timestamp};
 use quorate_model::state::{Rebuild, RebuildKind};
 
 use crate::backup::file::{BackupError, BackupHeader, Decoder};
+use crate::backup::omission::Omission;
 use crate::backup::rebuild::{self, Contents};
 use crate::local::identity::{MembershipState, NodeIdentity};
 use crate::local::platform::Platform;
+
+pub struct VerifiedBackup {
+    pub header: BackupHeader,
+    pub contents: Contents,
+    pub omissions: Vec<Omission>,
+}
 
 /// Checks that a backup is complete and undamaged, in constant memory.
 pub fn check_backup_integrity(file: &mut dyn Read) -> Result<BackupHeader, BackupError> {
@@ -23,9 +30,14 @@ pub fn check_backup_integrity(file: &mut dyn Read) -> Result<BackupHeader, Backu
 }
 
 /// Reads a whole backup, and checks that this build can restore it.
-pub fn verify_backup(file: &mut dyn Read) -> Result<(BackupHeader, Contents), BackupError> {
+pub fn verify_backup(file: &mut dyn Read) -> Result<VerifiedBackup, BackupError> {
     let (header, mut decoder) = Decoder::open(file)?;
-    Ok((header, rebuild::check(&mut || decoder.next_record())?))
+    let contents = rebuild::check(&mut || decoder.next_record())?;
+    Ok(VerifiedBackup {
+        header,
+        contents,
+        omissions: decoder.omissions.unwrap_or_default(),
+    })
 }
 
 /// Writes a backup's data, from which the first core that starts on `platform` forms a new cluster.

@@ -46,7 +46,7 @@ use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
 use crate::membership::{autoclean, awaited_cores, founding, promotion};
 use crate::message_log::push;
-use crate::message_log::retention::{accountant, disk_space};
+use crate::message_log::retention::{accountant, adjustments, disk_space, limits};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
 use crate::peers::client::{DeferredTransport, Peers};
@@ -55,6 +55,9 @@ use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
 use crate::raft::wire::message::{PeerResponse, Refusal};
 use crate::runtime::new_task_group;
+use crate::scrub::copies;
+use crate::scrub::scrubber::Scrubber;
+use crate::scrub::status::Scrub;
 use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
@@ -72,6 +75,7 @@ pub(crate) struct ActiveMember {
     pub(crate) control: Arc<ControlService>,
     pub(crate) exports: Arc<ExportService>,
     pub(crate) queries: Queries,
+    pub(crate) scrub: Arc<Scrub>,
     pub(crate) directory: Arc<PeerDirectory>,
     transport: Transport,
     peer_sync: Arc<PeerSync>,
@@ -140,6 +144,7 @@ impl ActiveMember {
         };
         let config = CoreConfig {
             serves_clients: membership.roles.is_replicant(),
+            memory_limit: context.settings.memory_limit,
             timing,
             ..CoreConfig::new(node, incarnation)
         };
@@ -292,7 +297,9 @@ impl ActiveMember {
         tasks.spawn(reported_cursors.run(core.clone()));
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
+        tasks.spawn(adjustments::run(Arc::clone(&log_server)));
         tasks.spawn(accountant::run(Arc::clone(&log_server)));
+        tasks.spawn(limits::run(Arc::clone(&log_server), Arc::clone(&health)));
         tasks.spawn(disk_space::monitor(
             peers.clone(),
             Arc::clone(platform),
@@ -332,7 +339,16 @@ impl ActiveMember {
             )),
             MemberStage::Member => {}
         }
+        let scrub = Arc::<Scrub>::default();
+        let scrubber = Scrubber {
+            scrub: Arc::clone(&scrub),
+            core: core.clone(),
+            shards: Arc::clone(&shards),
+            identity: Arc::clone(identity),
+        };
+        tasks.spawn(scrubber.run());
         let shard_host = ShardHost {
+            scrub: Arc::clone(&scrub),
             context: Arc::clone(context),
             log: Arc::clone(&log_server),
             health,
@@ -371,6 +387,7 @@ impl ActiveMember {
             control,
             exports,
             queries,
+            scrub,
             directory,
             transport,
             peer_sync,
@@ -555,6 +572,10 @@ struct Services {
 impl Serve for Services {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         match (caller, service) {
+            (Caller::Node(_), Service::Shard) if copies::is_request(&request) => {
+                let shards = Arc::clone(&self.shards);
+                async move { copies::serve(&shards, request).await }.boxed()
+            }
             (Caller::Node(_), Service::Raft | Service::Shard) if self.exports.is_frozen() => {
                 std::future::ready(PeerResponse::Refused(Refusal::Stopped).encode()).boxed()
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::cluster::profile::Profile;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, RequestRejection};
@@ -18,6 +19,7 @@ use crate::state::members::core_peers;
 
 /// How often a non-voter contacts the other cores to find out whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const PROFILE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster's view of this node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +114,7 @@ async fn register_and_watch_state(
             Err(None) => backoff.wait().await,
         }
     }
+    report_profile(context, core).await;
     status.send_replace(IncarnationStatus::Up);
     loop {
         let node = core.node();
@@ -129,6 +132,7 @@ async fn register_and_watch_state(
         if is_down {
             return IncarnationStatus::LeaseExpired;
         }
+        report_profile(context, core).await;
         tokio::select! {
             biased;
             result = members_changed.changed() => if result.is_err() {
@@ -137,6 +141,29 @@ async fn register_and_watch_state(
             },
             () = tokio::time::sleep(REMOVAL_CHECK_INTERVAL) => probe_for_removal(peers).await,
         }
+    }
+}
+
+fn own_profile(context: &NodeContext) -> Profile {
+    Profile {
+        zone: context.settings.zone.clone(),
+        log_replicas: context.settings.shard_replicas,
+    }
+}
+
+/// Makes one attempt to bring this core's profile in the cluster state up to date.
+async fn report_profile(context: &NodeContext, core: &Core) {
+    let profile = own_profile(context);
+    let is_outdated = core.read_local(|state| {
+        let view = state.view();
+        view.accepts_profiles() && view.profile(core.node()) != Some(&profile)
+    });
+    if !is_outdated {
+        return;
+    }
+    let command = Command::SetProfile(Box::new(profile));
+    if let Err(error) = core.propose_with_timeout(command, PROFILE_TIMEOUT).await {
+        tracing::debug!(%error, "failed to report this core's profile; will retry");
     }
 }
 

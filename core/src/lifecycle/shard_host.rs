@@ -18,12 +18,15 @@ use crate::health::Health;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::membership::reconciler::{ReconciledGroup, Reconciler};
-use crate::message_log::retention::collector;
+use crate::message_log::retention::{backpressure, collector};
 use crate::message_log::server::LogServer;
 use crate::message_log::shared::fetch;
 use crate::message_log::{Shard, leader_balance, objects, tail};
 use crate::raft::membership::{FormError, form};
+use crate::raft::replica::StartError;
 use crate::raft::supervisor::CoreFailure;
+use crate::scrub::repair::ShardRepair;
+use crate::scrub::status::Scrub;
 use crate::state::core::Core;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,6 +75,7 @@ pub(crate) struct ShardHost {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) log: Arc<LogServer>,
     pub(crate) health: Arc<Health>,
+    pub(crate) scrub: Arc<Scrub>,
     pub(crate) clock: Arc<dyn TimeSource>,
     pub(crate) reconciler: Arc<Reconciler>,
     /// Signals changes to the members and the layout.
@@ -174,6 +178,9 @@ impl ShardHost {
             return Ok(Some(PlacementEvent::StoreDeleted));
         }
         let Some(shard) = self.open(number, !state.has_data(), running).await? else {
+            if self.log.shards.awaits_repair(number) {
+                return Ok(None);
+            }
             let reason = format!("the store of message log shard {number} is missing");
             return Err(Failure::Damaged(Damage {
                 reason,
@@ -190,7 +197,7 @@ impl ShardHost {
         Ok((!state.has_data()).then_some(PlacementEvent::StoreCreated))
     }
 
-    /// Starts a shard unless it is running. Returns `None` if it has no store.
+    /// Starts a shard unless it is running. Returns `None` if it has no store, or awaits a repair.
     async fn open(
         &self,
         number: u8,
@@ -204,11 +211,22 @@ impl ShardHost {
         let platform = Arc::clone(&self.context.platform);
         let shards = Arc::clone(&self.log.shards);
         let open = shards.open(number, may_create, peers, platform, Arc::clone(&self.clock));
-        let shard = to_completion(open).await?;
+        let shard = match to_completion(open.map(Ok)).await? {
+            Err(NodeError::Start(StartError::AwaitsRepair(store))) => {
+                self.tasks
+                    .spawn(self.repair(number).run_before_start(store));
+                None
+            }
+            opened => opened?,
+        };
         if let Some(shard) = &shard {
             running.insert(number, (shard.clone(), self.spawn_tasks(shard)));
         }
         Ok(shard)
+    }
+
+    fn repair(&self, number: u8) -> ShardRepair {
+        ShardRepair::new(Arc::clone(&self.scrub), Arc::clone(&self.log), number)
     }
 
     fn spawn_tasks(&self, shard: &Shard) -> watch::Sender<()> {
@@ -220,6 +238,15 @@ impl ShardHost {
                 .run(group, self.changed.clone())
                 .boxed(),
             collector::run(Arc::clone(&self.log), shard.clone()).boxed(),
+            backpressure::announce(
+                self.core().clone(),
+                Arc::clone(&self.log.shards),
+                shard.clone(),
+            )
+            .boxed(),
+            self.repair(shard.number)
+                .run(shard.replica.store_health.clone())
+                .boxed(),
             fetch::scan(self.core().clone(), shard.clone()).boxed(),
             leader_balance::run(peers.clone(), shard.clone()).boxed(),
             Arc::clone(&self.health)

@@ -7,6 +7,7 @@ use quinn::AsyncUdpSocket;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::zone::Zone;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::timing::Timing;
 use quorate_transport::admission::{ProbeRefusal, ProbeRequest};
@@ -43,8 +44,9 @@ pub struct NodeSettings {
     pub bootstrap_mode: BootstrapMode,
     /// Number of message log shards; used only if this node forms the cluster.
     pub shards: u8,
-    /// The number of cores that store each shard. Used only when forming a cluster.
-    pub shard_replicas: u8,
+    /// The number of cores that are to store each shard. `None` follows the size of the cluster.
+    pub shard_replicas: Option<u8>,
+    pub zone: Option<Zone>,
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,

@@ -155,7 +155,7 @@ impl NodeIdentity {
     }
 
     /// The node ID whose stores are in use.
-    pub(crate) fn store_owner(&self) -> Option<NodeId> {
+    pub fn store_owner(&self) -> Option<NodeId> {
         match self.state {
             MembershipState::Restored { node } => Some(node),
             _ => self.membership().map(|membership| membership.node),

@@ -104,6 +104,20 @@ impl IdentityStore {
         update.await
     }
 
+    /// Writes the identity again if its file is damaged or missing, and returns whether it was.
+    pub(crate) async fn repair_file(&self) -> Result<bool, DiskError> {
+        let write_guard = Arc::clone(&self.write_lock).lock_owned().await;
+        let current = self.get();
+        let repair = move |platform: &dyn Platform| {
+            let _write_guard = write_guard;
+            if platform.load_identity()?.is_some() {
+                return Ok(false);
+            }
+            platform.save_identity(&current).map(|()| true)
+        };
+        run_blocking(&self.platform, repair).await
+    }
+
     /// Waits for any write that is in progress.
     pub(crate) async fn flush(&self) {
         drop(self.write_lock.lock().await);

@@ -78,12 +78,38 @@ pub trait Platform: Send + Sync + 'static {
     /// Returns unpredictable random bits for IDs.
     fn random(&self) -> u128;
 
-    /// Free space on the message log's disk, or `None` if it is unknown.
-    fn free_disk_bytes(&self) -> Option<u64> {
+    /// The file system of the stores, or `None` if it is unknown. Does not wait for the disk.
+    fn disk_space(&self) -> Option<DiskSpace> {
         None
     }
 
+    fn disk_usage(&self) -> Result<DiskUsage, DiskError> {
+        Ok(DiskUsage::default())
+    }
+
+    /// Sets the size of a file that only keeps disk space from other programs.
+    fn resize_ballast(&self, _bytes: u64) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     fn fault_point(&self, _: FaultPoint) {}
+}
+
+/// In bytes, without what the file system keeps for root.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub size: u64,
+    pub free: u64,
+}
+
+/// The bytes that a core's own files take.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskUsage {
+    /// All shards, with their indexes and snapshots.
+    pub messages: u64,
+    /// The metadata group's log and snapshots.
+    pub metadata: u64,
+    pub ballast: u64,
 }
 
 /// Runs blocking disk I/O on the blocking thread pool, or inline in the simulator.

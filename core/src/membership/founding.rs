@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::lease::Lease;
+use quorate_model::cluster::log_layout::default_replication;
 use quorate_model::cluster::member::{Liveness, Member};
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::state::command::Command;
@@ -163,9 +164,10 @@ fn initial_commands(
         let count = founding.awaited_cores;
         commands.push(Command::AwaitCores { count });
     }
+    let automatic = default_replication(founding.awaited_cores.into());
     commands.push(Command::CreateLog {
         shards: settings.shards,
-        replication: settings.shard_replicas,
+        replication: settings.shard_replicas.unwrap_or(automatic),
     });
     for (serial, certificate) in &membership.credentials.authorities {
         commands.push(Command::AddAuthority {

@@ -191,6 +191,19 @@ impl Reconciler {
                 raft.deferred_removals.insert(node);
                 continue;
             }
+            if let Some(placement) = &placement
+                && would_lose_spread(core, &metrics, placement, &step)
+            {
+                let voters = placement.assigned();
+                if can_replace_voters(peers, &raft, &voters).await {
+                    return self.replace_voters(target, voters).await;
+                }
+                // A demotion is judged below, so that a failed core can still be removed.
+                if let ReconcileStep::Promote { voters } = &step {
+                    raft.caught_up.retain(|node| !voters.contains(node));
+                    continue;
+                }
+            }
             if let ReconcileStep::Demote { voters } = &step
                 && let Some(leaving_voter) = raft.voters.difference(voters).next().copied()
             {
@@ -237,6 +250,25 @@ impl Reconciler {
         }
     }
 
+    /// Changes several voters at once, by joint consensus.
+    async fn replace_voters(
+        &self,
+        target: &ReconciledGroup,
+        voters: BTreeSet<NodeId>,
+    ) -> RoundOutcome {
+        let group = target.group(self.peers.core());
+        if !voters.contains(&group.node()) {
+            group.wake().await;
+            let mut successors = group.successors().into_iter();
+            if let Some((successor, _)) = successors.find(|(node, _)| voters.contains(node)) {
+                group.transfer_leadership_to(successor).await;
+                return RoundOutcome::Blocked;
+            }
+        }
+        self.execute_step(target, ReconcileStep::Promote { voters })
+            .await
+    }
+
     async fn execute_step(&self, target: &ReconciledGroup, step: ReconcileStep) -> RoundOutcome {
         let core = self.peers.core();
         let description = describe_step(core, &step);
@@ -275,6 +307,37 @@ impl Reconciler {
     }
 }
 
+/// Whether a shard survives the loss of any zone now and with its planned voters, but would not
+/// after `step`. Between three voters in three zones and three others, that is so for any step.
+fn would_lose_spread(
+    core: &Core,
+    metrics: &CoreMetrics,
+    placement: &ShardPlacement,
+    step: &ReconcileStep,
+) -> bool {
+    let (ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters }) = step else {
+        return false;
+    };
+    let zones = core.read_local(|state| state.view().cores().zones);
+    // In a joint configuration, `metrics.voters` is the union of both sets.
+    let may_be_spread = metrics.is_joint || zones.is_spread(&metrics.voters);
+    may_be_spread && zones.is_spread(&placement.assigned()) && !zones.is_spread(voters)
+}
+
+/// Whether all new `voters` have caught up, and a majority of `voters` responds.
+async fn can_replace_voters(
+    peers: &Peers,
+    raft: &RaftMembership,
+    voters: &BTreeSet<NodeId>,
+) -> bool {
+    for learner in voters.difference(&raft.voters) {
+        if !raft.caught_up.contains(learner) || !has_current_state(peers, *learner).await {
+            return false;
+        }
+    }
+    is_majority_reachable(peers, voters).await
+}
+
 /// Whether a learner responds, and has applied about as much of the cluster state as this core. It
 /// may have stored the log minutes earlier. As a voter it would raise the size of the quorum, but
 /// could neither renew leases nor serve as the leader.
@@ -292,8 +355,9 @@ async fn awaits_successor(
     raft: &RaftMembership,
     leaving_voter: NodeId,
 ) -> bool {
-    let assigned = placement.nodes(ReplicaState::is_assigned);
-    let successors: Vec<NodeId> = assigned
+    // No successor is assigned until a released replica has been deleted, so that stands for one.
+    let successors: Vec<NodeId> = placement
+        .nodes(|state| state != ReplicaState::Leaving)
         .filter(|node| !raft.voters.contains(node))
         .collect();
     let stays_in_cluster = peers.core().read_local(|state| {

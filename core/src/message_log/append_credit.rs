@@ -25,6 +25,11 @@ impl AppendCredit {
         }
     }
 
+    /// Whether there is enough for the heavy publishers too.
+    pub(super) const fn is_ample(self) -> bool {
+        self.0 >= MAX_ENTRY_BYTES / 4 * 3
+    }
+
     pub(super) fn covers(self, commands: &[ShardCommand]) -> bool {
         let bytes: usize = commands.iter().map(appended_bytes).sum();
         bytes <= self.0

@@ -3,6 +3,7 @@
 //! Only a sink's own node may pass over its messages (see `state::connectors`).
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{BulkAction, ObjectOutcomes, ObjectRequest};
@@ -14,7 +15,10 @@ use crate::message_log::shards::object_shard;
 use crate::state::connectors::foreign_connectors;
 use crate::state::core::Core;
 
-pub(super) fn check_write(
+/// A replicant's view can be ahead of this core. After this time, the replicant tries another.
+const REVISION_TIMEOUT: Duration = Duration::from_millis(100);
+
+pub(super) async fn check_write(
     core: &Core,
     shard: u8,
     commands: &[ShardCommand],
@@ -23,10 +27,26 @@ pub(super) fn check_write(
         return Err(FeedRefusal::unavailable("this core knows no shards yet"));
     };
     if shard != object_shard {
-        return check_replicant_write(commands, None);
+        check_replicant_write(commands, None)?;
+        return check_revisions(core, commands).await;
     }
     let catalog = core.read_local(|state| state.view().catalog().clone());
     check_replicant_write(commands, Some(&catalog))
+}
+
+/// The readers of a shard wait for the revision of each append, so that revision must exist. It is
+/// enough that this core has received its entry, so that a write does not wait for `apply`.
+async fn check_revisions(core: &Core, commands: &[ShardCommand]) -> Result<(), FeedRefusal> {
+    let revisions = commands.iter().filter_map(|command| match command {
+        ShardCommand::Append { view_revision, .. } => Some(view_revision.get()),
+        _ => None,
+    });
+    let newest = revisions.max().unwrap_or(0);
+    let received = core.replica().group().wait_for_entry(newest);
+    match tokio::time::timeout(REVISION_TIMEOUT, received).await {
+        Ok(true) => Ok(()),
+        _ => Err(FeedRefusal::unavailable("this core knows no such revision")),
+    }
 }
 
 /// Refuses the request, or removes the parts that `node` may not ask for.

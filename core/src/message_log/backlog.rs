@@ -4,7 +4,7 @@
 use quorate_model::message_log::BacklogSpan;
 
 use crate::message_log::index::{
-    Coverage, Extent, IndexError, IndexSnapshot, Period, Subscriptions,
+    Coverage, Extent, IndexError, IndexSnapshot, Lists, Period, Subscriptions,
 };
 
 /// A span of extents ends once it holds `SPAN_GROWTH / max_spans` of the backlog so far. With 64
@@ -30,20 +30,35 @@ pub(crate) fn measure(
     period: Period,
     max_spans: usize,
 ) -> Result<Vec<Vec<BacklogSpan>>, IndexError> {
+    let readers: Vec<_> = readers.iter().map(|reader| (reader, period)).collect();
+    measure_each(index, &readers, max_spans)
+}
+
+/// Like [`measure`], with a period for each reader.
+pub(crate) fn measure_each(
+    index: &IndexSnapshot,
+    readers: &[(&Subscriptions, Period)],
+    max_spans: usize,
+) -> Result<Vec<Vec<BacklogSpan>>, IndexError> {
     let empty = |_| Spans {
         spans: Vec::new(),
         max_spans: max_spans.max(1),
         stored_bytes: 0,
     };
     let mut backlogs: Vec<Spans> = readers.iter().map(empty).collect();
-    // The extents are the outer loop, so that the postings of each are loaded only once.
+    // The extents are the outer loop, so that each is loaded only once.
     for extent in index.extents() {
-        if period.coverage(&extent.block.bounds) == Coverage::Nothing {
+        let may_need = |(subscriptions, period): &(&Subscriptions, Period)| {
+            period.coverage(&extent.block.bounds) != Coverage::Nothing
+                && extent.may_match(subscriptions)
+        };
+        if !readers.iter().any(may_need) {
             continue;
         }
-        for (subscriptions, backlog) in readers.iter().zip(&mut backlogs) {
+        let lists = index.lists(extent)?;
+        for (&(subscriptions, period), backlog) in readers.iter().zip(&mut backlogs) {
             if subscriptions.next() < extent.offsets.end {
-                backlog.add_extent(index, extent, subscriptions, period)?;
+                backlog.add_extent(index, extent, &lists, subscriptions, period)?;
             }
         }
     }
@@ -79,13 +94,14 @@ impl Spans {
         &mut self,
         index: &IndexSnapshot,
         extent: &Extent,
+        lists: &Lists,
         subscriptions: &Subscriptions,
         period: Period,
     ) -> Result<(), IndexError> {
         // The messages that get no span of their own.
         let mut remainder = Vec::new();
         let mut partial = Vec::new();
-        for found in extent.matches(subscriptions) {
+        for found in extent.matches(lists, subscriptions) {
             let totals = &found.list.totals;
             let bounds = extent.block.bounds_of(found.list);
             let unconsumed = extent.coverage(found.list, found.position);

@@ -5,6 +5,7 @@
 //! message is in it, so a fleet that has been away together shares the disk reads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
@@ -13,6 +14,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
+use quorate_raft_store::StoreError;
 
 use crate::message_log::Shard;
 use crate::message_log::index::{Extent, IndexError, IndexSnapshot, Posting, Subscriptions};
@@ -58,6 +60,9 @@ struct Selection {
     offsets: BTreeSet<Offset>,
     bytes: u64,
     deliveries: usize,
+    /// Each session stops before its first message in one of these ascending ranges.
+    damaged: Vec<Range<Offset>>,
+    has_met_damage: bool,
 }
 
 /// The subscriptions of a session that its node has read up to `next`. The stored cursor is further
@@ -82,7 +87,7 @@ pub(super) fn read(
     readers: &[Reader],
     depth: ReadDepth,
 ) -> Result<CatchUpBatch, IndexError> {
-    let (offsets, sessions) = plan(index, readers, depth)?;
+    let (offsets, sessions) = plan(index, readers, depth, shard.damaged_offsets())?;
     let mut messages = MessageBatchWriter::default();
     shard.read_messages(&offsets, |message| {
         // The broker needs neither list, and they can be far larger than the message.
@@ -101,12 +106,16 @@ pub(super) fn plan(
     index: &IndexSnapshot,
     readers: &[Reader],
     depth: ReadDepth,
+    damaged: Vec<Range<Offset>>,
 ) -> Result<(Vec<Offset>, Vec<SessionProgress>), IndexError> {
     let mut planner = Planner {
         index,
         sessions: Vec::with_capacity(readers.len()),
         waiting: BTreeMap::new(),
-        selection: Selection::default(),
+        selection: Selection {
+            damaged,
+            ..Selection::default()
+        },
         loads: 0,
     };
     for reader in readers {
@@ -117,6 +126,15 @@ pub(super) fn plan(
     }
     for number in 0..readers.len() {
         planner.serve_session(number)?;
+    }
+    // A failure makes the caller try another replica, and pause before its next read.
+    let mut pairs = planner.sessions.iter().zip(readers);
+    let has_progress = pairs.any(|(session, reader)| {
+        session.progress.next > reader.next || session.progress.next >= index.end()
+    });
+    if planner.selection.has_met_damage && !has_progress {
+        let location = String::from("the next message of each session");
+        return Err(StoreError::Damaged { location }.into());
     }
     let offsets = planner.selection.offsets.into_iter().collect();
     let sessions = planner.sessions.into_iter();
@@ -165,20 +183,32 @@ impl<'a> Planner<'a> {
                 break;
             }
             self.loads += usize::from(is_stored);
-            self.serve_extent(extent)?;
+            match self.serve_extent(extent) {
+                // This stops only the sessions that wait for the extent.
+                Err(IndexError::Store(StoreError::Damaged { .. })) => {
+                    self.selection.has_met_damage = true;
+                }
+                result => result?,
+            }
         }
         Ok(())
     }
 
     /// Each session that waits for the extent either moves past it, or gets no more in this read.
     fn serve_extent(&mut self, extent: &Extent) -> Result<(), IndexError> {
-        let postings = self.index.postings(extent)?;
         let waiting = self.waiting.remove(&extent.offsets.start);
+        let lists = self.index.lists(extent)?;
+        let mut postings = None;
         for (number, subscriptions) in waiting.unwrap_or_default() {
             if self.selection.deliveries == MAX_DELIVERIES {
                 break;
             }
-            let unconsumed = extent.unconsumed(&postings, &extent.matches(subscriptions));
+            let matches = extent.matches(&lists, subscriptions);
+            if postings.is_none() && !matches.is_empty() {
+                postings = Some(self.index.postings(extent)?);
+            }
+            let loaded = postings.as_deref().map_or(&[][..], Vec::as_slice);
+            let unconsumed = extent.unconsumed(loaded, &matches);
             if self.sessions[number].take_while_room(&unconsumed, &mut self.selection) {
                 self.advance(number, subscriptions, extent.offsets.end);
             }
@@ -211,6 +241,17 @@ impl Selection {
     }
 
     fn try_add_message(&mut self, posting: &Posting) -> bool {
+        let next_damage = self
+            .damaged
+            .partition_point(|range| range.end <= posting.offset);
+        if self
+            .damaged
+            .get(next_damage)
+            .is_some_and(|range| range.start <= posting.offset)
+        {
+            self.has_met_damage = true;
+            return false;
+        }
         let is_new = !self.offsets.contains(&posting.offset);
         if self.deliveries >= MAX_DELIVERIES || (is_new && self.bytes >= READ_BYTES) {
             return false;

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{Offset, Revision, ShardIndex, Timestamp};
@@ -14,14 +15,29 @@ use quorate_model::message_log::objects::ObjectRow;
 use quorate_model::message_log::{MessageBatch, MessageBatchWriter, Run, ShardState};
 use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
+use quorate_raft_store::{OfflineStore, StoreError};
 use tokio::sync::watch;
 
 use crate::message_log::retention::compaction::{RUN_BYTES, RUN_MESSAGES};
 use crate::message_log::shard::EntryRange;
 use crate::message_log::{Shard, machine};
 
+const REPAIR_WAIT: Duration = Duration::from_secs(8);
+
+/// Where the entries are read.
+enum Log {
+    Running {
+        shard: Shard,
+        _purge_hold: watch::Receiver<()>,
+    },
+    Stopped {
+        store: OfflineStore,
+        replicas: Vec<OfflineStore>,
+    },
+}
+
 pub(crate) struct ShardExport {
-    shard: Shard,
+    log: Log,
     state_at_start: ShardState,
     /// The end of the runs that have been read.
     runs_read_to: Offset,
@@ -34,7 +50,6 @@ pub(crate) struct ShardExport {
     open_batch: Option<MessageBatchWriter>,
     closed_batches: VecDeque<MessageBatch>,
     object_rows: Option<Box<dyn Iterator<Item = Vec<ObjectRow>> + Send + Sync>>,
-    _purge_hold: watch::Receiver<()>,
 }
 
 impl Shard {
@@ -59,9 +74,31 @@ impl ShardExport {
             let machine = machine::read(&shard.machine);
             (machine.state().clone(), machine.oldest_state().clone())
         };
-        let replay = oldest.build();
-        Self {
+        let log = Log::Running {
             shard,
+            _purge_hold: purge_hold,
+        };
+        Self::between(log, oldest.build(), state_at_start, last_entry)
+    }
+
+    /// Exports the entries of a stopped replica that lead from `oldest` to `newest`.
+    pub(crate) fn offline(
+        store: OfflineStore,
+        replicas: Vec<OfflineStore>,
+        oldest: ShardState,
+        newest: ShardState,
+    ) -> Self {
+        Self::between(Log::Stopped { store, replicas }, oldest, newest, None)
+    }
+
+    fn between(
+        log: Log,
+        replay: ShardState,
+        state_at_start: ShardState,
+        last_entry: Option<ShardIndex>,
+    ) -> Self {
+        Self {
+            log,
             runs_read_to: state_at_start.trim_offset(),
             first_entry: replay.last_applied().next(),
             last_entry: state_at_start
@@ -72,7 +109,6 @@ impl ShardExport {
             open_batch: Some(MessageBatchWriter::default()),
             closed_batches: VecDeque::new(),
             object_rows: None,
-            _purge_hold: purge_hold,
         }
     }
 
@@ -140,19 +176,29 @@ impl ShardExport {
 
     /// Returns `None` for a blank or membership entry.
     async fn payload(&self, entry: ShardIndex) -> Result<Option<Bytes>, String> {
-        let replica = Arc::clone(&self.shard.replica);
-        let read = move || replica.log()?.entry(entry.get());
-        let found = self.shard.offload(read).await;
-        match found
-            .map_err(|error| error.to_string())?
-            .map(|entry| entry.payload)
-        {
-            Some(EntryPayload::Normal(payload)) => Ok(Some(payload.0)),
-            Some(_) => Ok(None),
-            None => Err(format!(
-                "shard {} has reclaimed the space of messages that were not copied yet",
-                self.shard.number
-            )),
+        let found = match &self.log {
+            Log::Running { shard, .. } => {
+                let replica = Arc::clone(&shard.replica);
+                let read = move || replica.log()?.entry(entry.get());
+                let mut found = shard.offload(read.clone()).await;
+                if let Err(StoreError::Damaged { .. }) = found {
+                    let repaired = shard.replica.store_health.repaired(entry.get());
+                    // The next read reports a repair that has failed.
+                    let _ = tokio::time::timeout(REPAIR_WAIT, repaired).await;
+                    found = shard.offload(read).await;
+                }
+                found.transpose().ok_or_else(|| {
+                    format!(
+                        "shard {} has reclaimed the space of messages that were not copied yet",
+                        shard.number
+                    )
+                })?
+            }
+            Log::Stopped { store, replicas } => store.entry(entry.get(), replicas),
+        };
+        match found.map_err(|error| error.to_string())?.payload {
+            EntryPayload::Normal(payload) => Ok(Some(payload.0)),
+            _ => Ok(None),
         }
     }
 

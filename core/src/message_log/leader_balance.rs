@@ -50,7 +50,7 @@ fn transfer_target(core: &Core, shard: &Shard) -> Option<NodeId> {
     // An outdated layout can at worst delay a transfer or cause a needless one.
     let preferred = core.read_local(|state| {
         let layout = state.view().log_layout()?;
-        let is_settled = layout.shards().all(|(_, shard)| shard.is_settled());
+        let is_settled = layout.is_settled();
         layout.preferred_leader(shard.number).filter(|_| is_settled)
     })?;
     let mut successors = shard.replica.group().successors().into_iter();

@@ -46,8 +46,10 @@ use quorate_model::message_log::{
 use quorate_model::protocol::compression;
 use quorate_model::protocol::frame::{self, Format};
 use quorate_model::state::command::Batch;
+use quorate_raft_store::types::EntryPayload;
 use quorate_raft_store::{
-    Capture, Machine, MachineError, PointRecord, SnapshotDecoder, SnapshotEncoder,
+    Capture, LogReader, Machine, MachineError, PointRecord, SnapshotDecoder, SnapshotEncoder,
+    StoreError,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::watch;
@@ -55,6 +57,7 @@ use tokio::sync::watch;
 use crate::message_log::append_credit::AppendCredit;
 use crate::message_log::index::{
     Attachments, BlocksRecord, IndexError, IndexSnapshot, MessageIndex, OffsetIndex, OffsetsRecord,
+    PointLists,
 };
 use crate::message_log::oldest_state::{MAX_SUMMARY_BYTES, OldestState, encode_delta};
 use crate::raft::propose::batch_cache::BatchCache;
@@ -84,8 +87,9 @@ pub(crate) struct ShardMachine {
     /// that the budget also bounds the work of reading and copying them.
     total_bytes: u64,
     append_credit: AppendCredit,
-    /// A snapshot point is recorded after this many bytes.
-    point_interval_bytes: u64,
+    /// A snapshot point is recorded after this many bytes. `None` in a machine that computes one
+    /// given point again.
+    point_interval_bytes: Option<u64>,
     batch_cache: Arc<BatchCache<ShardCommand>>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -121,11 +125,12 @@ impl ShardMachine {
     pub(super) fn new(
         batch_cache: Arc<BatchCache<ShardCommand>>,
         point_interval_bytes: u64,
+        max_index_bytes: usize,
     ) -> Self {
         Self {
             state: ShardState::default(),
             offsets: OffsetIndex::default(),
-            index: MessageIndex::default(),
+            index: MessageIndex::new(max_index_bytes),
             new_point: None,
             oldest_run_entry: None,
             restored_at: Default::default(),
@@ -134,7 +139,7 @@ impl ShardMachine {
             newest_point_state: ShardState::default(),
             total_bytes: 0,
             append_credit: AppendCredit::default(),
-            point_interval_bytes,
+            point_interval_bytes: Some(point_interval_bytes),
             batch_cache,
             applied: watch::Sender::new(0),
         }
@@ -164,6 +169,10 @@ impl ShardMachine {
             return Err(IndexError::Incomplete);
         }
         Ok(self.index.snapshot(self.state.next_offset(), store))
+    }
+
+    pub(super) fn index_memory_size(&self) -> usize {
+        self.index.memory_size()
     }
 
     /// Each snapshot point after the purge point, with the size of the entries since the previous.
@@ -312,16 +321,19 @@ impl ShardMachine {
     }
 
     /// Completes an entry of size `bytes`, and records a snapshot point if one is due.
-    fn finish_entry(&mut self, index: ShardIndex, bytes: usize) {
+    fn finish_entry(&mut self, index: ShardIndex, bytes: usize, asks_for_point: bool) {
         self.total_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES) as u64;
         let bytes_since_point = self.total_bytes - self.newest_point().total_bytes;
         // A point encodes each changed row, and a few small entries can remove 100,000.
         let rows_at_point = self.newest_point_state.objects().pending_rows();
         let changed_rows = rows_at_point.abs_diff(self.state.objects().pending_rows());
-        if bytes_since_point >= self.point_interval_bytes
-            || changed_rows >= ObjectTables::ROWS_PER_COMMAND
-            || self.index.is_point_due()
-        {
+        let is_due = |interval| {
+            asks_for_point
+                || bytes_since_point >= interval
+                || changed_rows >= ObjectTables::ROWS_PER_COMMAND
+                || self.index.is_point_due()
+        };
+        if self.point_interval_bytes.is_some_and(is_due) {
             self.add_point();
         }
         self.advance_to(index);
@@ -360,15 +372,19 @@ impl Machine for ShardMachine {
         let mut applied = self.state.apply(entry, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
         let mut uncompressed = 0;
+        let mut asks_for_point = false;
         for command in batch.requests.iter().flat_map(|request| &request.commands) {
             uncompressed += message_bytes(command) as usize;
             self.append_credit.record(command);
+            // See `lost::take_point`.
+            asks_for_point |=
+                matches!(command, ShardCommand::Compact(run) if run.kept.next == Offset::default());
         }
         let entry_bytes = payload.len().max(uncompressed);
         self.index_entry(&batch, &applied, entry_bytes);
         self.offsets.add(entry, applied, self.state.next_offset());
         self.offsets.trim_before(self.state.compacted_to());
-        self.finish_entry(entry, entry_bytes);
+        self.finish_entry(entry, entry_bytes, asks_for_point);
         Ok(Outcomes::new::<ShardCommand>(outcomes))
     }
 
@@ -379,7 +395,7 @@ impl Machine for ShardMachine {
             // Index 0 denotes the initial state, which the store must know as a snapshot point.
             self.add_point();
         }
-        self.finish_entry(ShardIndex::new(index), 0);
+        self.finish_entry(ShardIndex::new(index), 0, false);
         Outcomes::default()
     }
 
@@ -400,6 +416,15 @@ impl Machine for ShardMachine {
     }
 
     fn take_snapshot_point(&mut self) -> Option<PointRecord> {
+        self.new_point.take()
+    }
+
+    fn take_final_point(&mut self, index: u64) -> Option<PointRecord> {
+        let has_new_entries = self.total_bytes > self.newest_point().total_bytes;
+        if !has_new_entries || self.state.last_applied().get() != index {
+            return None;
+        }
+        self.add_point();
         self.new_point.take()
     }
 
@@ -435,7 +460,7 @@ impl Machine for ShardMachine {
 
     fn replace(&mut self, restored: ShardState) -> ShardState {
         self.offsets = OffsetIndex::default();
-        self.index = MessageIndex::starting_at(restored.next_offset());
+        self.index.restart_at(restored.next_offset());
         self.snapshot_points = VecDeque::from([SnapshotPoint::initial(&restored)]);
         self.oldest_state = OldestState::new(restored.clone());
         self.newest_point_state = restored.clone();
@@ -465,6 +490,54 @@ impl SnapshotEncoder for ShardSnapshotEncoder {
         let build = || self.state.build().snapshot();
         self.snapshot.get_or_insert_with(build).next_chunk()
     }
+}
+
+/// Decodes only the lists from the summary of the snapshot point at `point`.
+pub(super) fn decode_lists(point: ShardIndex, summary: &[u8]) -> Result<PointLists, StoreError> {
+    let corrupt = |error| StoreError::corrupt(format!("the index at entry {point}"), error);
+    let bytes = compression::decompress(summary, MAX_SUMMARY_BYTES).map_err(corrupt)?;
+    let to_lists = |summary: &ArchivedPointSummary| summary.blocks.to_lists();
+    frame::with_archived::<PointSummary, _>(POINT_FORMAT, &bytes, to_lists).map_err(corrupt)
+}
+
+/// Computes the record of the snapshot point at `point` again, from the entries since the previous
+/// one. `None` if the point is no longer needed. Waits for the disk.
+pub(super) fn rebuild_point(
+    machine: &RwLock<ShardMachine>,
+    log: &LogReader,
+    point: ShardIndex,
+) -> Result<Option<PointRecord>, StoreError> {
+    let machine = read(machine);
+    let points = machine.snapshot_points.iter().skip(1);
+    if !points.clone().any(|other| other.index == point) {
+        return Ok(None);
+    }
+    let earlier: Vec<_> = points
+        .take_while(|other| other.index < point)
+        .cloned()
+        .collect();
+    let oldest = machine.oldest_state.clone();
+    drop(machine);
+    // A clone that was advanced would pass its state on to the machine.
+    let mut previous = OldestState::new(oldest.build());
+    for earlier in earlier {
+        previous.advance(earlier.index, earlier.delta);
+    }
+    let mut scratch = ShardMachine::new(Arc::new(BatchCache::new(1)), 0, usize::MAX);
+    scratch.point_interval_bytes = None;
+    scratch.replace(previous.build());
+    for index in previous.index().get() + 1..=point.get() {
+        match log.entry(index)?.map(|entry| entry.payload) {
+            Some(EntryPayload::Normal(payload)) => {
+                let applied = scratch.apply(index, &payload.0);
+                applied.map_err(|error| StoreError::corrupt("the log", error))?
+            }
+            Some(_) => scratch.skip(index),
+            None => return Ok(None),
+        };
+    }
+    scratch.add_point();
+    Ok(scratch.new_point)
 }
 
 fn check_index(restored: &ShardState, expected: u64) -> Result<(), MachineError> {

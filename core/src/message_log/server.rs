@@ -137,7 +137,7 @@ impl LogServer {
             return Err(FeedRefusal::NotAllowed { detail });
         }
         if from.is_some_and(|from| !from.roles.is_core()) {
-            authorization::check_write(self.peers.core(), shard, &request.commands)?;
+            authorization::check_write(self.peers.core(), shard, &request.commands).await?;
         }
         self.check_live(from)?;
         let shard = self.shard(shard)?;
@@ -301,7 +301,9 @@ impl LogServer {
         let shard = self.shard(request.shard)?;
         let period = self.period(request.until);
         let requested = Arc::new(request.clone());
+        let permit = Arc::new(Arc::clone(&shard.measurements).acquire_owned().await);
         let query = move |index: &IndexSnapshot, state: &StateCopy| {
+            let _permit = &permit;
             let subscriptions =
                 |reader| state.sessions.positions(reader, requested.shard).collect();
             let readers: Vec<Subscriptions> = requested.readers.iter().map(subscriptions).collect();
@@ -313,7 +315,8 @@ impl LogServer {
 
     fn period(&self, until: Timestamp) -> Period {
         let core = self.peers.core();
-        let expiry = budget::expiry(core.config(), core.entry_time());
+        let now = core.entry_time();
+        let expiry = core.read_local(|state| budget::expiry(core.config(), state.view(), now));
         Period { expiry, until }
     }
 
@@ -495,6 +498,11 @@ impl LogCores for LogServer {
         self.peers
             .core()
             .read_local(|state| replicas_in(state.view(), shard))
+    }
+
+    fn is_in_own_zone(&self, other: NodeId) -> bool {
+        let core = self.peers.core();
+        core.read_local(|state| state.view().share_zone(core.node(), other))
     }
 
     fn local_node(&self) -> Option<NodeId> {

@@ -7,11 +7,14 @@
 //! The newest entries are cached. All other reads leave the async threads, which run Raft.
 
 use std::borrow::Borrow;
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_model::cluster::memory::{OBJECT_INDEX_PERCENT, SESSION_INDEX_PERCENT};
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, ShardIndex};
@@ -22,15 +25,16 @@ use quorate_model::message_log::{
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Batch;
-use quorate_raft_store::{Engine, Offload, StoreError};
+use quorate_raft_store::{DamagePolicy, Engine, Offload, PointRecord, StoreError};
 use quorate_transport::Link;
 use tokio::sync::{Semaphore, watch};
 
 use crate::clock::TimeSource;
 use crate::config::CoreConfig;
 use crate::message_log::append_credit::AppendCredit;
-use crate::message_log::index::{AttachmentId, Attachments, IndexError, IndexSnapshot};
+use crate::message_log::index::{AttachmentId, Attachments, IndexError, IndexSnapshot, PointLists};
 use crate::message_log::machine::{self, ShardMachine};
+use crate::message_log::retention::lost::Discard;
 use crate::message_log::retention::purge;
 use crate::message_log::tail::{ParkedReads, RoutedCache};
 use crate::message_log::{ShardLink, SharedDispatcher};
@@ -45,6 +49,29 @@ const CACHE_BYTES: usize = 8 << 20;
 const SCAN_READ_BYTES: usize = 1 << 18;
 /// Limits the threads that work for one shard at a time.
 const MAX_BLOCKING_TASKS: usize = 8;
+/// Applies if the node cannot find out how much memory it has.
+const ASSUMED_MEMORY_BYTES: u64 = 2 << 30;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ShardKind {
+    /// One of `count` session shards.
+    Sessions {
+        count: u8,
+    },
+    Objects,
+}
+
+impl ShardKind {
+    /// The memory for the shard's index, on a core that has `memory` bytes.
+    fn index_bytes(self, memory: Option<u64>) -> usize {
+        let percent = memory.unwrap_or(ASSUMED_MEMORY_BYTES) / 100;
+        let bytes = match self {
+            Self::Sessions { count } => percent * SESSION_INDEX_PERCENT / u64::from(count.max(1)),
+            Self::Objects => percent * OBJECT_INDEX_PERCENT,
+        };
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+}
 
 /// A cloneable handle to one shard on this core.
 #[derive(Clone)]
@@ -60,14 +87,19 @@ pub(crate) struct Shard {
     pub(super) machine: Arc<RwLock<ShardMachine>>,
     /// The Raft log is not purged while this has receivers.
     pub(super) purge_holds: watch::Sender<()>,
+    /// What the disk has free beyond its reserve, which limits those holds.
+    pub(super) spare_disk_bytes: Arc<AtomicU64>,
     /// The entry that was last read by offset in the object shard. One entry can take a stream's
     /// reader or a queue several reads.
     last_read: Arc<Mutex<Option<Arc<DecodedEntry>>>>,
+    pub(super) discard: Arc<Mutex<Option<Discard>>>,
     offload: Offload,
     blocking_tasks: Arc<Semaphore>,
     /// Admits one requested survey at a time. Each can take seconds in a large fleet, so the retries
     /// of a console would otherwise use all blocking tasks, and stop the catch-up reads.
     pub(super) surveys: Arc<Semaphore>,
+    /// The same for two measurements of backlogs, which can load every block.
+    pub(super) measurements: Arc<Semaphore>,
     /// Admits one seek in the index at a time, because any subscriber of a stream can repeat them.
     pub(super) seeks: Arc<Semaphore>,
 }
@@ -117,7 +149,7 @@ impl Shard {
     /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
     pub(crate) async fn start(
         number: u8,
-        stores_objects: bool,
+        kind: ShardKind,
         mut config: CoreConfig,
         engine: Arc<dyn Engine>,
         io: IoMode,
@@ -125,10 +157,12 @@ impl Shard {
         clock: Arc<dyn TimeSource>,
     ) -> Result<Self, StartError> {
         config.store.cache_bytes = CACHE_BYTES;
+        config.store.on_damage = DamagePolicy::Mark;
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
         let machine = ShardMachine::new(
             Arc::clone(&batch_cache),
             config.compaction.shard_purge_bytes,
+            kind.index_bytes(config.memory_limit),
         );
         let applied = machine.watch_applied();
         let machine = Arc::new(RwLock::new(machine));
@@ -145,21 +179,31 @@ impl Shard {
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let group = Arc::clone(builder.replica.group());
         let purge_holds = watch::Sender::new(());
-        let purge_task = purge::run(group, Arc::clone(&machine), applied, purge_holds.clone());
+        let spare_disk_bytes = Arc::new(AtomicU64::new(u64::MAX));
+        let purge_task = purge::run(
+            group,
+            Arc::clone(&machine),
+            applied,
+            purge_holds.clone(),
+            Arc::clone(&spare_disk_bytes),
+        );
         builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
-            stores_objects,
+            stores_objects: matches!(kind, ShardKind::Objects),
             dispatcher: Arc::default(),
             routed: Arc::default(),
             parked_reads: Arc::default(),
             last_read: Arc::default(),
+            discard: Arc::default(),
             offload,
             blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
             surveys: Arc::new(Semaphore::new(1)),
+            measurements: Arc::new(Semaphore::new(2)),
             seeks: Arc::new(Semaphore::new(1)),
             machine,
             purge_holds,
+            spare_disk_bytes,
             replica: builder.run(),
         })
     }
@@ -201,6 +245,10 @@ impl Shard {
 
     pub(crate) fn retained_bytes(&self) -> u64 {
         machine::read(&self.machine).retained_bytes()
+    }
+
+    pub(crate) fn index_memory_size(&self) -> usize {
+        machine::read(&self.machine).index_memory_size()
     }
 
     /// The size of all entries that this replica has applied. Only differences are meaningful.
@@ -251,6 +299,54 @@ impl Shard {
     /// See [`ShardMachine::point_sizes`].
     pub(crate) fn point_sizes(&self) -> Vec<(ShardIndex, u64)> {
         machine::read(&self.machine).point_sizes()
+    }
+
+    /// See [`machine::rebuild_point`].
+    pub(crate) fn rebuild_point(
+        &self,
+        point: ShardIndex,
+    ) -> Result<Option<PointRecord>, StoreError> {
+        machine::rebuild_point(&self.machine, &self.replica.log()?, point)
+    }
+
+    /// The discard of lost entries, until the log can be purged past them.
+    pub(super) fn pending_discard(&self) -> Option<Discard> {
+        let purge_point = machine::read(&self.machine).purge_point();
+        let mut discard = self.discard.lock();
+        discard.take_if(|discard| discard.point <= purge_point);
+        discard.clone()
+    }
+
+    /// The ascending, disjoint ranges of offsets whose messages are stored in these entries.
+    pub(super) fn offsets_in(&self, entries: impl IntoIterator<Item = u64>) -> Vec<Range<Offset>> {
+        let entries: BTreeSet<_> = entries.into_iter().map(ShardIndex::new).collect();
+        if entries.is_empty() {
+            return Vec::new();
+        }
+        let machine = machine::read(&self.machine);
+        let state = machine.state();
+        let runs = state
+            .runs_after(Offset::default())
+            .filter(|run| entries.contains(&run.source.entry));
+        let mut ranges: Vec<_> = runs.map(|run| run.start..run.end).collect();
+        for entry in entries {
+            let Some(appended) = machine.offsets().appended_by(entry, state.next_offset()) else {
+                continue;
+            };
+            let start = appended.start.max(state.compacted_to());
+            match ranges.last_mut() {
+                _ if start >= appended.end => {}
+                Some(last) if last.end == start => last.end = appended.end,
+                _ => ranges.push(start..appended.end),
+            }
+        }
+        ranges
+    }
+
+    /// The offsets whose entries await repair.
+    pub(super) fn damaged_offsets(&self) -> Vec<Range<Offset>> {
+        let entries = self.replica.store_health.damage().entries.clone();
+        self.offsets_in(entries.into_keys())
     }
 
     /// Runs work that blocks, or that takes long, on a thread of its own.
@@ -332,7 +428,15 @@ impl Shard {
             }
             let location = self.locate(first..first.next());
             let Location { found, indexes } = location.ok_or(IndexError::Outdated)?;
-            let entry = self.load_first(indexes)?;
+            let entry = match self.load_first(indexes) {
+                // A caller that accepts a partial read gets the messages before the damage.
+                Err(IndexError::Store(StoreError::Damaged { .. }))
+                    if bytes > 0 && max_bytes < usize::MAX =>
+                {
+                    return Ok(first);
+                }
+                entry => entry?,
+            };
             if let Some(entry) = &entry {
                 bytes += entry.encoded_bytes.max(machine::DISK_BLOCK_BYTES);
             }
@@ -370,7 +474,11 @@ impl Shard {
             Some(location.found)
         } else {
             let load = || self.load(location, SCAN_READ_BYTES);
-            self.offload.block_in_place(load)?
+            match self.offload.block_in_place(load) {
+                // This scan waits for the repair, and those at other offsets go on.
+                Err(StoreError::Damaged { .. }) => None,
+                entries => entries?,
+            }
         };
         let Some(entries) = entries else {
             return Ok((from, 0));
@@ -470,6 +578,12 @@ impl Shard {
 impl Attachments for Replica<ShardCommand> {
     fn read(&self, id: AttachmentId) -> Result<Option<Vec<u8>>, StoreError> {
         self.log()?.attachment(id.point.get(), id.number)
+    }
+
+    fn read_lists(&self, point: ShardIndex) -> Result<Option<PointLists>, StoreError> {
+        let summary = self.log()?.summary(point.get())?;
+        let lists = summary.map(|summary| machine::decode_lists(point, &summary));
+        lists.transpose()
     }
 }
 

@@ -14,6 +14,7 @@ use quorate_model::message_log::{LogLayout, ReplicaState, ShardCommand, ShardPla
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
 use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
+use quorate_raft_store::{Engine, StoreScrubber};
 use quorate_transport::Service;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -23,8 +24,10 @@ use crate::local::error::NodeError;
 use crate::local::platform::{Platform, run_blocking};
 use crate::message_log::retention::backpressure;
 use crate::message_log::retention::drops::Drops;
+use crate::message_log::shard::ShardKind;
 use crate::message_log::{Shard, split_shard_number};
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
+use crate::raft::replica::StartError;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 use crate::state::core::Core;
 
@@ -34,20 +37,43 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// How long a leader may take to confirm its quorum for a report. Must be below `REPORT_TIMEOUT`.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How full this core's disk is. Each level includes the measures of the lower ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DiskLevel {
+    #[default]
+    Ample,
+    /// Even costly compactions are worthwhile.
+    Short,
+    /// Followers refuse messages, unless their shards need them.
+    Low,
+    /// No new append is admitted.
+    Critical,
+    /// No message is written, not even a copy.
+    Exhausted,
+}
+
+/// A store whose replica cannot start until some of its entries have been repaired.
+#[derive(Clone)]
+struct StalledStore {
+    engine: Arc<dyn Engine>,
+    /// Closed once the repair has ended.
+    scrubber: StoreScrubber,
+}
+
 /// The shards that are open on this core.
 #[derive(Default)]
 pub(crate) struct Shards {
     open: RwLock<BTreeMap<u8, Shard>>,
+    stalled: RwLock<BTreeMap<u8, StalledStore>>,
     /// Cancelled on shutdown, after which no shards are opened.
     closed: CancellationToken,
     /// Held while a shard is being opened or closed, so that shutdown waits for that to finish.
     open_lock: Mutex<()>,
     /// The messages that this core has dropped from backlogs because of a limit or expiry.
     pub(crate) drops: Drops,
-    /// Set while the disk has no room for messages.
-    refuses_messages: AtomicBool,
-    /// Set while the disk space that is left is to be kept for sessions.
-    is_reserved_for_sessions: AtomicBool,
+    disk_level: RwLock<DiskLevel>,
+    /// Set while a shard has no majority with room on its disks, unless this core counts.
+    is_needed: AtomicBool,
 }
 
 impl Shards {
@@ -64,6 +90,18 @@ impl Shards {
 
     pub(crate) fn get(&self, number: u8) -> Option<Shard> {
         self.open.read().get(&number).cloned()
+    }
+
+    pub(crate) fn awaits_repair(&self, number: u8) -> bool {
+        self.stalled.read().contains_key(&number)
+    }
+
+    /// The store of a shard that is open, or awaits a repair.
+    pub(crate) fn scrubber(&self, number: u8) -> Option<StoreScrubber> {
+        match self.get(number) {
+            Some(shard) => shard.replica.scrubber().ok(),
+            None => Some(self.stalled.read().get(&number)?.scrubber.clone()),
+        }
     }
 
     /// Whether every shard that `core` is to store is open, and the cluster has recorded that its
@@ -119,16 +157,21 @@ impl Shards {
         join_all(reports).await.into_iter().flatten().collect()
     }
 
-    pub(crate) fn set_refuses_messages(&self, refuses: bool) {
-        self.refuses_messages.store(refuses, Relaxed);
+    pub(crate) fn disk_level(&self) -> DiskLevel {
+        *self.disk_level.read()
     }
 
-    pub(crate) fn set_reserved_for_sessions(&self, is_reserved: bool) {
-        self.is_reserved_for_sessions.store(is_reserved, Relaxed);
+    pub(crate) fn set_disk_level(&self, level: DiskLevel) {
+        *self.disk_level.write() = level;
     }
 
-    pub(crate) fn is_reserved_for_sessions(&self) -> bool {
-        self.is_reserved_for_sessions.load(Relaxed)
+    pub(crate) fn set_needed(&self, is_needed: bool) {
+        self.is_needed.store(is_needed, Relaxed);
+    }
+
+    fn refuses_messages(&self) -> bool {
+        let level = self.disk_level();
+        level == DiskLevel::Exhausted || level >= DiskLevel::Low && !self.is_needed.load(Relaxed)
     }
 
     /// Routes a Raft RPC from another core to its shard.
@@ -136,9 +179,7 @@ impl Shards {
         let target = split_shard_number(message)
             .and_then(|(number, request)| Some((self.get(number)?, request)));
         match target {
-            Some((_, request))
-                if self.refuses_messages.load(Relaxed) && appends_messages(&request) =>
-            {
+            Some((_, request)) if self.refuses_messages() && appends_messages(&request) => {
                 tokio::time::sleep(REFUSAL_DELAY).await;
                 PeerResponse::Refused(Refusal::Overloaded).encode()
             }
@@ -215,8 +256,8 @@ impl Shards {
     }
 
     /// Opens a shard's store and starts its Raft replica. Returns `None` if there is no store and
-    /// `may_create` is false, or after shutdown. Must not be cancelled, which would leave files
-    /// open.
+    /// `may_create` is false, after shutdown, or between `AwaitsRepair` and the end of that repair.
+    /// Must not be cancelled, which would leave files open.
     pub(crate) async fn open(
         self: Arc<Self>,
         number: u8,
@@ -235,23 +276,40 @@ impl Shards {
                 .open_shard(node, number, may_create)
                 .map_err(NodeError::from)
         };
-        let Some(engine) = run_blocking(&platform, open_store).await? else {
+        let stalled = self.stalled.read().get(&number).cloned();
+        let engine = match stalled {
+            Some(StalledStore { engine, scrubber }) => {
+                if let Some(error) = scrubber.health().error() {
+                    return Err(error.into());
+                }
+                scrubber.health().is_closed().then_some(engine)
+            }
+            None => run_blocking(&platform, open_store).await?,
+        };
+        let Some(engine) = engine else {
             return Ok(None);
         };
         let config = peers.core().config().clone();
         let link = peers.transport().link(Service::Shard);
-        let stores_objects = object_shard(peers.core()) == Some(number);
-        let shard = Shard::start(
-            number,
-            stores_objects,
-            config,
-            engine,
-            platform.io_mode(),
-            link,
-            clock,
-        )
-        .await?;
+        // The object shard follows the session shards.
+        let kind = match object_shard(peers.core()) {
+            Some(last) if last == number => ShardKind::Objects,
+            last => ShardKind::Sessions {
+                count: last.unwrap_or(1),
+            },
+        };
+        let io = platform.io_mode();
+        let started =
+            Shard::start(number, kind, config, Arc::clone(&engine), io, link, clock).await;
+        if let Err(StartError::AwaitsRepair(scrubber)) = &started {
+            let scrubber = scrubber.clone();
+            self.stalled
+                .write()
+                .insert(number, StalledStore { engine, scrubber });
+        }
+        let shard = started?;
         self.open.write().insert(number, shard.clone());
+        self.stalled.write().remove(&number);
         Ok(Some(shard))
     }
 
@@ -263,6 +321,10 @@ impl Shards {
         platform: Arc<dyn Platform>,
     ) -> Result<(), NodeError> {
         let _guard = self.open_lock.lock().await;
+        let stalled = self.stalled.write().remove(&number);
+        if let Some(stalled) = stalled {
+            stalled.scrubber.close().await;
+        }
         let shard = self.open.write().remove(&number);
         if let Some(shard) = shard {
             shard.shutdown().await;
@@ -280,6 +342,10 @@ impl Shards {
     pub(crate) async fn shutdown(&self) {
         self.closed.cancel();
         let _guard = self.open_lock.lock().await;
+        let stalled = std::mem::take(&mut *self.stalled.write());
+        for stalled in stalled.into_values() {
+            stalled.scrubber.close().await;
+        }
         let open = std::mem::take(&mut *self.open.write());
         for shard in open.into_values() {
             shard.shutdown().await;
@@ -321,7 +387,12 @@ fn appends_messages(request: &[u8]) -> bool {
         };
         wire::decode_batch::<ShardCommand>(&payload.0).is_ok_and(|batch| {
             let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
-            commands.any(|command| matches!(command, ShardCommand::Append { .. }))
+            commands.any(|command| {
+                matches!(
+                    command,
+                    ShardCommand::Append { .. } | ShardCommand::Compact(_)
+                )
+            })
         })
     })
 }

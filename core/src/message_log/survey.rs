@@ -10,8 +10,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::Range;
-use std::ptr;
 
 use quorate_model::ids::{Offset, Revision, ShardIndex};
 use quorate_model::message_log::{BacklogSize, Holder, HolderUsage, ShardSurvey, Usage};
@@ -20,7 +18,7 @@ use quorate_model::state::{ReadPosition, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::message_log::index::{
-    Coverage, Expiry, Extent, FilterSet, IndexError, IndexSnapshot, Period, PostingList,
+    Coverage, Expiry, Extent, IndexError, IndexSnapshot, Period, PostingList,
 };
 
 /// Limits the size of a report to about 25,000 consumers.
@@ -75,11 +73,7 @@ struct Sweep<'a> {
     /// For each extent, the highest revision up to it, and its first offset.
     revisions: Vec<(Revision, Offset)>,
     /// Indexes into `survey.filters`.
-    by_filter: HashMap<&'a TopicFilter, usize>,
-    /// For each filter set, where `set_slots` has those indexes for its filters. Millions of lists
-    /// share the sets, and a lookup by address need not load any text.
-    by_set: HashMap<*const FilterSet, Range<usize>>,
-    set_slots: Vec<usize>,
+    by_filter: HashMap<TopicFilter, usize>,
     survey: Survey<'a>,
 }
 
@@ -102,8 +96,6 @@ impl<'a> Survey<'a> {
             expiry: period.expiry,
             revisions: revisions.collect(),
             by_filter: HashMap::new(),
-            by_set: HashMap::new(),
-            set_slots: Vec::new(),
             survey: Self {
                 sessions,
                 filters: Vec::new(),
@@ -115,8 +107,7 @@ impl<'a> Survey<'a> {
         for extent in index.extents().rev() {
             let live_bytes = if extent.block.bounds.max_time > period.until {
                 sweep.survey.has_newer_messages = true;
-                let lists = extent.block.lists.iter();
-                lists.map(|list| list.totals.size().stored_bytes).sum()
+                extent.block.stored_bytes
             } else {
                 sweep.visit(extent)?
             };
@@ -209,19 +200,22 @@ fn truncate(holders: &mut Vec<HolderUsage>) {
     }
 }
 
-impl<'a> Sweep<'a> {
+impl Sweep<'_> {
     /// Charges the extent's messages to their holders, and returns their stored size.
-    fn visit(&mut self, extent: &'a Extent) -> Result<u64, IndexError> {
+    fn visit(&mut self, extent: &Extent) -> Result<u64, IndexError> {
         if self.expiry.unexpired(&extent.block.bounds) == Coverage::Nothing {
             return Ok(0);
         }
         let mut live_bytes = 0;
-        let mut held_lists = Vec::with_capacity(extent.block.lists.len());
+        let lists = self.index.lists(extent)?;
+        let mut held_lists = Vec::with_capacity(lists.all().len());
         let mut subscribed = Vec::new();
-        for list in &extent.block.lists {
+        for list in lists.all() {
             let mut from = Offset::MAX;
-            let slots = self.slots_of(&list.filters);
-            for &slot in &self.set_slots[slots] {
+            for filter in list.filters.iter() {
+                let Some(slot) = self.slot_of(filter) else {
+                    continue;
+                };
                 self.survey.filters[slot].reach(extent.offsets.start);
                 let start = self.survey.filters[slot].first_start();
                 if self.coverage(extent, list, start) != Coverage::Nothing {
@@ -230,6 +224,8 @@ impl<'a> Sweep<'a> {
                 }
             }
             live_bytes += self.size_from(extent, list, from)?.stored_bytes;
+            subscribed.sort_unstable();
+            subscribed.dedup();
             let filter_count = subscribed.len();
             for slot in subscribed.drain(..) {
                 held_lists.push(HeldList {
@@ -309,29 +305,17 @@ impl<'a> Sweep<'a> {
         Ok(())
     }
 
-    /// The part of `set_slots` that belongs to `set`.
-    fn slots_of(&mut self, set: &'a FilterSet) -> Range<usize> {
-        let address = ptr::from_ref(set);
-        if let Some(slots) = self.by_set.get(&address) {
-            return slots.clone();
-        }
-        let start = self.set_slots.len();
-        for filter in set.iter() {
-            let slot = self.slot_of(filter);
-            self.set_slots.push(slot);
-        }
-        let slots = start..self.set_slots.len();
-        self.by_set.insert(address, slots.clone());
-        slots
-    }
-
-    /// The filter's place in `survey.filters`. Looks up its subscribers when it is first seen.
-    fn slot_of(&mut self, filter: &'a TopicFilter) -> usize {
+    /// The filter's place in `survey.filters`. Looks up its subscribers when it is first seen. One
+    /// without any gets no place, because no quota bounds the number of those.
+    fn slot_of(&mut self, filter: &str) -> Option<usize> {
         if let Some(slot) = self.by_filter.get(filter) {
-            return *slot;
+            return Some(*slot);
         }
-        let readers = self.survey.sessions.readers(filter, self.shard);
-        let mut holding = Vec::new();
+        let filter = TopicFilter::new(filter).ok()?;
+        let mut readers = self.survey.sessions.readers(&filter, self.shard).peekable();
+        readers.peek()?;
+        // Most filters of a large fleet have one subscriber.
+        let mut holding = Vec::with_capacity(1);
         let mut unreached = Vec::new();
         for (reader, position) in readers {
             let start = self.start_of(position);
@@ -349,11 +333,11 @@ impl<'a> Sweep<'a> {
             joined_at: BTreeMap::new(),
             size: BacklogSize::default(),
             share: 0.0,
-            charged: Vec::new(),
+            charged: Vec::with_capacity(1),
         });
         let slot = self.survey.filters.len() - 1;
         self.by_filter.insert(filter, slot);
-        slot
+        Some(slot)
     }
 
     /// The offset from which a subscription holds its filter's messages. It may be too low by the

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join, join_all};
 use quorate_conf::SessionsConfig;
 use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
@@ -23,6 +23,7 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::report::SessionBacklog;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
+use quorate_raft_store::types::LogId;
 use quorate_transport::{ClusterClock, JoinToken, LogError, LogRole, MessageLog, Serve, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -52,8 +53,12 @@ use crate::membership::operation::{
 use crate::message_log::Shard;
 use crate::message_log::retention::accountant;
 use crate::message_log::retention::drops::{BacklogLoss, DropCause};
+use crate::message_log::retention::limits;
+use crate::message_log::retention::lost::LostMessages;
 use crate::message_log::retention::total_backlog::{self, ShardBacklog};
-use crate::metrics::{RaftLatencies, ShardMetrics};
+use crate::metrics::{RaftLatencies, ReplicaProgress, ShardMetrics, VoterHealth};
+use crate::scrub::discard::{self, DiscardError, DiscardMode};
+use crate::scrub::status::ScrubStatus;
 use crate::sessions::list::measure_backlogs;
 use crate::state::core::Core;
 use crate::state::members;
@@ -490,6 +495,36 @@ impl CoreNode {
     }
 }
 
+/// Scrubbing and repair.
+impl CoreNode {
+    pub fn scrub_status(&self) -> ScrubStatus {
+        let status = self
+            .active()
+            .map(|active| active.scrub.status.lock().clone());
+        status.unwrap_or_default()
+    }
+
+    /// Verifies all data now, or after the pass that is running.
+    pub fn start_scrub(&self) {
+        if let Some(active) = self.active() {
+            active.scrub.status.lock().is_running = true;
+            active.scrub.start.notify_one();
+        }
+    }
+
+    /// Gives up the messages in `entries`, if this core leads the shard and every replica confirms
+    /// that it has no intact copy.
+    pub async fn discard_lost(
+        &self,
+        shard: u8,
+        entries: &[LogId],
+        mode: DiscardMode,
+    ) -> Result<LostMessages, DiscardError> {
+        let active = self.active().ok_or(DiscardError::NotLeader)?;
+        Box::pin(discard::run(&active.log_server, shard, entries, mode)).await
+    }
+}
+
 /// The message log.
 impl CoreNode {
     /// Whether this core has opened its message log shards, which can take a while after a restart.
@@ -559,6 +594,14 @@ impl CoreNode {
         Box::pin(accountant::preview(&active.log_server, limits)).await
     }
 
+    /// Puts `config` into force, even if that discards messages.
+    pub async fn confirm_limits(&self, config: &SessionsConfig) -> Result<(), crate::ProposeError> {
+        match self.core() {
+            Some(core) => limits::confirm(&core, config).await,
+            None => Ok(()),
+        }
+    }
+
     /// Measures the shards that this core leads, unless they are unchanged since `previous`. The
     /// work grows with the index and the subscriptions.
     pub async fn shard_backlogs(&self, previous: &[ShardBacklog]) -> Vec<ShardBacklog> {
@@ -595,8 +638,35 @@ impl CoreNode {
             addressed: shard.state().addressed(),
             messages: shard.state().message_count(),
             bytes: shard.retained_bytes(),
+            index_bytes: shard.index_memory_size() as u64,
         };
         self.open_shards().into_iter().map(metrics).collect()
+    }
+
+    /// Which open replicas catch up within `limit`, by shard. `None` is the metadata group.
+    pub async fn replica_progress(&self, limit: Duration) -> Vec<(Option<u8>, ReplicaProgress)> {
+        let Some(core) = self.core() else {
+            return Vec::new();
+        };
+        let progress =
+            |shard: Shard| async move { (Some(shard.number), shard.replica.progress(limit).await) };
+        let shards = join_all(self.open_shards().into_iter().map(progress));
+        let (metadata, mut replicas) = join(core.replica().progress(limit), shards).await;
+        replicas.push((None, metadata));
+        replicas
+    }
+
+    /// The voters of each group that this core leads, by shard. `None` is the metadata group.
+    pub fn led_groups(&self) -> Vec<(Option<u8>, VoterHealth)> {
+        let metadata = self
+            .core()
+            .and_then(|core| core.replica().group().voter_health());
+        let mut groups = Vec::from_iter(metadata.map(|health| (None, health)));
+        for shard in self.open_shards() {
+            let health = shard.replica.group().voter_health();
+            groups.extend(health.map(|health| (Some(shard.number), health)));
+        }
+        groups
     }
 
     pub(super) fn open_shards(&self) -> Vec<Shard> {

@@ -13,6 +13,7 @@ use quorate_transport::Link;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::CoreConfig;
+use crate::metrics::VoterHealth;
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::quiescence::Quiescence;
 use crate::raft::tie_break::TieBreak;
@@ -247,6 +248,13 @@ impl Group {
         })
     }
 
+    /// Waits until this replica's log reaches `index`. Returns false if openraft has stopped.
+    pub(crate) async fn wait_for_entry(&self, index: u64) -> bool {
+        let mut metrics = self.raft.metrics();
+        let reached = metrics.wait_until(|metrics| metrics.last_log_index >= Some(index));
+        reached.await.is_ok()
+    }
+
     /// Waits until this replica's log no longer ends at `index`, or openraft has stopped.
     pub(crate) async fn wait_for_entry_after(&self, index: Option<u64>) {
         let mut metrics = self.raft.metrics();
@@ -301,6 +309,24 @@ impl Group {
         successors
             .map(|(lag, _, voter)| (NodeId::new(voter), lag))
             .collect()
+    }
+
+    /// `None` unless this node leads. Sends nothing, so a quiescent group stays so.
+    pub(crate) fn voter_health(&self) -> Option<VoterHealth> {
+        let metrics = self.raft.server_metrics().borrow_watched().clone();
+        let term = leader_term(&metrics)?;
+        let followers = self.successors().into_iter();
+        let in_sync = followers.filter(|(_, lag)| *lag <= VoterHealth::MAX_LAG_ENTRIES);
+        let in_sync = in_sync.map(|(node, _)| node).chain([self.node()]);
+        Some(VoterHealth {
+            term,
+            voter_sets: metrics
+                .membership_config
+                .membership()
+                .get_joint_config()
+                .clone(),
+            in_sync: in_sync.map(NodeId::get).collect(),
+        })
     }
 
     pub(crate) fn search_leader(&self) -> LeaderSearch {

@@ -15,7 +15,7 @@ use openraft::raft::{
 };
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use quorate_model::ids::NodeId;
-use quorate_raft_store::SnapshotFile;
+use quorate_raft_store::{SnapshotFile, StoreError, StoreHealth};
 use quorate_transport::Link;
 use tokio::sync::Semaphore;
 
@@ -48,6 +48,7 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) tie_break: TieBreak,
     pub(crate) quiescence: Arc<Quiescence>,
     pub(crate) kind: GroupKind,
+    pub(crate) store_health: StoreHealth,
 }
 
 pub(crate) struct PeerNetwork {
@@ -57,6 +58,7 @@ pub(crate) struct PeerNetwork {
     tie_break: TieBreak,
     quiescence: Arc<Quiescence>,
     kind: GroupKind,
+    store_health: StoreHealth,
     /// One permit for each of `PIPELINE_BYTES`.
     window: Semaphore,
 }
@@ -73,6 +75,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
             tie_break: self.tie_break.clone(),
             quiescence: Arc::clone(&self.quiescence),
             kind: self.kind,
+            store_health: self.store_health.clone(),
             window: Semaphore::new(PIPELINE_BYTES as usize),
         }
     }
@@ -152,15 +155,20 @@ impl PeerNetwork {
             // After its first request, a stream omits the entries only to pass on the commit index.
             // A shard's followers get that with the next entry or heartbeat instead.
             let is_commit_only = *position > 0 && rpc.entries.is_empty();
-            future::ready(!is_commit_only || self.kind == GroupKind::Metadata)
+            let is_needed = !is_commit_only || self.kind == GroupKind::Metadata;
+            future::ready(is_needed || self.check_not_stuck(*position, rpc).is_err())
         });
-        let responses = appends.map(move |(_, rpc)| {
+        let responses = appends.map(move |(position, rpc)| {
+            let progress = self.check_not_stuck(position, &rpc);
             // The quorum gate would hold back a replica that is catching up during a pause.
             if !rpc.entries.is_empty() {
                 self.quiescence.record_request();
             }
             let append = EncodedAppend::new(&rpc, &self.quiescence);
             async move {
+                if let Err(damaged) = progress {
+                    return (append, Err(Unreachable::new(&damaged).into()));
+                }
                 let bytes = append.request.len().min(PIPELINE_BYTES as usize) as u32;
                 let _permits = self.window.acquire_many(bytes).await;
                 let response = self.append(&append).await;
@@ -176,6 +184,22 @@ impl PeerNetwork {
                 result => Ok(result),
             }
         })
+    }
+
+    /// Ends a stream that waits for a damaged entry. While it lasts, openraft neither purges that
+    /// entry nor sends a snapshot in its place.
+    fn check_not_stuck(
+        &self,
+        position: usize,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), StoreError> {
+        let next = rpc.prev_log_id.map_or(0, |previous| previous.index + 1);
+        let is_idle = position > 0 && rpc.entries.is_empty();
+        if is_idle && self.store_health.damage().entries.contains_key(&next) {
+            let location = format!("log entry {next}");
+            return Err(StoreError::Damaged { location });
+        }
+        Ok(())
     }
 
     async fn request_vote(

@@ -17,7 +17,7 @@ use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Batch;
 use quorate_raft_store::types::{Entry, EntryPayload};
-use quorate_raft_store::{MemoryEngine, Payload};
+use quorate_raft_store::{MemoryEngine, Payload, StoreHealth};
 use quorate_transport::{Link, LinkError};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -64,6 +64,7 @@ fn higher_vote_link() -> Arc<FixedResponseLink> {
 
 async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
     let mut factory = PeerNetworkFactory {
+        store_health: StoreHealth::default(),
         link,
         max_message_bytes: 1 << 20,
         heartbeat_interval: TIMEOUT,

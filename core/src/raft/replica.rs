@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,14 +16,16 @@ use quorate_model::message_log::Urgency;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::command::{Command, Request};
-use quorate_raft_store::{Engine, LogReader, Machine, StoreError, StoreMeter};
+use quorate_raft_store::{
+    DamagePolicy, Engine, LogReader, Machine, StoreError, StoreHealth, StoreMeter, StoreScrubber,
+};
 use quorate_transport::Link;
 use tokio::sync::{Mutex, SetOnce, watch};
 
 use crate::clock::TimeSource;
 use crate::config::{CoreConfig, millis};
 use crate::metrics::{
-    CoreMetrics, ProposalCounters, ProposalMetrics, RaftLatencies, role_from_state,
+    CoreMetrics, ProposalCounters, ProposalMetrics, RaftLatencies, ReplicaProgress, role_from_state,
 };
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::group::Group;
@@ -45,10 +48,15 @@ use crate::raft::tie_break::TieBreak;
 use crate::raft::types::{GroupKind, LogId, Outcomes, Raft, TypeConfig, leader_term};
 use crate::raft::wire::message::Refusal;
 
+const SNAPSHOT_REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The replica can be opened again once the entries have been repaired.
+    #[error("log entries that have yet to be applied are damaged")]
+    AwaitsRepair(StoreScrubber),
     #[error("invalid core configuration: {0}")]
     Config(String),
     #[error("failed to start the Raft group: {0}")]
@@ -62,6 +70,7 @@ pub(crate) struct Replica<C: RaftCommand> {
     group: Arc<Group>,
     /// Keeps the store open, so it is `None` after shutdown.
     log: parking_lot::Mutex<Option<LogReader>>,
+    pub(crate) store_health: StoreHealth,
     server: PeerServer<C>,
     /// Read-index requests that wait for this node to confirm its leadership.
     pub(crate) leader_reads: ReadRounds,
@@ -119,6 +128,13 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let machine = state.machine;
         let open = move || quorate_raft_store::open::<TypeConfig, M>(engine, machine, store_config);
         let (log, state_store, worker) = offload.run(open).await?;
+        if config.store.on_damage == DamagePolicy::Mark {
+            let store = StoreScrubber::new(log.reader());
+            store.run(StoreScrubber::verify_unapplied).await?;
+            if store.has_unapplied_damage() {
+                return Err(StartError::AwaitsRepair(store));
+            }
+        }
         let snapshots = state_store.snapshots();
         let health = log.health();
         let meter = log.meter();
@@ -136,6 +152,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             tie_break: tie_break.clone(),
             quiescence: Arc::clone(&quiescence),
             kind: state.kind,
+            store_health: health.clone(),
         };
         let id = config.node.get();
         let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
@@ -150,7 +167,9 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
         let counters = Arc::<ProposalCounters>::default();
 
-        let mut supervisor = Supervisor::new(Arc::clone(&group), health);
+        let mut supervisor = Supervisor::new(Arc::clone(&group), health.clone());
+        let snapshot_repair = replace_damaged_snapshots(Arc::clone(&group), health.clone());
+        supervisor.spawn("snapshot repair", snapshot_repair);
         let writer = EntryWriter::new(
             Arc::clone(&group),
             Arc::clone(&leader_queue),
@@ -178,6 +197,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             ),
             group,
             log: parking_lot::Mutex::new(Some(log_reader)),
+            store_health: health,
             leader_reads,
             leader_queue,
             counters,
@@ -204,6 +224,20 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
     }
 }
 
+/// The state in memory is intact, so a damaged snapshot is simply taken again.
+async fn replace_damaged_snapshots(group: Arc<Group>, health: StoreHealth) {
+    let mut damage = health.watch_damage();
+    let replace = async {
+        while damage.wait_for(|damage| damage.snapshot).await.is_ok() {
+            tracing::warn!("a snapshot is damaged; taking another");
+            // A trigger fails only if openraft has stopped.
+            let _ = group.raft.trigger().snapshot().await;
+            tokio::time::sleep(SNAPSHOT_REPAIR_INTERVAL).await;
+        }
+    };
+    group.stop.run_until_cancelled(replace).await;
+}
+
 impl ReplicaBuilder<Command> {
     /// Spawns the task that commits this node's own commands, and returns its queue.
     pub(crate) fn spawn_proposer(&mut self) -> Arc<ProposalQueue> {
@@ -227,6 +261,10 @@ impl<C: RaftCommand> Replica<C> {
 
     pub(crate) fn log(&self) -> Result<LogReader, StoreError> {
         self.log.lock().clone().ok_or(StoreError::Stopped)
+    }
+
+    pub(crate) fn scrubber(&self) -> Result<StoreScrubber, StoreError> {
+        self.log().map(StoreScrubber::new)
     }
 
     pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
@@ -283,6 +321,18 @@ impl<C: RaftCommand> Replica<C> {
         is_applied.then_some(()).ok_or(Refusal::Stopped)
     }
 
+    /// The replica has caught up if [`Self::catch_up`] succeeds within `limit`.
+    pub(crate) async fn progress(&self, limit: Duration) -> ReplicaProgress {
+        let caught_up = tokio::time::timeout(limit, self.catch_up()).await;
+        let metrics = self.group.raft.server_metrics();
+        let config = Arc::clone(&metrics.borrow_watched().membership_config);
+        ReplicaProgress {
+            voter_sets: config.membership().get_joint_config().clone(),
+            membership_index: config.log_id().as_ref().map(|id| id.index),
+            has_caught_up: matches!(caught_up, Ok(Ok(()))),
+        }
+    }
+
     pub(crate) fn latencies(&self) -> RaftLatencies {
         RaftLatencies {
             commit: self.counters.commit_latency.distribution(),
@@ -332,8 +382,11 @@ impl<C: RaftCommand> Replica<C> {
         let Some(join_handles) = join_handles.take() else {
             return;
         };
-        self.log.lock().take();
+        let log = self.log.lock().take();
         self.group.stop.cancel();
+        if let Some(log) = log {
+            StoreScrubber::new(log).close().await;
+        }
         // openraft logs its own exit status; it only has to have stopped.
         let _ = self.group.raft.shutdown().await;
         let _ = join_handles.supervisor.await;

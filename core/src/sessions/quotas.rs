@@ -20,7 +20,13 @@ async fn check(core: &Core) {
     let changed = core.read_local(|state| {
         let is_current = core.config().has_current_limits(state.view());
         let memory = SmallestMemory::of(state.view().members());
-        let quotas = core.config().storage.read().quotas.values(memory);
+        let config = core.config().storage.read().quotas.clone();
+        let mut quotas = config.values(memory);
+        if let Some(disks) = state.view().log_limits().budget
+            && config.max_delayed_bytes.is_none()
+        {
+            quotas.delayed_bytes = quotas.delayed_bytes.min(disks.objects / 4);
+        }
         (is_current && *state.view().quotas() != quotas).then_some((quotas, memory))
     });
     let Some((quotas, memory)) = changed else {

@@ -68,6 +68,40 @@ serviceMonitor:
   # Example: { ca: { secret: { name: quorate-admin-tls, key: ca.crt } } }
   tlsConfig: {}
 
+# Spreads the pods over availability zones, and sets `node.zone`. See docs/guides/zones.md.
+zones:
+  enabled: false
+  # The label of the Kubernetes nodes that names their zone.
+  topologyKey: topology.kubernetes.io/zone
+  # The pod's copy of that label.
+  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+
+# A CronJob that sends encrypted backups to object storage. See docs/guides/offsite-backup.md.
+backup:
+  enabled: false
+  schedule: "0 2 * * *"
+  # The alarm backup_overdue is raised if no backup has succeeded for this long.
+  maxAge: 26h
+  # The age public keys to encrypt to. Required.
+  recipients: []
+  # An rclone path for this cluster alone, such as offsite:backups/production. Required.
+  remote: ""
+  # After each upload, backups older than this, such as 30d, are deleted. If empty, all are kept.
+  keep: ""
+  # Name of a Secret with the keys "api-key", which has the admin role, and "rclone.conf".
+  existingSecret: quorate-backup
+  # With `admin.tls`: a URL that matches the certificate, unless RELEASE-admin.NAMESPACE.svc does,
+  # and the name of a Secret with the key "ca.crt", unless the CA is public.
+  adminUrl: ""
+  adminCaSecret: ""
+  rcloneImage: docker.io/rclone/rclone:1.73.3
+  # Limits the file in the pod's emptyDir. If empty, `cores.storage.size` is used.
+  spoolSize: ""
+  deadlineSeconds: 7200
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
+
 # Cores store the cluster state and replicate it with Raft.
 cores:
   # 1, 3, 5 or 7. Before scaling down, see the Kubernetes section of docs/guides/discovery.md.
@@ -84,7 +118,10 @@ cores:
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
-  terminationGracePeriodSeconds: 60
+  # How long a core's preStop hook waits for the core that was restarted before it to catch up.
+  catchUpTimeout: 4m
+  # Must cover `catchUpTimeout` and 60 seconds.
+  terminationGracePeriodSeconds: 300
   # Configuration for cores only. Overrides the top-level `settings`.
   settings: {}
 

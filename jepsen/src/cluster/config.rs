@@ -32,6 +32,7 @@ pub(super) fn keys(node: usize, layout: &Layout, run: &Settings, work_dir: &Path
         format!("transport.bind={}", layout.transport_address(node)),
         format!("admin.bind={}", layout.admin_address(node)),
     ];
+    keys.extend(run.zone(node).map(|zone| format!("node.zone=zone{zone}")));
     // Reach the other nodes through the fault-injecting network.
     for other in (0..layout.node_count()).filter(|other| *other != node) {
         let name = layout.full_name(other);

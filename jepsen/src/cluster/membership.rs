@@ -39,6 +39,24 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until the cluster claims to survive the loss of any zone.
+    pub(crate) async fn await_zone_tolerance(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        loop {
+            let status = self.first_core().status().await;
+            let survives = status.ok().and_then(|status| status.survives);
+            if survives.as_ref().is_some_and(|survives| survives.any_zone) {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                bail!(
+                    "the cluster cannot lose a zone, which takes 3 or 5 to 7 cores: {survives:?}"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Fails, quoting the end of the log, if any node has exited.
     fn check_alive(&mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {

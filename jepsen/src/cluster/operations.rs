@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use quorate_admin::api::UpgradeState;
+use quorate_admin::api::{ScrubReport, UpgradeState};
 
 use super::{Cluster, Role};
 
@@ -35,6 +35,21 @@ impl Cluster {
             "the backup has {}",
             summary.lines().last().unwrap_or_default()
         ))
+    }
+
+    /// Has all cores verify their data, and returns how many repairs they have made since they
+    /// started. Fails if any damage is left.
+    pub(crate) async fn scrub(&self) -> anyhow::Result<u64> {
+        let command = ["cluster", "scrub", "--now", "--json"].map(OsStr::new);
+        let report: ScrubReport = serde_json::from_str(&self.first_core().run(command).await?)?;
+        let mut cores = report.cores.iter();
+        let are_intact =
+            cores.all(|core| core.unrepaired.is_empty() && core.damaged_files.is_empty());
+        ensure!(
+            are_intact && report.unreachable.is_empty(),
+            "damage is left: {report:?}"
+        );
+        Ok(report.cores.iter().map(|core| core.repairs).sum())
     }
 
     /// Restores the backup on the first core, and starts all nodes.

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::impact::{self, Members};
-use super::links;
+use super::{bit_rot, links};
 use crate::binary::Release;
 use crate::client::PASSWORD;
 use crate::cluster::{Cluster, Node, PacketCounts, Role};
@@ -190,6 +190,7 @@ impl ActiveFault {
                 delay_ms + jitter_ms
             ),
             FaultKind::Kill(_) => format!("{targets} killed"),
+            FaultKind::BitRot { .. } => format!("{targets} killed and their entries damaged"),
             FaultKind::Restart(_) => format!("{targets} stopped"),
             FaultKind::Pause(_) => format!("{targets} paused"),
             FaultKind::Clock { offset_s, .. } => {
@@ -237,6 +238,16 @@ impl ActiveFault {
                     .await
                     .map(|evidence| self.evidence = Some(evidence));
                 self.record_admin_command("finalizing the upgrade", result);
+            }
+            FaultKind::BitRot { seed, .. } => {
+                let mut data_dirs = Vec::new();
+                for index in &self.nodes {
+                    cluster.nodes[*index].kill().await?;
+                    data_dirs.push(cluster.nodes[*index].machine.data_dir());
+                }
+                let flip = move || bit_rot::apply(&data_dirs, seed);
+                let flips = tokio::task::spawn_blocking(flip).await??;
+                self.evidence = flips.map(|flips| format!("{flips} entries had a bit flipped"));
             }
             FaultKind::Restore => self.evidence = Some(cluster.back_up_and_destroy().await?),
             _ => {}
@@ -317,6 +328,17 @@ impl ActiveFault {
         };
         if let FaultKind::Corrupt { .. } = self.kind {
             self.poll_repair(cluster, since, healthy_since).await;
+        } else if let FaultKind::BitRot { .. } = self.kind {
+            if !cluster.has_recovered(self.nodes[0]).await {
+                return self.give_up_after_timeout(since);
+            }
+            match cluster.scrub().await {
+                Ok(repairs) => {
+                    self.record_admin_command(&format!("a scrub after {repairs} repairs"), Ok(()));
+                    self.end(Stage::Healed);
+                }
+                Err(error) => self.give_up_after_timeout(since).context(error)?,
+            }
         } else if let FaultKind::Switch { .. } | FaultKind::Restore = self.kind {
             self.poll_restart(cluster, since).await?;
         } else if let Some(attack) = self.attack.take_if(|attack| attack.is_finished()) {
@@ -465,7 +487,7 @@ impl ActiveFault {
                 is_skewed.then(|| format!("log timestamps are offset by {observed_s} s"))
             }),
             // `apply` describes the damage that it did.
-            FaultKind::Corrupt { .. } => None,
+            FaultKind::Corrupt { .. } | FaultKind::BitRot { .. } => None,
             // These are confirmed by their own steps.
             FaultKind::Switch { .. } | FaultKind::Finalize | FaultKind::Restore => None,
             FaultKind::Abuse { .. } => {
@@ -552,6 +574,7 @@ impl ActiveFault {
         }
         match self.kind {
             FaultKind::Corrupt { .. }
+            | FaultKind::BitRot { .. }
             | FaultKind::Abuse { .. }
             | FaultKind::Switch { .. }
             | FaultKind::Restore => {

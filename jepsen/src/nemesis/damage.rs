@@ -73,6 +73,19 @@ fn pick_file(
     kind: FileKind,
     rng: &mut Rng,
 ) -> anyhow::Result<Option<(PathBuf, Vec<u8>)>> {
+    let mut files = list_files(data_dir, kind)?;
+    rng.shuffle(&mut files);
+    for path in files {
+        let bytes = fs::read(data_dir.join(&path))?;
+        if bytes.iter().any(|byte| *byte != 0) {
+            return Ok(Some((path, bytes)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the sorted, relative paths of the files of this kind.
+pub(super) fn list_files(data_dir: &Path, kind: FileKind) -> anyhow::Result<Vec<PathBuf>> {
     let mut dirs = vec![PathBuf::new()];
     let mut files = Vec::new();
     while let Some(dir) = dirs.pop() {
@@ -87,14 +100,7 @@ fn pick_file(
         }
     }
     files.sort();
-    rng.shuffle(&mut files);
-    for path in files {
-        let bytes = fs::read(data_dir.join(&path))?;
-        if bytes.iter().any(|byte| *byte != 0) {
-            return Ok(Some((path, bytes)));
-        }
-    }
-    Ok(None)
+    Ok(files)
 }
 
 #[cfg(test)]

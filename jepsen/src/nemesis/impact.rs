@@ -28,7 +28,9 @@ pub(super) fn affected_nodes(
         FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) | FaultKind::Switch { .. } => {
             (targets.to_vec(), FaultEffect::Stop)
         }
-        FaultKind::Corrupt { .. } => (targets.to_vec(), FaultEffect::Crash),
+        FaultKind::Corrupt { .. } | FaultKind::BitRot { .. } => {
+            (targets.to_vec(), FaultEffect::Crash)
+        }
         FaultKind::Disk { mode, .. } => match mode {
             DiskFault::Slow { .. } => (targets.to_vec(), FaultEffect::SlowDisk),
             // Any other disk fault may stop the node.

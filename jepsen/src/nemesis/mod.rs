@@ -6,6 +6,7 @@
 //! - `links`: computes which network links a fault affects.
 
 mod active_fault;
+mod bit_rot;
 mod damage;
 mod impact;
 mod links;

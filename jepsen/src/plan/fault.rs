@@ -52,6 +52,12 @@ pub(crate) enum FaultKind {
         is_killed: bool,
         damage: Damage,
     },
+    /// Kills the cores, and flips bits in different entries of the message log on each. The fault
+    /// lasts until they have restarted, verified their data and repaired it.
+    BitRot {
+        cores: Vec<Target>,
+        seed: u64,
+    },
     /// Runs one of the abuses of `quorate-abuse` against a replicant. The fault lasts until the
     /// abuser has cleaned up.
     Abuse {
@@ -159,6 +165,7 @@ impl FaultKind {
             Self::Partition(targets) | Self::Kill(targets) | Self::Pause(targets) => {
                 targets.clone()
             }
+            Self::BitRot { cores, .. } => cores.clone(),
             Self::Bridge { bridge, side } => {
                 let side = side.iter().filter(|target| *target != bridge);
                 [bridge].into_iter().chain(side).copied().collect()

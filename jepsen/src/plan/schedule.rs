@@ -9,7 +9,7 @@ use quorate_abuse::ABUSES;
 use quorate_checkers::rng::Rng;
 
 use super::fault::{Damage, DiskFault, FaultKind, FileKind, LinkFaults, PlannedFault, Target};
-use super::settings::Settings;
+use super::settings::{Settings, ZONE_NEMESIS, ZONES};
 use super::workload;
 use crate::binary::Release;
 use crate::tier::Tier;
@@ -17,6 +17,7 @@ use crate::tier::Tier;
 const NONE: &str = "none";
 const ALL: &str = "all";
 const ABUSE: &str = "abuse";
+const BIT_ROT: &str = "bit-rot";
 const UPGRADE: &str = "upgrade";
 const RESTORE: &str = "restore";
 
@@ -89,6 +90,19 @@ const NEMESES: &[Nemesis] = &[
         generate: Generator::One(corrupt),
     },
     Nemesis {
+        name: BIT_ROT,
+        help: "kill all cores, and damage different entries of the message log on each",
+        generate: Generator::One(|settings, rng| FaultKind::BitRot {
+            cores: all_cores(settings),
+            seed: rng.below(1_000_000),
+        }),
+    },
+    Nemesis {
+        name: ZONE_NEMESIS,
+        help: "put the nodes in three zones, and kill, pause or cut off one zone at a time",
+        generate: Generator::One(zone),
+    },
+    Nemesis {
         name: RESTORE,
         help: "back up, destroy all nodes and restore; for session, fleet, stream, queue and sink",
         generate: Generator::One(|_, _| FaultKind::Restore),
@@ -133,7 +147,8 @@ pub(crate) fn value_parser() -> PossibleValuesParser {
     let special = [
         (
             ALL,
-            "kill the leader and a replicant, then inject any fault but abuse, restore and upgrade",
+            "kill the leader and a replicant, then any fault but abuse, bit-rot, restore, \
+             upgrade and zone",
         ),
         (
             UPGRADE,
@@ -213,6 +228,7 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
     let nemeses = NEMESES
         .iter()
         .filter(|nemesis| match settings.nemesis.as_str() {
+            ALL if [ZONE_NEMESIS, BIT_ROT].contains(&nemesis.name) => false,
             ALL => nemesis.name != RESTORE && (settings.random || nemesis.name != ABUSE),
             name => nemesis.name == name,
         });
@@ -248,7 +264,10 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
         let has_aftermath = kinds().any(|kind| {
             matches!(
                 kind,
-                FaultKind::Corrupt { .. } | FaultKind::Abuse { .. } | FaultKind::Restore
+                FaultKind::Corrupt { .. }
+                    | FaultKind::BitRot { .. }
+                    | FaultKind::Abuse { .. }
+                    | FaultKind::Restore
             )
         });
         let end_ms = (start_ms + duration_ms.max(min_duration_ms)).min(deadline_ms);
@@ -421,6 +440,18 @@ fn pause(settings: &Settings, rng: &mut Rng) -> FaultKind {
         0 => random_subset(all_nodes(settings), rng),
         _ => vec![any_node(settings, rng)],
     })
+}
+
+fn zone(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    let lost = rng.below(ZONES as u64) as usize;
+    let nodes = all_nodes(settings).into_iter().enumerate();
+    let in_zone = nodes.filter(|(node, _)| settings.zone(*node) == Some(lost));
+    let targets = in_zone.map(|(_, target)| target).collect();
+    match rng.below(3) {
+        0 => FaultKind::Kill(targets),
+        1 => FaultKind::Pause(targets),
+        _ => FaultKind::Partition(targets),
+    }
 }
 
 fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {

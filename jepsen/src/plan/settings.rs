@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::tier::Tier;
 
 pub(super) const DEFAULT_FLEET_SIZE: u32 = 10_000;
+pub(super) const ZONE_NEMESIS: &str = "zone";
+pub(super) const ZONES: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Settings {
@@ -86,6 +88,21 @@ fn parse_override(text: &str) -> Result<String, &'static str> {
 }
 
 impl Settings {
+    pub(crate) fn has_zones(&self) -> bool {
+        self.nemesis == ZONE_NEMESIS
+    }
+
+    /// The nodes are numbered from the first core to the last replicant.
+    pub(crate) fn zone(&self, node: usize) -> Option<usize> {
+        self.has_zones().then_some(node % ZONES)
+    }
+
+    /// Whether each shard has a replica on every core, as it has on five by default.
+    pub(crate) fn has_five_full_replicas(&self) -> bool {
+        let mut overrides = self.overrides.iter();
+        self.cores == 5 && !overrides.any(|text| text.starts_with("sessions.log_replicas"))
+    }
+
     /// The number of nodes that serve clients. Scripts number the replicants first.
     pub(crate) const fn serving_nodes(&self) -> u32 {
         if self.both_roles {

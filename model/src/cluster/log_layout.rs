@@ -11,14 +11,18 @@
 //! A core that returns to a shard has lost its Raft vote and log there. That is safe only if no
 //! replica still counts it as a voter from before. A shard therefore releases replicas once all
 //! the remaining ones have the new membership, and gains none while a released one still exists.
+//!
+//! See `docs/design/placement.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rkyv::rancor::{Fallible, Source};
 use rkyv::with::AsVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::member::Member;
+use crate::cluster::profile::Profile;
+use crate::cluster::zone::CoreZones;
 use crate::digest::RowHasher;
 use crate::ids::NodeId;
 use crate::limits::MAX_SHARDS;
@@ -67,6 +71,75 @@ pub enum PlacementEvent {
     StoreDeleted,
 }
 
+/// A change that can put more on the fullest core. The state machine does not know the shards'
+/// sizes, so it waits for the leader to propose one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Adjustment {
+    Replication(u8),
+    /// Takes a replica out of a zone that has too many of the shard's.
+    Move {
+        shard: u8,
+        from: NodeId,
+        to: NodeId,
+    },
+}
+
+/// The number of replicas with which a shard survives as many failures as `cores` do, up to two.
+pub const fn default_replication(cores: usize) -> u8 {
+    if cores >= 5 { 5 } else { 3 }
+}
+
+/// All cores of the cluster, in the order of their IDs.
+pub struct Cores<'a> {
+    members: Vec<(&'a Member, Option<&'a Profile>)>,
+    pub zones: CoreZones,
+}
+
+impl<'a> Cores<'a> {
+    pub(crate) fn new(members: Vec<(&'a Member, Option<&'a Profile>)>) -> Self {
+        let zones = members
+            .iter()
+            .filter_map(|&(core, profile)| Some((core.id, profile?.zone.clone()?)))
+            .collect();
+        Self { members, zones }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &'a Member> {
+        self.members.iter().map(|(core, _)| *core)
+    }
+
+    /// Those that may be given a replica.
+    fn eligible(&self) -> Vec<NodeId> {
+        let eligible = self.iter().filter(|core| !core.retiring && core.is_up());
+        eligible.map(|core| core.id).collect()
+    }
+
+    /// Whether only some have a zone, as during the rolling restart that introduces zones.
+    fn lack_some_zones(&self) -> bool {
+        let lacks_zone = |core: &NodeId| self.zones.get(*core).is_none();
+        !self.zones.is_empty() && self.eligible().iter().any(lacks_zone)
+    }
+
+    /// The replication factor that should replace `current`. It stays while the cores disagree, and
+    /// falls only if all of them ask for that.
+    pub fn wanted_replication(&self, current: u8) -> u8 {
+        let mut wishes = BTreeSet::new();
+        let mut count = 0;
+        for (_, profile) in self.members.iter().filter(|(core, _)| !core.retiring) {
+            let Some(profile) = profile else {
+                return current;
+            };
+            wishes.insert(profile.log_replicas);
+            count += 1;
+        }
+        match Vec::from_iter(wishes)[..] {
+            [Some(configured @ 1..)] => configured,
+            [None] => current.max(default_replication(count)),
+            _ => current,
+        }
+    }
+}
+
 impl ReplicaState {
     /// Whether the core is to store the shard from now on.
     pub const fn is_assigned(self) -> bool {
@@ -90,6 +163,11 @@ impl ShardPlacement {
         replicas.filter_map(move |(node, state)| predicate(*state).then_some(*node))
     }
 
+    /// The cores that are to store the shard from now on.
+    pub fn assigned(&self) -> BTreeSet<NodeId> {
+        self.nodes(ReplicaState::is_assigned).collect()
+    }
+
     pub fn has(&self, state: ReplicaState) -> bool {
         self.replicas.values().any(|other| *other == state)
     }
@@ -99,6 +177,11 @@ impl ShardPlacement {
         self.replicas
             .values()
             .all(|state| *state == ReplicaState::Active)
+    }
+
+    fn start_move(&mut self, from: NodeId, to: NodeId) {
+        self.set(from, Some(ReplicaState::Leaving));
+        self.set(to, Some(ReplicaState::Joining));
     }
 
     fn set(&mut self, node: NodeId, state: Option<ReplicaState>) {
@@ -201,8 +284,7 @@ impl LogLayout {
 
     /// Takes shards away from cores that leave, replaces the missing replicas, and, if nothing else
     /// is in progress, starts one move that evens out the load.
-    pub(crate) fn plan<'a>(&mut self, members: impl Iterator<Item = &'a Member>) {
-        let cores: Vec<&Member> = members.filter(|member| member.roles.is_core()).collect();
+    pub(crate) fn plan(&mut self, cores: &Cores<'_>) {
         for shard in &mut self.shards {
             for (node, state) in shard.replicas.clone() {
                 let is_retiring = cores
@@ -221,20 +303,94 @@ impl LogLayout {
                 }
             }
         }
-        let eligible = cores.iter().filter(|core| !core.retiring && core.is_up());
-        let eligible: Vec<NodeId> = eligible.map(|core| core.id).collect();
         for shard in 0..self.shards.len() {
-            self.fill(shard, &eligible);
+            self.fill(shard, cores);
         }
-        if self.shards.iter().all(ShardPlacement::is_settled) {
-            self.rebalance(&eligible);
+        if self.is_settled() && !cores.lack_some_zones() {
+            self.rebalance(cores);
         }
     }
 
-    fn fill(&mut self, shard: usize, eligible: &[NodeId]) {
+    /// Whether no replica of any shard is being added or removed.
+    pub fn is_settled(&self) -> bool {
+        self.shards.iter().all(ShardPlacement::is_settled)
+    }
+
+    /// The adjustments that are due, best first, each with the layout that it leads to.
+    pub fn adjustments(&self, cores: &Cores<'_>) -> Vec<(Adjustment, Self)> {
+        if !self.is_settled() {
+            return Vec::new();
+        }
+        let mut adjustments = Vec::from_iter(self.change_of_replication(cores));
+        for (shard, from, to) in self.spreading_moves(cores) {
+            let mut adjusted = self.clone();
+            adjusted.shards[usize::from(shard)].start_move(from, to);
+            adjustments.push((Adjustment::Move { shard, from, to }, adjusted));
+        }
+        adjustments
+    }
+
+    fn change_of_replication(&self, cores: &Cores<'_>) -> Option<(Adjustment, Self)> {
+        let mut adjusted = self.clone();
+        adjusted.replication = cores.wanted_replication(self.replication);
+        if adjusted.replication == self.replication || !cores.iter().all(Member::is_up) {
+            return None;
+        }
+        for shard in 0..adjusted.shards.len() {
+            adjusted.trim(shard, &cores.zones);
+            adjusted.fill(shard, cores);
+        }
+        Some((Adjustment::Replication(adjusted.replication), adjusted))
+    }
+
+    /// Whether the zone of `core` has its share of a shard's `replicas` without that core. The
+    /// share is the largest minority, but at least one.
+    fn is_zone_full(&self, core: NodeId, replicas: &BTreeSet<NodeId>, zones: &CoreZones) -> bool {
+        let minority = usize::from(self.replication).saturating_sub(1) / 2;
+        let count = zones.count_with(core, replicas);
+        count >= minority.max(1) + usize::from(replicas.contains(&core))
+    }
+
+    /// Each: a shard, a core in a zone with too many of its replicas, and one in a zone with room.
+    fn spreading_moves(&self, cores: &Cores<'_>) -> Vec<(u8, NodeId, NodeId)> {
+        if cores.lack_some_zones() {
+            return Vec::new();
+        }
+        let mut eligible = cores.eligible();
+        eligible.sort_by_key(|core| self.load(*core));
+        let mut moves = Vec::new();
+        for (number, shard) in self.shards() {
+            let replicas = shard.assigned();
+            let is_full = |core: &NodeId| self.is_zone_full(*core, &replicas, &cores.zones);
+            let candidates = || eligible.iter().copied();
+            let sources = candidates().filter(|core| replicas.contains(core) && is_full(core));
+            let targets = candidates().filter(|core| !replicas.contains(core) && !is_full(core));
+            if let Some(from) = sources.max_by_key(|core| self.load(*core)) {
+                moves.extend(targets.map(|to| (number, from, to)));
+            }
+        }
+        moves
+    }
+
+    /// Removes the replicas beyond the replication factor.
+    fn trim(&mut self, shard: usize, zones: &CoreZones) {
+        let mut replicas = self.shards[shard].assigned();
+        while replicas.len() > usize::from(self.replication) {
+            let rank = |core: &NodeId| (zones.count_with(*core, &replicas), self.load(*core));
+            let Some(core) = replicas.iter().copied().max_by_key(rank) else {
+                return;
+            };
+            replicas.remove(&core);
+            self.shards[shard].set(core, Some(ReplicaState::Leaving));
+        }
+    }
+
+    fn fill(&mut self, shard: usize, cores: &Cores<'_>) {
+        let eligible = cores.eligible();
         loop {
             let placement = &self.shards[shard];
-            if placement.nodes(ReplicaState::is_assigned).count() >= usize::from(self.replication)
+            let replicas = placement.assigned();
+            if replicas.len() >= usize::from(self.replication)
                 || placement.has(ReplicaState::Released)
             {
                 return;
@@ -247,7 +403,11 @@ impl LogLayout {
                     None => Some((node, ReplicaState::Joining)),
                     Some(_) => None,
                 });
-            let best = candidates.min_by_key(|(node, state)| (!state.has_data(), self.load(*node)));
+            let best = candidates.min_by_key(|&(node, state)| {
+                let is_full = self.is_zone_full(node, &replicas, &cores.zones);
+                let lacks_zone = cores.zones.get(node).is_none();
+                (is_full, lacks_zone, !state.has_data(), self.load(node))
+            });
             let Some((node, state)) = best else {
                 return;
             };
@@ -255,18 +415,23 @@ impl LogLayout {
         }
     }
 
-    fn rebalance(&mut self, eligible: &[NodeId]) {
-        let loads = || eligible.iter().map(|node| (self.load(*node), *node));
-        let (Some((least, to)), Some((most, from))) = (loads().min(), loads().max()) else {
-            return;
-        };
-        let is_movable =
-            |shard: &&mut ShardPlacement| shard.state(from).is_some() && shard.state(to).is_none();
-        if most > least + 1
-            && let Some(shard) = self.shards.iter_mut().find(is_movable)
-        {
-            shard.set(from, Some(ReplicaState::Leaving));
-            shard.set(to, Some(ReplicaState::Joining));
+    fn rebalance(&mut self, cores: &Cores<'_>) {
+        let eligible = cores.eligible().into_iter();
+        let loads: BTreeSet<_> = eligible.map(|core| (self.load(core), core)).collect();
+        for &(most, from) in loads.iter().rev() {
+            for &(_, to) in loads.iter().take_while(|(least, _)| most > least + 1) {
+                let is_movable = |shard: &ShardPlacement| {
+                    let replicas = shard.assigned();
+                    // Where the zones do not suffice, a surplus replica may go to any of them.
+                    let is_full = |core| self.is_zone_full(core, &replicas, &cores.zones);
+                    let stays_in_zone = cores.zones.get(from) == cores.zones.get(to);
+                    let keeps_spread = stays_in_zone || !is_full(to) || is_full(from);
+                    replicas.contains(&from) && !replicas.contains(&to) && keeps_spread
+                };
+                if let Some(shard) = self.shards.iter().position(is_movable) {
+                    return self.shards[shard].start_move(from, to);
+                }
+            }
         }
     }
 }
@@ -313,6 +478,7 @@ where
 mod tests {
     use super::ReplicaState::{Active, Leaving, Released};
     use super::*;
+    use crate::cluster::zone::Zone;
     use crate::frame::{self, Format};
     use crate::samples;
 
@@ -332,9 +498,40 @@ mod tests {
         samples::member(samples::core(id))
     }
 
-    /// Carries out all steps, as the cores would.
-    fn settle(layout: &mut LogLayout, cores: &[Member]) {
-        layout.plan(cores.iter());
+    fn without_profiles(cores: &[Member]) -> Cores<'_> {
+        Cores::new(cores.iter().map(|core| (core, None)).collect())
+    }
+
+    /// A core for each letter of `zones`, where `-` stands for no zone.
+    fn cluster(zones: &str, log_replicas: Option<u8>) -> Vec<(Member, Profile)> {
+        let profile = |letter: char| Profile {
+            zone: (letter != '-').then(|| Zone::new(letter.to_string()).unwrap()),
+            log_replicas,
+        };
+        (1..).map(core).zip(zones.chars().map(profile)).collect()
+    }
+
+    /// Also makes all adjustments, as the leader would. Returns whether every shard is spread.
+    fn converge(layout: &mut LogLayout, cluster: &[(Member, Profile)]) -> bool {
+        let cores = cluster.iter().map(|(core, profile)| (core, Some(profile)));
+        let cores = Cores::new(cores.collect());
+        settle(layout, &cores);
+        while let Some((_, adjusted)) = layout.adjustments(&cores).into_iter().next() {
+            *layout = adjusted;
+            settle(layout, &cores);
+        }
+        spread_shards(layout, &cores).len() == layout.shards.len()
+    }
+
+    fn spread_shards(layout: &LogLayout, cores: &Cores<'_>) -> BTreeSet<u8> {
+        let shards = layout.shards();
+        let spread = shards.filter(|(_, shard)| cores.zones.is_spread(&shard.assigned()));
+        spread.map(|(number, _)| number).collect()
+    }
+
+    /// Carries out all steps, as the cores would. No step may cost a shard its spread.
+    fn settle(layout: &mut LogLayout, cores: &Cores<'_>) {
+        layout.plan(cores);
         while let Some(number) = layout.shards.iter().position(|shard| !shard.is_settled()) {
             let shard = &layout.shards[number];
             let next = |state| shard.nodes(move |other| other == state).next();
@@ -343,14 +540,16 @@ mod tests {
                 (Some(node), _) => (node, PlacementEvent::StoreCreated),
                 (None, Some(node)) => (node, PlacementEvent::StoreDeleted),
                 _ => (
-                    cores[0].id,
+                    NodeId::new(1),
                     PlacementEvent::Reconciled {
                         version: shard.version,
                     },
                 ),
             };
+            let spread = spread_shards(layout, cores);
             layout.apply(number as u8, sender, event);
-            layout.plan(cores.iter());
+            layout.plan(cores);
+            assert!(spread.is_subset(&spread_shards(layout, cores)));
         }
     }
 
@@ -366,27 +565,81 @@ mod tests {
         let mut cores = Vec::new();
         for id in 1..=7 {
             cores.push(core(id));
-            settle(&mut layout, &cores);
+            settle(&mut layout, &without_profiles(&cores));
             let loads = loads(&layout, &cores);
             assert_eq!(loads.iter().sum::<usize>(), 7 * cores.len().min(3));
             assert!(loads[cores.len() - 1] <= loads[0] + 1, "{loads:?}");
         }
         let leaders = (0..7).filter_map(|shard| layout.preferred_leader(shard));
-        assert!(leaders.collect::<std::collections::BTreeSet<_>>().len() >= 6);
+        assert!(leaders.collect::<BTreeSet<_>>().len() >= 6);
         cores[0].retiring = true;
         cores.pop();
-        settle(&mut layout, &cores);
+        settle(&mut layout, &without_profiles(&cores));
         assert_eq!(loads(&layout, &cores), [0, 4, 4, 4, 4, 5]);
+    }
+
+    #[test]
+    fn every_layout_of_usable_zones_converges_to_spread_shards() {
+        for (count, log_replicas) in [(5, Some(3)), (6, Some(3)), (6, None), (7, None)] {
+            let mut before = LogLayout::new(4, 3, NodeId::new(1));
+            converge(&mut before, &cluster(&"-".repeat(count), log_replicas));
+            // The last core is always in the first zone.
+            for number in 0..3_usize.pow(count as u32 - 1) {
+                let letter = |core| ['a', 'b', 'c'][number / 3_usize.pow(core) % 3];
+                let zones: String = (0..count as u32).map(letter).collect();
+                let is_minority = |zone| 2 * zones.matches(zone).count() < count;
+                let is_spread = converge(&mut before.clone(), &cluster(&zones, log_replicas));
+                assert!(is_spread || !"abc".chars().all(is_minority), "{zones}");
+            }
+        }
+    }
+
+    #[test]
+    fn replicas_of_a_leaving_core_stay_in_its_zone() {
+        let mut layout = LogLayout::new(5, 3, NodeId::new(1));
+        let mut cluster = cluster("aabbcc", Some(3));
+        assert!(converge(&mut layout, &cluster));
+        assert!(cluster.iter().all(|(core, _)| layout.load(core.id) == 3));
+        cluster[5].0.retiring = true;
+        let cores = cluster.iter().map(|(core, profile)| (core, Some(profile)));
+        layout.plan(&Cores::new(cores.collect()));
+        assert_eq!(layout.load(NodeId::new(5)), 6);
+    }
+
+    #[test]
+    fn nothing_moves_while_only_some_cores_have_a_zone() {
+        let mut layout = LogLayout::new(5, 3, NodeId::new(1));
+        converge(&mut layout, &cluster("-----", Some(3)));
+        let before = layout.clone();
+        converge(&mut layout, &cluster("aabbc-", Some(3)));
+        assert_eq!(layout, before);
+    }
+
+    #[test]
+    fn replication_grows_with_the_cluster_and_falls_only_by_agreement() {
+        let mut layout = LogLayout::new(2, 3, NodeId::new(1));
+        let mut replicas_with = |cluster: &[(Member, Profile)]| {
+            converge(&mut layout, cluster);
+            layout.shards[0].replicas.len()
+        };
+        let mut divided = cluster("aabbc", None);
+        divided[0].1.log_replicas = Some(3);
+        assert_eq!(replicas_with(&cluster("----", None)), 3);
+        assert_eq!(replicas_with(&divided), 3);
+        assert_eq!(replicas_with(&cluster("-----", None)), 5);
+        assert_eq!(replicas_with(&cluster("aabbc", None)), 5);
+        assert_eq!(replicas_with(&divided), 5);
+        assert_eq!(replicas_with(&cluster("aabbc", Some(3))), 3);
     }
 
     #[test]
     fn a_shard_gains_no_replica_until_a_released_store_is_deleted() {
         let mut layout = one_shard(&[Active, Active, Released]);
         let cores = [1, 2, 3, 4].map(core);
-        layout.plan(cores.iter());
+        layout.plan(&without_profiles(&cores));
         assert_eq!(layout.shards[0].version, 9);
         layout.apply(0, NodeId::new(3), PlacementEvent::StoreDeleted);
-        layout.plan(cores.iter());
+        layout.plan(&without_profiles(&cores));
         assert!(layout.shards[0].has(ReplicaState::Joining));
     }
 
@@ -404,7 +657,7 @@ mod tests {
     #[test]
     fn a_move_is_undone_if_its_target_is_removed() {
         let mut layout = one_shard(&[Leaving, Active, Active, Active]);
-        layout.plan([1, 2, 3].map(core).iter());
+        layout.plan(&without_profiles(&[1, 2, 3].map(core)));
         layout.apply(0, NodeId::new(2), PlacementEvent::Reconciled { version: 9 });
         assert!(layout.shards[0].is_settled());
         assert_eq!(layout.shards[0].replicas.len(), 3);

@@ -2,11 +2,18 @@
 
 use crate::cluster::member::Member;
 
+/// The percentage of a core's memory for the indexes of all session shards together.
+pub const SESSION_INDEX_PERCENT: u64 = 12;
+/// The same for the object shard, whose messages are logged for far fewer keys.
+pub const OBJECT_INDEX_PERCENT: u64 = 1;
+
 /// The memory of which the default quotas are shares, in bytes. A table must fit into the smallest of
 /// the nodes that hold it. `None` if none of them knows its memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SmallestMemory {
     pub of_cores: Option<u64>,
+    /// Of the cores that also serve clients.
+    pub of_serving_cores: Option<u64>,
     pub of_replicants: Option<u64>,
 }
 
@@ -19,6 +26,9 @@ impl SmallestMemory {
         for member in members {
             if member.roles.is_core() {
                 smallest.of_cores = min(smallest.of_cores, member.memory_limit);
+                if member.roles.is_replicant() {
+                    smallest.of_serving_cores = min(smallest.of_serving_cores, member.memory_limit);
+                }
             } else if member.is_up() {
                 smallest.of_replicants = min(smallest.of_replicants, member.memory_limit);
             }

@@ -7,6 +7,7 @@
 //! - `event`: the membership history shown to operators.
 //! - `lease`: the permission to serve clients.
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
+//! - `profile`, `zone`: what each node reports of its configuration, such as where it runs.
 //! - `log_layout`: which cores store each shard of the message log.
 //! - `alarm`: the disks and shards that have no room for more messages.
 //! - `alarm_history`: when each alarm that operators see was active.
@@ -27,13 +28,16 @@ pub mod event;
 pub mod hints;
 pub mod lease;
 pub mod log_layout;
+pub mod log_limits;
 pub mod member;
 pub mod memory;
 pub mod node_name;
 pub mod probe;
+pub mod profile;
 pub mod rebalance;
 pub mod rules;
 pub mod token;
+pub mod zone;
 
 use std::sync::Arc;
 

@@ -253,6 +253,14 @@ impl Catalog {
         self.usages.iter().map(|(id, usage)| (*id, usage))
     }
 
+    /// Lowers an object's size limit in this copy of the catalog.
+    pub fn cap_size(&mut self, id: ObjectId, max_bytes: u64) {
+        if let Some(mut object) = self.get(id).cloned() {
+            object.spec.max_bytes = object.spec.max_bytes.min(max_bytes);
+            self.objects.insert(id, object);
+        }
+    }
+
     pub fn relocation(&self, id: ObjectId) -> Option<&Relocation> {
         self.relocations.get(&id)
     }

@@ -13,7 +13,9 @@ use crate::cluster::clock::ClockOffset;
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
+use crate::cluster::log_limits::LogLimits;
 use crate::cluster::member::Member;
+use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::Rebalance;
 use crate::ids::{ApiKeyId, NodeId, Origin, Revision};
 use crate::object::CatalogChange;
@@ -108,6 +110,12 @@ pub enum Change {
         revision: Revision,
     },
     Catalog(Box<CatalogChange>),
+    /// `MemberRemoved` removes the profile too.
+    ProfileSet {
+        node: NodeId,
+        profile: Box<Profile>,
+    },
+    LogLimitsSet(Box<LogLimits>),
 }
 
 const _: () = assert!(size_of::<ArchivedChange>() <= 32);

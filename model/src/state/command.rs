@@ -18,8 +18,10 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::hints::HintStatus;
 use crate::cluster::lease::Suspension;
-use crate::cluster::log_layout::PlacementEvent;
+use crate::cluster::log_layout::{Adjustment, PlacementEvent};
+use crate::cluster::log_limits::LogLimitsUpdate;
 use crate::cluster::member::Member;
+use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::RebalanceProgress;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
@@ -398,6 +400,12 @@ pub enum Command {
     },
     /// Like `Configure`, for a configuration that has secrets.
     ConfigureSealed(Box<SealedConfig>),
+    /// Replaces the origin's profile.
+    SetProfile(Box<Profile>),
+    /// Ignored unless the placement still calls for exactly this adjustment.
+    AdjustPlacement(Box<Adjustment>),
+    /// Needs cluster version 4.
+    UpdateLogLimits(Box<LogLimitsUpdate>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -419,9 +427,13 @@ impl Command {
                 .iter()
                 .filter_map(Edit::required_version)
                 .max(),
+            Self::Admin(command) if **command == AdminCommand::RecordBackup => Some(4),
             Self::Catalog(command) if !command.is_v3() => Some(4),
             Self::CommitCursorsWithHolds { .. }
             | Self::TransferSession { .. }
+            | Self::UpdateLogLimits(_)
+            | Self::SetProfile(_)
+            | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
             _ => None,
         }

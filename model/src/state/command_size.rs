@@ -95,6 +95,7 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::AwaitCores { .. }
         | Command::SetClockOffset { .. }
         | Command::CancelRebalance => 0,
+        Command::UpdateLogLimits(update) => update.encoded_bytes(),
         Command::SetQuotas(quotas) => size_of_val(quotas),
         Command::ReportRebalance { progress, .. } => size_of_val(progress),
         Command::SetSetting { key, value } => key.len() + value.len(),
@@ -144,6 +145,8 @@ fn heap_bytes(command: &Command) -> usize {
             .sum(),
         Command::CommitReactorCursor { offsets, .. } => size_of_val(offsets.as_slice()),
         Command::UpdatePlacement { .. } => 0,
+        Command::SetProfile(profile) => profile.bytes(),
+        Command::AdjustPlacement(adjustment) => size_of_val(&**adjustment),
         Command::AdvanceCursors { readers, .. } => {
             let name_lengths = readers.iter().map(|(reader, _)| reader.name().len());
             size_of_val(readers.as_slice()) + name_lengths.sum::<usize>()

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use imbl::OrdSet;
 
 use crate::access::UserName;
-use crate::admin::{AuditEntry, AuditLog, Operators, PublishAuditLog};
+use crate::admin::{AuditEntry, AuditLog, LastBackup, Operators, PublishAuditLog};
 use crate::cluster::alarm_history::AlarmHistory;
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
@@ -83,6 +83,7 @@ pub(super) struct CoreRows {
     pub(super) audit_log: Table<AuditLog>,
     pub(super) publish_audit_log: Table<PublishAuditLog>,
     pub(super) alarm_history: Table<AlarmHistory>,
+    pub(super) last_backup: Table<LastBackup>,
     pub(super) connectors: Table<ConnectorStates>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
@@ -118,6 +119,7 @@ impl CoreRows {
             self.publish_audit_log.digest(),
             self.connectors.digest(),
             self.alarm_history.digest(),
+            self.last_backup.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -140,6 +142,7 @@ impl CoreRows {
         self.publish_audit_log.validate();
         self.connectors.validate();
         self.alarm_history.validate();
+        self.last_backup.validate();
     }
 
     /// The newest audit entry, in either table, whose ID is at most `id`.

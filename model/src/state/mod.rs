@@ -599,6 +599,11 @@ impl ClusterState {
         self.core.rows.operators.get(name)
     }
 
+    /// When a backup was last recorded as successful.
+    pub fn last_backup(&self) -> Option<Timestamp> {
+        self.core.rows.last_backup.get(&()).copied()
+    }
+
     /// The operator accounts in name order.
     pub fn operators(&self) -> impl Iterator<Item = (&UserName, &Operator)> {
         self.core.rows.operators.iter()

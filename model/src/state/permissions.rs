@@ -13,6 +13,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         Command::MemberDown { node: target, .. } => *target == node,
         // A replicant's own registration and its clients' state.
         Command::MemberUp { .. }
+        | Command::SetProfile(_)
         | Command::AcquireLease { .. }
         | Command::ReportHints { .. }
         | Command::AddRoute { .. }
@@ -64,6 +65,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RaiseAlarm(_)
         | Command::ClearAlarm(_)
         | Command::SetQuotas(_)
+        | Command::UpdateLogLimits(_)
         | Command::StartRebalance { .. }
         | Command::ReportRebalance { .. }
         | Command::CancelRebalance
@@ -72,6 +74,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::SetSetting { .. }
         | Command::RemoveSetting { .. }
         | Command::UpdatePlacement { .. }
+        | Command::AdjustPlacement(_)
         | Command::RecordAlarms { .. }
         | Command::FinalizeUpgrade { .. }
         | Command::ConfigureSealed(_)

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use crate::admin::AuditRecord;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
+use crate::ids::{Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
 use crate::object::connector::ConnectorStates;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
@@ -22,6 +22,8 @@ use crate::table::Table;
 
 /// More than the number of entries, messages or restarts that the source can have missed.
 const JUMP: u64 = 1_000_000_000;
+/// More than the number of objects whose creation the source can have missed.
+const OBJECT_ID_JUMP: u64 = 1_000_000;
 /// More than the metadata group commits on average over any long period.
 const MAX_ENTRIES_PER_SECOND: u64 = 10_000;
 /// Covers rounding, and the entries that follow a backup's last one most closely.
@@ -50,6 +52,11 @@ impl Rebuild {
         last_known
             .saturating_add(JUMP)
             .max(self.time.get().saturating_mul(1_000))
+    }
+
+    /// Whether two revisions, or two incarnations, are separated by the jump of a recovery.
+    pub const fn lies_between(earlier: u64, later: u64) -> bool {
+        later.saturating_sub(earlier) > JUMP / 2
     }
 
     /// The revision that follows `last_known`, which was committed `age_ms` ago.
@@ -113,6 +120,14 @@ impl ClusterState {
         StateSnapshot::new(self.progress, &self.view.tables, &core, clients, digest)
     }
 
+    /// For a copy that may be older than the object shard: ensures that no new object gets the ID,
+    /// and with it the messages, of one that the copy has missed.
+    pub fn skip_object_ids(&mut self) {
+        let last_id = &mut self.view.tables.catalog.last_id;
+        let last = last_id.get().map_or(0, |id| id.get());
+        last_id.set(Some(ObjectId::new(last.saturating_add(OBJECT_ID_JUMP))));
+    }
+
     /// The furthest offset in `shard` that any session or group has reached.
     pub fn highest_cursor(&self, shard: u8) -> Offset {
         let rows = &self.core.rows;
@@ -171,6 +186,7 @@ impl ClusterState {
             RebuildKind::Restore => {
                 view.cluster = None;
                 (core.authorities, core.tokens, core.events) = Default::default();
+                core.last_backup = Table::default();
             }
             RebuildKind::Recover { .. } if !view.members.contains(&plan.node) => {
                 return Err(inconsistent("this core is no longer a member"));

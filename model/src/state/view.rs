@@ -19,9 +19,12 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::clock::ClockOffset;
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::{Hints, HintsByNode};
-use crate::cluster::log_layout::{LogLayout, ReplicaState};
+use crate::cluster::log_layout::{Cores, LogLayout, ReplicaState};
+use crate::cluster::log_limits::{LogLimits, NO_LOG_LIMITS};
 use crate::cluster::member::Member;
+use crate::cluster::profile::{Profile, Profiles};
 use crate::cluster::rebalance::Rebalance;
+use crate::cluster::zone::Zone;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
@@ -71,6 +74,7 @@ pub(crate) struct ViewTables {
     pub(crate) cluster: Option<Cluster>,
     pub(crate) config: ConfigOverrides,
     pub(crate) members: Table<Members>,
+    pub(crate) profiles: Table<Profiles>,
     pub(crate) hints: Table<HintsByNode>,
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
@@ -78,6 +82,7 @@ pub(crate) struct ViewTables {
     pub(crate) bans: Table<Bans>,
     pub(crate) log_layout: SingleRow<LogLayout>,
     pub(crate) alarms: Table<LogAlarms>,
+    pub(crate) log_limits: SingleRow<LogLimits>,
     pub(crate) quotas: SingleRow<Quotas>,
     pub(crate) rebalance: SingleRow<Rebalance>,
     pub(crate) clock_offset: SingleRow<ClockOffset>,
@@ -166,9 +171,13 @@ impl ClusterView {
             }
             Change::MemberRemoved { node } => {
                 self.members_version += 1;
+                tables.profiles.remove(&node);
                 let previous = tables.members.remove(&node);
                 self.replicant_count -=
                     previous.map_or(0, |member| usize::from(!member.roles.is_core()));
+            }
+            Change::ProfileSet { node, profile } => {
+                tables.profiles.insert(node, *profile);
             }
             Change::HintsSet { node, hints } => {
                 match hints {
@@ -227,6 +236,7 @@ impl ClusterView {
             Change::AlarmCleared(alarm) => {
                 tables.alarms.remove(&alarm);
             }
+            Change::LogLimitsSet(limits) => tables.log_limits.set(Some(*limits)),
             Change::QuotasSet(quotas) => tables.quotas.set(Some(quotas)),
             Change::ClockOffsetSet(offset) => tables.clock_offset.set(Some(offset)),
             Change::RebalanceSet(rebalance) => tables.rebalance.set(rebalance),
@@ -273,6 +283,32 @@ impl ClusterView {
 
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.tables.members.get(&node)
+    }
+
+    /// `None` until the node has reported one.
+    pub fn profile(&self, node: NodeId) -> Option<&Profile> {
+        self.tables.profiles.get(&node)
+    }
+
+    /// Whether the cluster version has profiles.
+    pub fn accepts_profiles(&self) -> bool {
+        self.cluster_version() >= 4
+    }
+
+    pub fn zone(&self, node: NodeId) -> Option<&Zone> {
+        self.profile(node)?.zone.as_ref()
+    }
+
+    /// False if either node has no zone.
+    pub fn share_zone(&self, node: NodeId, other: NodeId) -> bool {
+        let zone = self.zone(node);
+        zone.is_some() && zone == self.zone(other)
+    }
+
+    /// The cores on which shards can be placed.
+    pub fn cores(&self) -> Cores<'_> {
+        let cores = self.members().filter(|member| member.roles.is_core());
+        Cores::new(cores.map(|core| (core, self.profile(core.id))).collect())
     }
 
     /// Whether `origin` is the current incarnation of a member, and is up.
@@ -329,6 +365,10 @@ impl ClusterView {
     /// The shards of the message log and their replicas. `None` before the cluster is formed.
     pub const fn log_layout(&self) -> Option<&LogLayout> {
         self.tables.log_layout.get()
+    }
+
+    pub fn log_limits(&self) -> &LogLimits {
+        self.tables.log_limits.get().unwrap_or(&NO_LOG_LIMITS)
     }
 
     pub fn has_alarm(&self, alarm: &LogAlarm) -> bool {
@@ -648,6 +688,7 @@ impl ViewTables {
         [
             self.config.digest(),
             self.members.digest(),
+            self.profiles.digest(),
             self.hints.digest(),
             self.routes.digest(),
             self.retained.digest(),
@@ -655,6 +696,7 @@ impl ViewTables {
             self.bans.digest(),
             self.log_layout.digest(),
             self.alarms.digest(),
+            self.log_limits.digest(),
             self.quotas.digest(),
             self.rebalance.digest(),
             self.clock_offset.digest(),
@@ -669,6 +711,7 @@ impl ViewTables {
 
     fn validate(&self) {
         self.members.validate();
+        self.profiles.validate();
         self.hints.validate();
         self.routes.validate();
         self.retained.validate();

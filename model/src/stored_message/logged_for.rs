@@ -42,10 +42,15 @@ impl<'a> LoggedFor<'a> {
         keys.split_terminator(TERMINATOR)
     }
 
+    /// The filters, which have not been validated, and can repeat.
+    #[inline]
+    pub fn texts(self) -> impl Iterator<Item = &'a str> {
+        self.0.split_terminator(TERMINATOR)
+    }
+
     /// Skips text that is not a filter, which only a faulty node writes.
     pub fn filters(self) -> impl Iterator<Item = TopicFilter> + 'a {
-        let texts = self.0.split_terminator(TERMINATOR);
-        texts.filter_map(|text| TopicFilter::new(text).ok())
+        self.texts().filter_map(|text| TopicFilter::new(text).ok())
     }
 }
 

@@ -52,6 +52,15 @@ export const isDown = (node) => node.state === 'down';
 /** @param {Api.NodeState} state */
 export const stateTone = (state) => STATE_TONES[state] ?? 'neutral';
 
+/** @param {Api.FaultTolerance} survives */
+export function describeTolerance({ cores, any_zone, critical_zones }) {
+  if (cores === 0) return 'No failure';
+  const failures = cores === 1 ? 'core' : `${cores} cores`;
+  if (any_zone) return `Any zone or any ${failures}`;
+  if (critical_zones.length === 0) return `Any ${failures}`;
+  return `Any ${failures}, but not zone ${critical_zones.join(' or ')}`;
+}
+
 /** @param {Api.Topology} topology */
 export function hasQuorum({ quorum }) {
   return quorum.voters > 0 && quorum.alive >= quorum.needed;

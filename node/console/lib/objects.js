@@ -63,6 +63,7 @@ const OBJECT_ALARMS = [
   'object_filling',
   'object_dropping',
   'no_disk_for_objects',
+  'objects_exceed_disk',
   'connector_failing',
 ];
 const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];

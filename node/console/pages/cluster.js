@@ -69,7 +69,11 @@ function consensusBadges(cluster) {
 function nodeTable({ nodes }) {
   /** @type {Column<Api.TopologyNode>} */
   const actions = actionsColumn((node) => forceLeaveButton(node, 'quiet danger'));
-  const columns = nodes.some(isDown) ? [...NODES.columns, actions] : NODES.columns;
+  /** @type {Column<Api.TopologyNode>} */
+  const zone = column('Zone', (node) => node.zone);
+  const columns = [...NODES.columns];
+  if (nodes.some((node) => node.zone)) columns.splice(2, 0, zone);
+  if (nodes.some(isDown)) columns.push(actions);
   return table(
     { ...NODES, columns },
     nodes.toSorted((a, b) => Number(isCore(b)) - Number(isCore(a))),

@@ -17,6 +17,7 @@ import { button, removeButton } from '../lib/form.js';
 import { ago, bytes, count, plural } from '../lib/format.js';
 import { segment } from '../lib/http.js';
 import { CONTENT_COLUMNS, viewButton } from '../lib/messages.js';
+import { untilComplete } from '../lib/publishers.js';
 import { api, isAdmin } from '../lib/session.js';
 import { actionsColumn, column, endpoint, list, paged } from '../lib/table.js';
 import { toast } from '../lib/toast.js';
@@ -43,6 +44,7 @@ export function delayedPage(signal) {
         actionsColumn((message) => [
           viewButton(message),
           isAdmin() && releaseButton(message),
+          isAdmin() && cancelPublisherButton(message),
           isAdmin() && removeButton('Cancel', () => cancelOne(message)),
         ]),
       ],
@@ -60,6 +62,21 @@ function status({ due, attempts, held_back: reason }) {
 function releaseButton({ user, held_back: reason }) {
   if (!user || (reason !== 'user revoked' && reason !== 'password changed')) return null;
   return button('Release', () => release(user), { kind: 'quiet', admin: true });
+}
+
+/** @param {Api.StoredMessageInfo} message */
+function cancelPublisherButton({ user, client }) {
+  if (!client) return null;
+  const cancel = () =>
+    confirmDialog({
+      title: 'Purge publisher',
+      text: ['Discard all delayed messages of ', mono(client), '? They are counted first.'],
+      action: 'Discard',
+      submit: (_, force) =>
+        untilComplete((from) => api.delete('delayed/matching', { user, client, from, force })),
+      done: (total) => toast(`Cancelled ${plural(total, 'delayed message')}`),
+    });
+  return button('Purge publisher', cancel, { kind: 'quiet', admin: true });
 }
 
 /** @param {string} user */

@@ -115,6 +115,7 @@ function membership(node) {
     facts([
       ['State', stateBadge(node.state)],
       ['Roles', capitalise(node.roles.join(', '))],
+      node.zone && ['Zone', node.zone],
       ['Marked as', node.marked_up ? 'Up' : 'Down'],
       details?.follows && node.state !== 'leader' && ['Follows', nodeLink(details.follows)],
       details && isCore(node) && ['Raft term', count(details.term)],

@@ -6,6 +6,7 @@ import {
   muted,
   nodeLink,
   prose,
+  relativeTime,
   status,
   untrusted,
 } from '../lib/components.js';
@@ -75,7 +76,11 @@ export function operationsPage(signal) {
         { title: 'Upgrade', note: 'You can roll back until you finalize.' },
         poll((request) => api.get('cluster/upgrade', {}, request), upgradeView),
       ),
-      backupCard(),
+      card(
+        { title: 'Backup and recovery', note: 'From the command line' },
+        poll((request) => api.get('backup/last', {}, request), lastBackupView),
+        backupCommands(),
+      ),
     ],
   };
 }
@@ -153,22 +158,29 @@ function finalize(target) {
   });
 }
 
+/** @param {Api.BackupStatus} status */
+function lastBackupView({ last_success: last, max_age: maxAge, is_overdue: isOverdue }) {
+  const overdue = isOverdue && status('Overdue', 'warn');
+  return facts([
+    ['Last success', inline(relativeTime(last, 'Never'), overdue)],
+    ['Alarm', maxAge ? `After ${maxAge}` : prose('Off. Set `cluster.max_backup_age`.')],
+  ]);
+}
+
 /** There is no download, because a browser could not tell a truncated backup from a whole one. */
-function backupCard() {
+function backupCommands() {
   const backup =
     'Run `quorate backup create FILE` on a core, or elsewhere with `--admin URL` and an admin ' +
     'key. It saves users, rules, retained messages, persistent sessions, streams, queues, sinks ' +
-    'and sources while the cluster runs, and verifies the file. The file is not encrypted.';
+    'and sources while the cluster runs, and verifies the file. `--recipient KEY` encrypts it, ' +
+    'and `--from DIR` reads stopped cores. Once the file is safe, run `quorate backup record`.';
   const restore = 'Run `quorate backup restore FILE` on one empty core. It forms a new cluster.';
   const recover =
     'If half or more of the cores are lost for good, run `quorate cluster recover` on one that ' +
     'is left. The latest writes may be lost; `--dry-run` shows which.';
-  return card(
-    { title: 'Backup and recovery', note: 'From the command line' },
-    facts([
-      ['Back up', prose(backup)],
-      ['Restore', prose(restore)],
-      ['Recover a quorum', prose(recover)],
-    ]),
-  );
+  return facts([
+    ['Back up', prose(backup)],
+    ['Restore', prose(restore)],
+    ['Recover a quorum', prose(recover)],
+  ]);
 }

@@ -1,6 +1,6 @@
 import { alarmList } from '../lib/alarms.js';
 import { createChart } from '../lib/chart.js';
-import { isCore, isDown, isReplicant, topology } from '../lib/cluster.js';
+import { describeTolerance, isCore, isDown, isReplicant, topology } from '../lib/cluster.js';
 import { facts, link, nodeLink, tiles } from '../lib/components.js';
 import { h, patch } from '../lib/dom.js';
 import { segmented } from '../lib/form.js';
@@ -142,6 +142,7 @@ function healthSummary(cluster) {
     facts([
       ['Leader', cluster.leader ? nodeLink(cluster.leader) : 'None'],
       ['Quorum', `${quorum.alive} of ${quorum.voters}, ${quorum.needed} needed`],
+      cluster.survives && ['Survives', describeTolerance(cluster.survives)],
       ['Cores', up(nodes.filter(isCore))],
       ['Replicants', up(replicants)],
       ['Shards', `${led.length} of ${shards.length} available`],

@@ -1,18 +1,63 @@
 import { isCore, stateBadge, topology } from '../lib/cluster.js';
-import { badge, inline, muted, status } from '../lib/components.js';
+import {
+  badge,
+  card,
+  inline,
+  muted,
+  nodeLink,
+  relativeTime,
+  status,
+  unreachableNotice,
+} from '../lib/components.js';
 import { h } from '../lib/dom.js';
 import { count, printable } from '../lib/format.js';
-import { live } from '../lib/resource.js';
+import { Resource, live } from '../lib/resource.js';
+import { api } from '../lib/session.js';
 import { bytesColumn, column, countColumn, table } from '../lib/table.js';
 
-/** @import { Column, Empty } from '../lib/table.js' */
+/** @import { Column, Empty, TableSpec } from '../lib/table.js' */
+
+const SCRUB_POLL_INTERVAL_MS = 5_000;
+
+/** @type {TableSpec<Api.CoreScrub>} */
+const SCRUBS = {
+  label: 'Scrub',
+  key: (core) => core.node,
+  empty: ['No core has responded'],
+  columns: [
+    column('Core', (core) => nodeLink(core.node)),
+    column('Damage', (core) =>
+      core.unrepaired.length + core.damaged_files.length > 0
+        ? status('Unrepaired: see the alarms', 'bad')
+        : status('None known', 'good'),
+    ),
+    column('Last verified', (core) =>
+      inline(relativeTime(core.completed_at, 'Not yet'), core.is_running && muted('verifying now')),
+    ),
+    countColumn('Repairs', (core) => core.repairs),
+  ],
+};
 
 /** @param {AbortSignal} signal */
 export function shardsPage(signal) {
+  const scrubs = new Resource(
+    signal,
+    (request) => api.get('cluster/scrub', {}, request),
+    SCRUB_POLL_INTERVAL_MS,
+  );
   return {
     description:
       'Stores messages for persistent sessions, shared groups, streams, queues and sinks. Each shard is a Raft group.',
-    content: h('div.card', live(topology, signal, shardTable)),
+    content: [
+      h('div.card', live(topology, signal, shardTable)),
+      card(
+        { title: 'Scrub', note: 'Each core verifies its data, and repairs it from the others.' },
+        live(scrubs, signal, ({ cores, unreachable }) => [
+          unreachableNotice(unreachable),
+          table(SCRUBS, cores),
+        ]),
+      ),
+    ],
   };
 }
 

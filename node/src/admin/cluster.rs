@@ -24,9 +24,9 @@ use serde::Deserialize;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
-use super::local_node::{Consistency, HandlerState, Router};
+use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::node::this_node;
-use super::problems;
+use super::{fault_tolerance, problems};
 
 const DEFAULT_HISTORY_LIMIT: u32 = 50;
 
@@ -45,9 +45,19 @@ pub(super) fn router() -> Router {
     responses((status = OK, body = ClusterStatus), Problem)
 )]
 async fn status(State(node): HandlerState) -> Json<ClusterStatus> {
-    Json(match &node.cluster {
+    let (mut status, survives) = tokio::join!(gather_status(&node), fault_tolerance::survey(&node));
+    status.survives = survives;
+    let mut zones = node.zones();
+    for member in &mut status.nodes {
+        member.zone = zones.remove(&member.name);
+    }
+    Json(status)
+}
+
+async fn gather_status(node: &LocalNode) -> ClusterStatus {
+    match &node.cluster {
         ClusterHandle::Core(core) => {
-            let this_node = this_node(&node);
+            let this_node = this_node(node);
             match core.status().await {
                 Some(report) => from_core_report(&report, this_node),
                 None => without_cluster(&node.config, this_node),
@@ -61,13 +71,13 @@ async fn status(State(node): HandlerState) -> Json<ClusterStatus> {
                 members = view.members().cloned().collect();
                 cluster = view.cluster().cloned();
             });
-            let this_node = this_node(&node);
+            let this_node = this_node(node);
             match cluster {
                 Some(cluster) => from_replicant_reports(&cluster, &members, &reports, this_node),
                 None => without_cluster(&node.config, this_node),
             }
         }
-    })
+    }
 }
 
 #[derive(Deserialize)]
@@ -159,6 +169,7 @@ fn from_core_report(report: &ClusterReport, this_node: ThisNode) -> ClusterStatu
             voters: to_u32(report.metrics.voters.len()),
             needed: to_u32(report.voters_needed()),
         },
+        survives: None,
         stale: report.is_stale(),
         nodes: member_statuses(&report.members, &report.reports),
         this_node,
@@ -192,6 +203,7 @@ fn from_replicant_reports(
             voters,
             needed,
         },
+        survives: None,
         stale: leader.is_none() || alive < needed,
         nodes: member_statuses(members, reports),
         this_node,
@@ -209,6 +221,7 @@ fn without_cluster(config: &Config, this_node: ThisNode) -> ClusterStatus {
             voters: 0,
             needed: 0,
         },
+        survives: None,
         stale: true,
         nodes: Vec::new(),
         this_node,
@@ -232,6 +245,7 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
         name: member.name.to_string(),
         id: member.id.to_string(),
         roles: role_names(member.roles),
+        zone: None,
         state: report.map_or(NodeState::Down, |report| node_state(report.role)),
         revision: report.map(|report| report.applied),
         lag: report.map(|report| max_applied.saturating_sub(report.applied)),

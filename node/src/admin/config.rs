@@ -11,7 +11,7 @@ use quorate_admin::api::{
     ClusterConfig, Code, ConfigApplied, ConfigReloaded, DiscardOptions, NodeConfig, Problem,
 };
 use quorate_admin::{JsonBody, PathParam, QueryParams};
-use quorate_conf::{REDACTED, is_sealed, masked};
+use quorate_conf::{REDACTED, SessionsConfig, is_sealed, masked};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::object::Options;
 use quorate_model::state::ClusterState;
@@ -187,7 +187,11 @@ async fn change(
             require_effect(key, &values, &checks)?;
         }
     }
-    discard::check(caller, discard::of_limits(node, &limits)).await?;
+    // Limits that await a confirmation must not hold up other changes.
+    let sets_limits = session_keys(&before) != session_keys(&BTreeMap::from_iter(values.clone()));
+    if sets_limits {
+        discard::check(caller, discard::of_limits(node, &limits)).await?;
+    }
 
     let command = seal(current.revision, values);
     let (revision, _) = node.commit(caller, action, target.clone(), command).await?;
@@ -205,10 +209,31 @@ async fn change(
             warnings.insert(format!("not in force on {}: {problem}", member.name));
         }
     }
+    if sets_limits {
+        confirm_limits(node, &limits).await?;
+    }
     Ok(Json(ConfigApplied {
         unconfirmed: applied.unreachable,
         warnings: Vec::from_iter(warnings),
     }))
+}
+
+fn session_keys(values: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
+    let values = values.iter();
+    values
+        .filter(|(key, _)| is_within(key, "sessions"))
+        .collect()
+}
+
+/// Lets the cores enforce `limits`, after the caller has accepted what they discard.
+async fn confirm_limits(node: &LocalNode, limits: &SessionsConfig) -> Result<(), Problem> {
+    let Ok(core) = node.core() else {
+        return Ok(());
+    };
+    core.confirm_limits(limits).await.map_err(|error| {
+        let message = format!("the lower sessions.* limits are not in force yet: {error}");
+        Problem::new(Code::Unavailable, message).with_hint("run `quorate config reload` on a core")
+    })
 }
 
 /// Leaves out the nodes that do not respond.
@@ -429,7 +454,8 @@ async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Pro
     let attempt = async {
         let limits = in_background(node, LiveConfig::limits_after_reload).await?;
         discard::check(caller, discard::of_limits(node, &limits)).await?;
-        in_background(node, LiveConfig::reload).await
+        let reloaded = in_background(node, LiveConfig::reload).await?;
+        confirm_limits(node, &limits).await.map(|()| reloaded)
     };
     let reloaded = attempt
         .await
@@ -465,6 +491,7 @@ mod v3 {
             Some(("auth" | "listeners", rest)) => {
                 LIVE_NAMES.contains(&rest.rsplit('.').next().unwrap_or_default())
             }
+            Some(("cluster", "max_backup_age")) => false,
             Some(("mqtt", "max_inflight_by_user")) => false,
             // The value may be in quotes.
             Some(("mqtt", "max_inflight")) => !value.contains("auto"),

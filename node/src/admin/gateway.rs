@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_admin::api::{
-    AdminRole, Code, Identity, Problem, RECOVERY_PATH, Secret, TOPIC_TREE_PATH,
+    AdminRole, Code, Identity, LAST_BACKUP_PATH, Problem, RECOVERY_PATH, Secret, TOPIC_TREE_PATH,
 };
 use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
 use quorate_wiring::ClusterHandle;
@@ -35,18 +35,20 @@ const OPERATION_PATH: &str = "/api/v1/node/operation";
 
 /// The only reads that a key permits on a node that cannot confirm it. Their responses must hold
 /// nothing about individual clients, topics, users or credentials.
-const HEALTH_PATHS: [&str; 7] = [
+const HEALTH_PATHS: [&str; 8] = [
     "/api/v1/cluster/alarms",
     "/api/v1/cluster/stats",
     "/api/v1/cluster/topology",
     "/api/v1/whoami",
     "/api/v1/cluster/status",
     "/api/v1/node/discovery",
+    "/api/v1/node/safe-to-stop",
     OPERATION_PATH,
 ];
 
 /// The reads of state that only cores have.
-const CORE_READS: [&str; 6] = [
+const CORE_READS: [&str; 7] = [
+    LAST_BACKUP_PATH,
     RECOVERY_PATH,
     "/api/v1/cluster/alarms/history",
     "/api/v1/audit",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -67,6 +68,8 @@ pub(crate) struct LocalNode {
     pub(super) config_sync: Arc<Mutex<()>>,
     pub(crate) files: FileStatus,
     pub(super) started_at: Instant,
+    /// Set once a planned stop has begun.
+    pub(super) is_stopping: AtomicBool,
     pub(super) members: Members,
     pub(super) publishes: PublishTally,
     pub(super) quorum: QuorumContact,
@@ -121,6 +124,7 @@ impl LocalNode {
             config_sync: Arc::default(),
             files: FileStatus::default(),
             started_at: Instant::now(),
+            is_stopping: AtomicBool::new(false),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),
             workers: OnceLock::new(),
@@ -152,6 +156,17 @@ impl LocalNode {
         let mut result = None;
         self.cluster.view(|view| result = Some(read(view)));
         result.ok_or_else(problems::not_in_cluster)
+    }
+
+    /// The zone of each member that has one, by node name.
+    pub(super) fn zones(&self) -> BTreeMap<String, String> {
+        let zones = self.view(|view| {
+            let named = view.members().filter_map(|member| {
+                Some((member.name.to_string(), view.zone(member.id)?.to_string()))
+            });
+            named.collect()
+        });
+        zones.unwrap_or_default()
     }
 
     /// Returns the core, or the error with which a replicant rejects an operation that needs one.

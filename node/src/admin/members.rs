@@ -16,8 +16,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_admin::api::{
-    ClientRankingQuery, Code, DrainRequest, ObjectSettings, ObjectType, Problem, PublishRequest,
-    SubscriberQuery, TopicTreeRequest, TraceRequest,
+    ClientRankingQuery, Code, DiscardLostRequest, DrainRequest, ObjectSettings, ObjectType,
+    Problem, PublishRequest, SubscriberQuery, TopicTreeRequest, TraceRequest,
 };
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
@@ -97,6 +97,18 @@ pub(super) enum Query {
     Publish(PublishRequest),
     /// To a core: `Option<Identity>`
     OutageLogin { key_hash: KeyHash },
+    /// To a core: `CoreReplicas`
+    Replicas,
+    /// To a core: `Vec<LedGroup>`
+    LedGroups,
+    /// To a core: `CoreScrub`
+    Scrub,
+    /// Privileged, to a core: `CoreScrub`
+    StartScrub,
+    /// Privileged, to a core: `LeaderResponse`
+    CountLost(DiscardLostRequest),
+    /// Privileged, to a core: `LeaderResponse`
+    DiscardLost(DiscardLostRequest),
     /// `DrainStatus`
     DrainStatus,
     /// Privileged: `DrainStatus`
@@ -151,6 +163,9 @@ impl Query {
         matches!(
             self,
             Self::Drain(_)
+                | Self::StartScrub
+                | Self::CountLost(_)
+                | Self::DiscardLost(_)
                 | Self::Kick { .. }
                 | Self::MoveClients { .. }
                 | Self::CheckConfig(_)

@@ -29,6 +29,7 @@ mod console;
 mod discard;
 mod discovery;
 mod drain;
+mod fault_tolerance;
 mod file_status;
 mod gateway;
 mod import;
@@ -49,6 +50,7 @@ mod rebalance;
 mod recovery;
 mod revocations;
 mod rule_info;
+mod safe_stop;
 mod search;
 mod stats_history;
 mod throttle;
@@ -78,6 +80,7 @@ pub(crate) use self::objects::rules::evaluate as evaluate_rule;
 pub(crate) use self::objects::workers::start as start_workers;
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;
+pub(crate) use self::safe_stop::wait_until_safe_to_stop;
 use self::tunnel::{QueryHandler, TunnelServer};
 
 /// Builds the node's admin API, and starts to serve the other members.
@@ -116,6 +119,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(rebalance::router())
         .merge(recovery::router())
         .merge(revocations::router())
+        .merge(safe_stop::router())
         .merge(tokens::router())
         .merge(upgrade::router())
         .merge(users::router())

@@ -15,6 +15,7 @@ use quorate_model::state::reply::Rejection;
 use quorate_replicant::ReplicantError;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 use quorate_transport::{CredentialsError, JoinConnectionError};
+use rustix::io::Errno;
 
 use crate::data_dir::DataDirError;
 use crate::pki::PkiError;
@@ -322,6 +323,17 @@ pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
         DataDirError::Unusable { .. } => Problem::new(Code::Configuration, error.to_string())
             .with_hint("set node.data_dir to a directory that this user can write to"),
     }
+}
+
+/// Gives a node that stops for lack of disk space an exit code after which it is restarted. The
+/// cause is known only as text, because it may have passed through sled and openraft.
+pub(crate) fn retry_if_disk_is_full(problem: Problem) -> Problem {
+    let causes = [Errno::NOSPC, Errno::DQUOT].map(|errno| errno.to_string());
+    if !causes.iter().any(|cause| problem.error.contains(cause)) {
+        return problem;
+    }
+    Problem::new(Code::TryAgain, problem.error)
+        .with_hint("start the node again; if its reserve is used up too, first free some space")
 }
 
 pub(crate) fn from_pki_error(error: &PkiError) -> Problem {

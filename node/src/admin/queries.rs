@@ -1,6 +1,7 @@
 //! Passes each query of a member to the module that answers it.
 
 use bytes::Bytes;
+use quorate_core::DiscardMode;
 use quorate_model::admin::PUBLISH_ACTION;
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_transport::KnownPeer;
@@ -9,9 +10,9 @@ use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
-use super::monitoring::report;
+use super::monitoring::{report, scrub};
 use super::objects::{roll_call, workers};
-use super::{config, drain};
+use super::{config, drain, fault_tolerance, safe_stop};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
 pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u8]) -> Bytes {
@@ -55,6 +56,16 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::StopTrace { id } => encode(&node.broker().map(|broker| broker.tracer().stop(id))),
         Query::Publish(request) => encode(&publish::publish_locally(node, &request).await),
         Query::OutageLogin { key_hash } => encode(&Ok(node.quorum.outage_login(&key_hash))),
+        Query::Replicas => encode(&safe_stop::local_replicas(node).await),
+        Query::LedGroups => encode(&node.core().map(fault_tolerance::led_groups)),
+        Query::Scrub => encode(&scrub::local_status(node)),
+        Query::StartScrub => encode(&scrub::start_locally(node)),
+        Query::CountLost(request) => {
+            encode(&scrub::discard_locally(node, request, DiscardMode::Count).await)
+        }
+        Query::DiscardLost(request) => {
+            encode(&scrub::discard_locally(node, request, DiscardMode::Discard).await)
+        }
         Query::DrainStatus => encode(&Ok(drain::local_status(node))),
         Query::Drain(action) => encode(&drain::change_locally(node, action)),
         Query::MoveClients { count, rate } => {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_admin::api::{Sample, Stats};
+use quorate_admin::api::{FaultTolerance, Sample, Stats};
 use quorate_core::ShardBacklog;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,7 @@ pub(super) struct Findings {
 pub(crate) struct StatsHistory {
     samples: Mutex<VecDeque<Sample>>,
     pub(super) findings: Mutex<Findings>,
+    pub(super) fault_tolerance: Mutex<Option<FaultTolerance>>,
     /// The latest measurements of the shards that this core leads.
     pub(super) backlogs: Mutex<Vec<ShardBacklog>>,
 }

@@ -1,5 +1,5 @@
 //! `quorate cluster`: inspects the cluster, removes members and rotates the CA. The larger commands
-//! are in `status`, `watch`, `monitor`, `discovery`, `drain`, `recover` and `upgrade`.
+//! are in `status`, `watch`, `monitor`, `discovery`, `drain`, `recover`, `scrub` and `upgrade`.
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
@@ -8,8 +8,9 @@ use quorate_model::cluster::node_name::NodeName;
 
 use super::discovery::{self, DiscoveryCommand};
 use super::drain::{self, RebalanceArgs};
-use super::prompt::confirm;
+use super::prompt::{Consent, confirm};
 use super::recover::{self, RecoverArgs};
+use super::scrub::{self, ScrubArgs};
 use super::upgrade::{self, UpgradeCommand};
 use super::{monitor, status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
@@ -71,6 +72,10 @@ pub(super) enum ClusterCommand {
     Rebalance(RebalanceArgs),
     /// Rebuild the cluster from the surviving cores, after a majority is lost for good
     Recover(RecoverArgs),
+    /// Show when each core last verified its data, and the damage that it has found
+    Scrub(ScrubArgs),
+    /// Give up the messages that are damaged on every replica, so that their consumers move on
+    DiscardLost(Consent),
     /// Check on a rolling upgrade, and finalize it
     #[command(subcommand, arg_required_else_help = true)]
     Upgrade(UpgradeCommand),
@@ -117,6 +122,8 @@ pub(super) async fn run(
         ClusterCommand::Discovery(command) => discovery::run(client, command, output).await,
         ClusterCommand::Rebalance(args) => drain::rebalance(&client, args, output).await,
         ClusterCommand::Recover(args) => recover::run(&client, args, output).await,
+        ClusterCommand::Scrub(args) => scrub::scrub(&client, args, output).await,
+        ClusterCommand::DiscardLost(consent) => scrub::discard_lost(&client, consent, output).await,
         ClusterCommand::Upgrade(command) => upgrade::run(&client, command, output).await,
         ClusterCommand::RotateCa { finish: false } => {
             client.rotate_ca().await?;

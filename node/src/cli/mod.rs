@@ -20,6 +20,7 @@ mod discovery;
 mod drain;
 mod duration;
 mod global;
+mod health;
 mod monitor;
 mod node;
 mod objects;
@@ -32,6 +33,7 @@ mod recover;
 mod retained;
 mod revocations;
 mod routes;
+mod scrub;
 mod sessions;
 mod status;
 mod tokens;
@@ -69,10 +71,12 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             (output, result)
         }
     };
-    match result {
+    let code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output.report(&failure),
-    }
+    };
+    crate::terminal::stderr::flush();
+    code
 }
 
 fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {

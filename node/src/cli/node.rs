@@ -1,23 +1,21 @@
 //! `quorate node`: starts, checks or drains a node, or makes it create, join or leave a cluster.
 
 use std::io::{self, Read};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_admin::AdminClient;
-use quorate_admin::api::{Code, JoinRequest, Problem, Secret};
+use quorate_admin::api::{JoinRequest, Secret};
 use quorate_conf::CoreAddress;
 
 use super::drain::{self, DrainArgs};
-use super::duration::parse_duration;
 use super::global::GlobalArgs;
+use super::health::{self, HealthArgs};
 use super::progress::wait_for_operation;
 use super::status::name_and_id;
 use crate::process::block_on;
 use crate::start::{self, StartArgs};
 use crate::terminal::{Failure, Output, one_line};
 
-const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const JOIN_HINT: &str = "use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a \
                          core listed by `quorate cluster status` on the cluster to join";
 
@@ -45,14 +43,7 @@ pub(super) enum NodeCommand {
         node: Option<String>,
     },
     /// Show the health checks; exits with an error if the node is not ready
-    Health {
-        /// Only check that the process responds
-        #[arg(long)]
-        live: bool,
-        /// Keep checking for this long, such as 30s, until the node has started and is ready
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-        wait: Option<Duration>,
-    },
+    Health(HealthArgs),
 }
 
 #[derive(Debug, Args)]
@@ -82,12 +73,7 @@ pub(super) fn run(
         NodeCommand::Leave => block_on(leave(global.client()?, output)),
         NodeCommand::Drain(args) => block_on(drain::drain(global.client()?, args, output)),
         NodeCommand::Undrain { node } => block_on(drain::undrain(global.client()?, node, output)),
-        NodeCommand::Health { live, wait } => block_on(async {
-            if let Some(limit) = wait {
-                wait_until_healthy(&global, live, limit).await;
-            }
-            health(global.client()?, live, output).await
-        }),
+        NodeCommand::Health(args) => block_on(health::run(&global, &args, output)),
     }
 }
 
@@ -117,48 +103,6 @@ async fn leave(client: AdminClient, output: &Output) -> Result<(), Failure> {
     wait_for_operation(&client, "leave", output).await
 }
 
-/// Returns after `limit` at the latest. The node need not be running yet.
-async fn wait_until_healthy(global: &GlobalArgs, liveness_only: bool, limit: Duration) {
-    let is_healthy = async || {
-        let Ok(client) = global.client() else {
-            return false;
-        };
-        if liveness_only {
-            matches!(client.is_alive().await, Ok(true))
-        } else {
-            matches!(client.readiness().await, Ok((true, _)))
-        }
-    };
-    let poll = async {
-        while !is_healthy().await {
-            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
-        }
-    };
-    // The caller checks once more, and reports what is wrong.
-    let _ = tokio::time::timeout(limit, poll).await;
-}
-
-async fn health(client: AdminClient, liveness_only: bool, output: &Output) -> Result<(), Failure> {
-    if liveness_only {
-        return if client.is_alive().await? {
-            output.line("the node is alive")
-        } else {
-            Err(Problem::new(Code::Unavailable, "liveness check failed").into())
-        };
-    }
-    let (is_ready, report) = client.readiness().await?;
-    // The report has one line per health check. `one_line` blanks out control characters, because
-    // a line may quote an error from an external discovery server, such as etcd.
-    report
-        .lines()
-        .try_for_each(|line| output.line(&one_line(line)))?;
-    if is_ready {
-        Ok(())
-    } else {
-        Err(Problem::new(Code::Unavailable, "the node is not ready").into())
-    }
-}
-
 fn parse_core(arg: Option<&str>) -> Result<CoreAddress, Failure> {
     let arg = arg.ok_or_else(|| Failure::usage("missing --core: the core to join", JOIN_HINT))?;
     arg.parse()
@@ -186,6 +130,8 @@ fn read_token() -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_admin::api::{Code, Problem};
+
     use super::*;
 
     fn unwrap_problem(failure: Failure) -> Problem {

@@ -2,7 +2,7 @@
 //! responding node.
 
 use quorate_admin::AdminClient;
-use quorate_admin::api::{ClusterStatus, DiskAlarm, NodeState, NodeStatus, Phase};
+use quorate_admin::api::{ClusterStatus, DiskAlarm, FaultTolerance, NodeState, NodeStatus, Phase};
 
 use crate::terminal::{Cell, Failure, Output, Palette, Table, Tone, one_line};
 
@@ -115,21 +115,45 @@ fn header(status: &ClusterStatus, palette: Palette) -> String {
             status.leader.as_deref().map_or("-".to_owned(), one_line)
         ),
     ];
+    if let Some(survives) = status.survives.as_ref().filter(|_| !status.stale) {
+        let description = describe_tolerance(survives);
+        parts.push(format!("{} {description}", label("SURVIVES")));
+    }
     if status.stale {
         parts.push(palette.paint(Tone::Warning, "STALE"));
     }
     parts.join("   ") + "\n"
 }
 
+fn describe_tolerance(survives: &FaultTolerance) -> String {
+    let cores = match survives.cores {
+        0 => return String::from("no failure"),
+        1 => String::from("any core"),
+        count => format!("any {count} cores"),
+    };
+    if survives.any_zone {
+        return format!("any zone or {cores}");
+    }
+    if survives.critical_zones.is_empty() {
+        return cores;
+    }
+    let zones = one_line(&survives.critical_zones.join(" or "));
+    format!("{cores}, but not zone {zones}")
+}
+
 fn table(nodes: &[NodeStatus]) -> Table<'_, NodeStatus> {
-    Table::new(nodes)
+    let table = Table::new(nodes)
         .left("NODE", |node| &node.name)
         .left("ROLES", |node| node.roles.join(","))
         .left("STATE", |node| state_cell(node.state))
         .right("REVISION", |node| Cell::optional(node.revision))
         .right("LAG", |node| Cell::optional(node.lag))
         .right("CLIENTS", |node| Cell::optional(node.clients))
-        .left("VERSION", |node| &node.version)
+        .left("VERSION", |node| &node.version);
+    if nodes.iter().all(|node| node.zone.is_none()) {
+        return table;
+    }
+    table.left("ZONE", |node| Cell::optional(node.zone.as_ref()))
 }
 
 pub(super) fn state_cell(state: NodeState) -> Cell {
@@ -190,6 +214,7 @@ mod tests {
             name: name.to_owned(),
             id: "1".to_owned(),
             roles: vec![role.to_owned()],
+            zone: None,
             state,
             revision,
             lag: revision.map(|revision| 16_726 - revision),
@@ -212,6 +237,7 @@ mod tests {
                 voters: 2,
                 needed: 2,
             },
+            survives: None,
             stale: false,
             nodes: vec![
                 node("core1@127.0.0.1", "core", NodeState::Leader, Some(16_726)),

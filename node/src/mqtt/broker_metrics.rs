@@ -133,9 +133,11 @@ impl BrokerMetricsHandle {
         let failed = self.conditions().into_iter().filter_map(|condition| {
             let name = match condition {
                 Condition::StuckReactor { .. } => "threads",
-                Condition::StalledWrites { .. } | Condition::StalledReads { .. } => "delivery",
-                Condition::LowMemory { .. } => "memory",
-                Condition::LogFull => return None,
+                Condition::LowMemory { has_room, .. } if !has_room => "memory",
+                Condition::LowMemory { .. }
+                | Condition::StalledWrites { .. }
+                | Condition::StalledReads { .. }
+                | Condition::LogFull => return None,
             };
             Some(HealthCheck {
                 name: String::from(name),
@@ -146,12 +148,20 @@ impl BrokerMetricsHandle {
         self.serving_check().into_iter().chain(failed).collect()
     }
 
-    /// Returns a line for `/readyz` if the message log refuses writes. That concerns all nodes
-    /// alike, so failing their probes would only stop the traffic that needs no log.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let condition = Condition::LogFull;
-        let is_active = self.conditions().contains(&condition);
-        is_active.then(|| format!("[!] log writes: {condition}\n"))
+    /// Returns a line for `/readyz` for each fault of the message log. Those concern all nodes
+    /// alike, so failing their probes would only stop the traffic that does not need it. Low memory
+    /// is also only a warning while the clients that could relieve it can connect.
+    pub(crate) fn warnings(&self) -> String {
+        let lines = self.conditions().into_iter().filter_map(|condition| {
+            let name = match condition {
+                Condition::StalledWrites { .. } | Condition::StalledReads { .. } => "delivery",
+                Condition::LogFull => "log writes",
+                Condition::LowMemory { has_room: true, .. } => "memory",
+                Condition::StuckReactor { .. } | Condition::LowMemory { .. } => return None,
+            };
+            Some(format!("[!] {name}: {condition}\n"))
+        });
+        lines.collect()
     }
 
     /// Returns the condition that fails the liveness probe, if any.

@@ -1,6 +1,6 @@
 //! Divides the process's file descriptors between MQTT clients and everything else.
 //!
-//! A core stops if its storage cannot open a file, so clients get only what remains after a reserve
+//! A core waits if its storage cannot open a file, so clients get only what remains after a reserve
 //! for the most that the node's other parts can need.
 
 use std::convert::Infallible;

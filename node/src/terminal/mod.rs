@@ -3,6 +3,7 @@
 mod failure;
 mod output;
 mod palette;
+pub(crate) mod stderr;
 mod table;
 mod text;
 

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use super::palette::{ColorChoice, Palette, Tone};
+use super::stderr::Stderr;
 use super::table::Table;
 use super::text::{escape_controls, one_line};
 
@@ -166,7 +167,7 @@ impl Output {
     /// Writes `text` to stderr without adding a newline.
     pub(crate) fn write_stderr(&self, text: &str) {
         // There is nowhere to report a failure to write to stderr.
-        let _ = io::stderr().lock().write_all(text.as_bytes());
+        let _ = Stderr.write_all(text.as_bytes());
     }
 
     pub(crate) fn problem(&self, problem: &Problem) {

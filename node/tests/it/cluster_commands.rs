@@ -25,6 +25,7 @@ fn status() -> ClusterStatus {
         name: name.to_owned(),
         id: "1".to_owned(),
         roles: vec!["core".to_owned()],
+        zone: None,
         state,
         revision: Some(42),
         lag: Some(0),
@@ -44,6 +45,7 @@ fn status() -> ClusterStatus {
             voters: 2,
             needed: 2,
         },
+        survives: None,
         stale: false,
         nodes: vec![
             node("core1@127.0.0.1", NodeState::Leader),

@@ -109,7 +109,15 @@ fn full_delayed_quota_refuses_only_delayed_publishes() {
     wait_for_reason("$delayed/600/t", "QuotaExceeded");
     stdout(&node, "stream create other --topic other");
     wait_for_reason("other", "Success");
-    stdout(&node, "delayed cancel --all --yes");
+    let mut bystander = connect_v5(node.mqtt_address(), "bystander");
+    bystander.publish(&message("$delayed/600/t", QoS::AtLeastOnce, b""));
+    assert_fails(
+        &node,
+        "delayed cancel --client client",
+        "scheduled for later",
+    );
+    stdout(&node, "delayed cancel --client client --yes");
+    assert_eq!(query(&node, "delayed list")["total"], 1);
     wait_for_reason("$delayed/600/t", "Success");
 }
 

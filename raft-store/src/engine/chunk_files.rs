@@ -14,6 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::StoreError;
+use crate::engine::descriptors;
 use crate::engine::disk::{self, io_error};
 
 const NAME_PREFIX: &str = "snapshot-";
@@ -43,7 +44,8 @@ impl ChunkFiles {
         let path = self.path(sequence);
         let is_new = !path.exists();
         let write = || -> io::Result<()> {
-            let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
+            let mut file =
+                descriptors::open(|| OpenOptions::new().create(true).append(true).open(&path))?;
             for chunk in chunks {
                 file.write_all(&(chunk.len() as u64).to_le_bytes())?;
                 file.write_all(chunk)?;
@@ -77,6 +79,17 @@ impl ChunkFiles {
         }
     }
 
+    /// Makes the next reads of a snapshot show what the disk holds.
+    pub(crate) fn reload(&self, sequence: u64) {
+        self.offsets.lock().remove(&sequence);
+        self.last_read.lock().take();
+        if let Ok(file) = self.open(sequence)
+            && let Ok(metadata) = file.metadata()
+        {
+            disk::drop_cached(&file, 0..metadata.len() as usize);
+        }
+    }
+
     fn open(&self, sequence: u64) -> io::Result<Arc<File>> {
         let mut last_read = self.last_read.lock();
         if let Some((last, file)) = &*last_read
@@ -84,7 +97,7 @@ impl ChunkFiles {
         {
             return Ok(Arc::clone(file));
         }
-        let file = Arc::new(File::open(self.path(sequence))?);
+        let file = Arc::new(descriptors::open(|| File::open(self.path(sequence)))?);
         *last_read = Some((sequence, Arc::clone(&file)));
         Ok(file)
     }

@@ -2,12 +2,12 @@
 //! sync the parent directory, so that the change survives a power loss.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::io::Errno;
-
 use crate::StoreError;
+use crate::engine::descriptors;
 
 /// Creates `directory` and any missing ancestors, and makes their directory entries durable.
 pub(crate) fn create_dir_durably(directory: &Path) -> Result<(), StoreError> {
@@ -65,7 +65,7 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StoreError> {
 /// Returns the paths of the entries of `directory`, sorted by name.
 pub(crate) fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let list = || -> io::Result<Vec<PathBuf>> {
-        let entries = fs::read_dir(directory)?;
+        let entries = descriptors::open(|| fs::read_dir(directory))?;
         entries.map(|entry| Ok(entry?.path())).collect()
     };
     let mut paths = list().map_err(|error| io_error("read", directory, &error))?;
@@ -75,15 +75,34 @@ pub(crate) fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, StoreErro
 
 /// Syncs a file or the entries of a directory.
 pub(crate) fn sync_file(path: &Path) -> Result<(), StoreError> {
-    let result = File::open(path).and_then(|file| file.sync_all());
+    let result = descriptors::open(|| File::open(path)).and_then(|file| file.sync_all());
     result.map_err(|error| io_error("fsync", path, &error))
 }
 
+/// Asks the kernel to forget the clean pages that it has cached of `range`.
+pub(crate) fn drop_cached(file: &File, range: Range<usize>) {
+    #[cfg(target_os = "linux")]
+    {
+        // The kernel keeps a page that is only partly in the range.
+        const MAX_PAGE_BYTES: usize = 64 << 10;
+        let start = range.start - range.start % MAX_PAGE_BYTES;
+        let end = range.end.next_multiple_of(MAX_PAGE_BYTES);
+        advise(file, start..end, rustix::fs::Advice::DontNeed);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (file, range);
+}
+
+/// Advice that fails costs only time or thoroughness.
+#[cfg(target_os = "linux")]
+pub(crate) fn advise(file: &File, range: Range<usize>, advice: rustix::fs::Advice) {
+    if let Some(length) = std::num::NonZeroU64::new(range.len() as u64) {
+        let _ = rustix::fs::fadvise(file, range.start as u64, Some(length), advice);
+    }
+}
+
 pub(crate) fn io_error(operation: &'static str, path: &Path, error: &io::Error) -> StoreError {
-    if matches!(
-        Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE)
-    ) {
+    if descriptors::are_exhausted(error) {
         let location = path.display().to_string();
         return StoreError::OutOfDescriptors {
             operation,

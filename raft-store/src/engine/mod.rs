@@ -2,7 +2,9 @@
 //! stored, the crash guarantees that it must provide, and its implementations.
 
 pub(crate) mod batches;
+pub(crate) mod bit_flip;
 pub(crate) mod chunk_files;
+pub(crate) mod descriptors;
 mod disk;
 pub(crate) mod memory;
 pub(crate) mod segments;
@@ -16,6 +18,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::{ChunkFiles, StoreError};
 
 pub(crate) const DEFAULT_PART_BYTES: usize = 8 << 10;
+/// About how much one step of a scrub reads.
+pub(crate) const SCRUB_STEP_BYTES: usize = 1 << 20;
 
 /// An ordered key-value store with an explicit sync. Implemented on sled, on append-only segment
 /// files, in memory, and by the cluster simulator.
@@ -28,7 +32,7 @@ pub(crate) const DEFAULT_PART_BYTES: usize = 8 << 10;
 pub trait Engine: Send + Sync + Debug + 'static {
     /// Applies the writes in order, atomically with respect to crashes. They are visible to reads
     /// at once, but durable only after [`Engine::sync`]. This crate keeps batches to about 64 KiB,
-    /// so an engine need not support large ones.
+    /// except for the repairs of a store that marks damage.
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError>;
 
     /// Returns once all earlier writes would survive a power loss.
@@ -70,6 +74,33 @@ pub trait Engine: Send + Sync + Debug + 'static {
     fn chunk_files(&self) -> Option<&ChunkFiles> {
         None
     }
+
+    /// Makes the next read of the values in `from..to` show what the disk holds, and not a cache.
+    fn reload(&self, _tree: Tree, _from: &[u8], _to: &[u8]) {}
+
+    /// Verifies a part of the files that the next startup depends on, and repairs what it can.
+    /// Fails with `Corrupt` otherwise, but remains usable.
+    fn verify_files(&self, _from: FilePosition) -> Result<ScrubStep<FilePosition>, StoreError> {
+        Ok(ScrubStep::default())
+    }
+}
+
+/// A place in an engine's files. The default is their start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FilePosition {
+    file: u64,
+    offset: usize,
+}
+
+/// The result of verifying a part of a store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScrubStep<P> {
+    /// About how much was read.
+    pub bytes: usize,
+    /// How many damaged items were written again.
+    pub repaired: u64,
+    /// Where to continue, unless that was all.
+    pub next: Option<P>,
 }
 
 pub type KeyValue = (Vec<u8>, Vec<u8>);

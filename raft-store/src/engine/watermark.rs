@@ -106,6 +106,10 @@ impl Watermark {
         Ok(Self { path, file, record })
     }
 
+    pub(crate) fn writes(&self) -> u64 {
+        self.record.writes
+    }
+
     pub(crate) fn first_segment(&self) -> u64 {
         self.record.first_segment
     }

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod golden_tests;
+pub(crate) mod identify;
 pub(crate) mod keys;
 pub(crate) mod parts;
 pub(crate) mod points;

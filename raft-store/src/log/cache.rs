@@ -42,6 +42,10 @@ impl LogCache {
         self.entries.front().map(|cached| cached.entry.log_id.index)
     }
 
+    pub(crate) fn written_end(&self) -> u64 {
+        self.written_end
+    }
+
     pub(crate) fn contains(&self, index: u64) -> bool {
         let Some(first) = self.first_index() else {
             return false;

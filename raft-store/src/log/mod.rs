@@ -4,23 +4,30 @@
 //! at once, even before it is synced. openraft's reads reach the engine only through [`Offload`].
 
 pub(crate) mod cache;
+pub(crate) mod terms;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::{OptionalSend, RaftLogReader};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quorate_model::histogram::Histogram;
 
-use crate::format::points::{self, Point};
+use crate::format::identify::{self, MAX_DAMAGED_ENTRIES, StoredLog};
+use crate::format::points::{self, Point, point_name};
 use crate::format::read_entry;
-use crate::format::types::{Entry, EntryPayload, LogId, Vote};
+use crate::format::types::{Entry, EntryPayload, LogId, SnapshotMeta, Vote};
 use crate::log::cache::LogCache;
-use crate::{Engine, Offload, StoreError, StoreHealth, StoreTypes};
+use crate::log::terms::KnownTerms;
+use crate::{DamagePolicy, Engine, Offload, StoreError, StoreHealth, StoreTypes};
+
+/// How long replication waits for the repair of an entry before it sends a request without any.
+const REPLICATION_REPAIR_WAIT: Duration = Duration::from_secs(2);
 
 /// A read handle to the log; each replication task has one. It does not keep the I/O worker alive.
 #[derive(Clone, Debug)]
@@ -38,6 +45,11 @@ pub(crate) struct SharedLog {
     pub(crate) sync_latency: Arc<Histogram>,
     /// Never held while the engine is called, so async tasks may lock it.
     pub(crate) view: Mutex<LogView>,
+    pub(crate) on_damage: DamagePolicy,
+    /// Held while entries or points are deleted from the engine, or repaired.
+    pub(crate) deleting: Mutex<()>,
+    /// Held for reading by each step of a scrub or repair.
+    pub(crate) scrubbing: RwLock<()>,
 }
 
 /// The current state of the log, including changes that are not durable yet.
@@ -54,11 +66,16 @@ pub(crate) struct LogView {
     /// The newest entries, including all that have not been written to the engine yet. Unless
     /// it is empty, it ends at the index of `last`.
     pub(crate) cache: LogCache,
+    pub(crate) terms: KnownTerms,
     /// Counts truncations, so that a read from the engine can tell that it overlapped one.
     pub(crate) truncations: u64,
     /// The snapshot points that have not been written to the engine yet, by entry index. Each has a
     /// job for the I/O worker, whose queue therefore bounds their number.
     pub(crate) unwritten_points: BTreeMap<u64, Arc<Point>>,
+    /// The `meta` and `previous` of each point in the log, for writing it again.
+    pub(crate) points: BTreeMap<u64, (SnapshotMeta, Option<u64>)>,
+    /// The entries before this index were not applied at startup, and never will be.
+    pub(crate) restored_end: u64,
 }
 
 struct ReadPlan {
@@ -118,6 +135,15 @@ impl LogView {
         self.purged.is_some_and(|purged| index <= purged.index)
     }
 
+    fn stored(&self) -> StoredLog {
+        let end = self.cache.written_end().min(self.end_index());
+        StoredLog {
+            indexes: self.first_index..end,
+            purged: self.purged,
+            max_term: self.last.map_or(0, |last| last.leader_id.term),
+        }
+    }
+
     /// Splits the entries of the log in `from..to` by where they must be read.
     fn plan_read(&self, from: u64, to: u64) -> ReadPlan {
         let from = from.max(self.first_index);
@@ -145,16 +171,22 @@ impl LogView {
 
 impl SharedLog {
     /// Reads the entries in `from..to`, omitting any that are not in the log. Stops early rather
-    /// than exceed `max_bytes`, but the first entry is returned whatever its size. An error is
+    /// than exceed `max_bytes`, but the first entry is returned whatever its size. Also stops
+    /// before a damaged entry, and fails with `Damaged` if that is the first. Any other error is
     /// recorded in `health`, and is fatal to the node.
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
+    pub(crate) fn read(
+        &self,
+        from: u64,
+        to: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
         loop {
             let plan = self.view.lock().plan_read(from, to);
             let truncations = plan.truncations;
             let result = self.execute_read(plan, max_bytes);
             // After a truncation, the result could mix entries of the old and the new log.
             if self.view.lock().truncations == truncations {
-                return result.inspect_err(|error| self.health.fail(error));
+                return result.inspect_err(|error| self.fail_unless_marked(error));
             }
         }
     }
@@ -162,10 +194,12 @@ impl SharedLog {
     fn execute_read(&self, plan: ReadPlan, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         let mut limited = LimitedEntries::new(max_bytes);
         for index in plan.uncached {
-            let (entry, bytes) = match read_entry(self.engine.as_ref(), index) {
-                Ok(found) => found,
-                // The engine is read without the lock, so the entry may be gone by now.
-                Err(_) if self.view.lock().is_purged(index) => continue,
+            let (entry, bytes) = match self.read_stored(index) {
+                Ok(Some(found)) => found,
+                Ok(None) => continue,
+                Err(StoreError::Damaged { .. }) if !limited.entries.is_empty() => {
+                    return Ok(limited.entries);
+                }
                 Err(error) => return Err(error),
             };
             if !limited.push(entry, bytes) {
@@ -173,6 +207,89 @@ impl SharedLog {
             }
         }
         Ok(limited.finish(plan.cached))
+    }
+
+    fn fail_unless_marked(&self, error: &StoreError) {
+        if !matches!(error, StoreError::Damaged { .. }) {
+            self.health.fail(error);
+        }
+    }
+
+    /// Reads an entry from the engine, and marks it if it is damaged. `None` if the entry has left
+    /// the log, or has yet to be written.
+    pub(crate) fn read_stored(&self, index: u64) -> Result<Option<(Entry, usize)>, StoreError> {
+        let engine = self.engine.as_ref();
+        let damaged = || StoreError::Damaged {
+            location: format!("log entry {index}"),
+        };
+        loop {
+            let view = self.view.lock();
+            let stored = view.stored();
+            let truncations = view.truncations;
+            drop(view);
+            if !stored.indexes.contains(&index) {
+                return Ok(None);
+            }
+            let error = match read_entry(engine, index) {
+                Ok((entry, bytes)) => {
+                    let mut view = self.view.lock();
+                    if view.truncations == truncations {
+                        view.terms.add(entry.log_id);
+                    }
+                    return Ok(Some((entry, bytes)));
+                }
+                Err(error) => error,
+            };
+            if self.health.damage().entries.contains_key(&index) {
+                return Err(damaged());
+            }
+            let mut ids = None;
+            let is_purged = self.view.lock().is_purged(index);
+            if self.on_damage == DamagePolicy::Mark && error.is_damage() && !is_purged {
+                let known = self.view.lock().terms.log_id(index);
+                ids = match known {
+                    Some(id) => Some(vec![id]),
+                    None => stored.identify(engine, index)?,
+                };
+            }
+            // The engine is read without the lock, and a half-deleted entry looks damaged.
+            let view = self.view.lock();
+            if view.truncations != truncations || view.purged != stored.purged {
+                continue;
+            }
+            let has_room = self.health.damage().entries.len() < MAX_DAMAGED_ENTRIES;
+            let ids = ids.filter(|_| has_room).ok_or(error)?;
+            self.health.update_damage(|damage| {
+                damage
+                    .entries
+                    .extend(ids.iter().map(|id| (id.index, id.leader_id.term)));
+                true
+            });
+            return Err(damaged());
+        }
+    }
+
+    /// Passes on what was read of the point at `index`, and marks the point if it is damaged.
+    pub(crate) fn check_point<T>(
+        &self,
+        index: u64,
+        read: Result<Option<T>, StoreError>,
+    ) -> Result<Option<T>, StoreError> {
+        // Checked last, because a record that is deleted during the read looks damaged.
+        let view = self.view.lock();
+        if view.is_purged(index) {
+            return Ok(None);
+        }
+        match read {
+            Err(error) if error.is_damage() && self.on_damage == DamagePolicy::Mark => {
+                self.health
+                    .update_damage(|damage| damage.points.insert(index));
+                Err(StoreError::Damaged {
+                    location: point_name(index),
+                })
+            }
+            read => read,
+        }
     }
 }
 
@@ -254,7 +371,7 @@ impl LogReader {
     }
 
     /// Returns attachment `number` of the snapshot point at entry `index`, or `None` if the entry
-    /// has been purged or there is no such attachment. Blocks. An error is fatal to the node.
+    /// has been purged or there is no such attachment. Blocks.
     pub fn attachment(&self, index: u64, number: u32) -> Result<Option<Vec<u8>>, StoreError> {
         let shared = &self.shared;
         let unwritten = shared.view.lock().unwritten_points.get(&index).cloned();
@@ -262,11 +379,21 @@ impl LogReader {
             Some(point) => Ok(point.record.attachments.get(number as usize).cloned()),
             None => points::read_attachment(shared.engine.as_ref(), index, number),
         };
-        // Checked last, because a record that is deleted during the read looks damaged.
-        if shared.view.lock().is_purged(index) {
-            return Ok(None);
-        }
-        result.inspect_err(|error| shared.health.fail(error))
+        let result = shared.check_point(index, result);
+        result.inspect_err(|error| shared.fail_unless_marked(error))
+    }
+
+    /// Like [`Self::attachment`], for the machine's summary of the point.
+    pub fn summary(&self, index: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let shared = &self.shared;
+        let unwritten = shared.view.lock().unwritten_points.get(&index).cloned();
+        let result = match unwritten {
+            Some(point) => Ok(Some(point.record.summary.clone())),
+            None => points::read_summary(shared.engine.as_ref(), index)
+                .map(|record| record.map(|record| record.summary)),
+        };
+        let result = shared.check_point(index, result);
+        result.inspect_err(|error| shared.fail_unless_marked(error))
     }
 
     /// Like `SharedLog::read`, but offloads the read unless the cache can serve all of it.
@@ -285,6 +412,18 @@ impl LogReader {
         let read = move || shared.read(from, to, max_bytes);
         self.offload.run(read).await
     }
+
+    /// Waits for the repair of the first entry at or after `from`. Of an entry that it will not
+    /// apply, openraft needs only the log ID, so a blank one is returned in its place.
+    async fn pass_damage(&self, from: u64) -> Result<Option<Entry>, StoreError> {
+        let index = from.max(self.shared.view.lock().first_index);
+        let health = &self.shared.health;
+        if index >= self.shared.view.lock().restored_end {
+            return health.repaired(index).await.map(|()| None);
+        }
+        let term = health.damage().entries.get(&index).copied();
+        Ok(term.map(|term| identify::blank(LogId::new_term_index(term, index))))
+    }
 }
 
 impl<C: StoreTypes> RaftLogReader<C> for LogReader {
@@ -294,8 +433,18 @@ impl<C: StoreTypes> RaftLogReader<C> for LogReader {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (from, to) = half_open_bounds(&range);
-        Ok(self.read_async(from, to, usize::MAX).await?)
+        let (mut from, to) = half_open_bounds(&range);
+        let mut entries: Vec<Entry> = Vec::new();
+        while from < to {
+            match self.read_async(from, to, usize::MAX).await {
+                Ok(read) if read.is_empty() => break,
+                Ok(read) => entries.extend(read),
+                Err(StoreError::Damaged { .. }) => entries.extend(self.pass_damage(from).await?),
+                Err(error) => return Err(error.into()),
+            }
+            from = entries.last().map_or(from, |last| last.log_id.index + 1);
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -303,8 +452,16 @@ impl<C: StoreTypes> RaftLogReader<C> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        Ok(self
-            .read_async(from, to, self.replication_read_bytes)
-            .await?)
+        loop {
+            match self.read_async(from, to, self.replication_read_bytes).await {
+                Err(StoreError::Damaged { .. }) => {}
+                result => return Ok(result?),
+            }
+            let index = from.max(self.shared.view.lock().first_index);
+            let repaired = self.shared.health.repaired(index);
+            if tokio::time::timeout(REPLICATION_REPAIR_WAIT, repaired).await != Ok(Ok(())) {
+                return Ok(Vec::new());
+            }
+        }
     }
 }

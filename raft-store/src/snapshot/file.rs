@@ -1,7 +1,7 @@
 //! The snapshot data type exchanged with openraft, and the digest that protects its chunks.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, mem};
 
 use quorate_model::protocol::frame;
 use xxhash_rust::xxh3::Xxh3;
@@ -32,6 +32,21 @@ pub(super) struct ChunkLocation {
 }
 
 impl SnapshotFile {
+    /// The snapshot of a store that is only read, so that nothing deletes its chunks.
+    pub(crate) fn offline(engine: Arc<dyn Engine>, record: &record::SnapshotRecord) -> Self {
+        Self {
+            location: Arc::new(ChunkLocation {
+                engine,
+                sequence: record.sequence,
+                health: StoreHealth::default(),
+                offload: Offload::Inline,
+            }),
+            chunk_count: record.chunk_count,
+            total_bytes: record.total_bytes,
+            digest: record.digest,
+        }
+    }
+
     /// The [`ChunkHasher`] digest of the chunks.
     pub fn digest(&self) -> u128 {
         self.digest
@@ -45,8 +60,8 @@ impl SnapshotFile {
         self.total_bytes
     }
 
-    /// Reads one chunk and verifies its checksum. Fails if `index` is out of range; any other error
-    /// is fatal to the store.
+    /// Reads one chunk and verifies its checksum. Fails if `index` is out of range. Damage is
+    /// marked, so that the snapshot is built again. Any other error is fatal to the store.
     pub async fn read_chunk(&self, index: usize) -> Result<Vec<u8>, StoreError> {
         let index = u32::try_from(index).unwrap_or(u32::MAX);
         if index >= self.chunk_count {
@@ -55,7 +70,26 @@ impl SnapshotFile {
         }
         let file = self.clone();
         let result = self.location.offload.run(move || file.read(index)).await;
-        result.inspect_err(|error| self.location.health.fail(error))
+        let health = &self.location.health;
+        result.inspect_err(|error| {
+            if error.is_damage() {
+                health.update_damage(|damage| !mem::replace(&mut damage.snapshot, true));
+            } else {
+                health.fail(error);
+            }
+        })
+    }
+
+    /// Makes the next reads show what the disk holds, and not a cache. Blocks.
+    pub fn reload(&self) {
+        let ChunkLocation {
+            engine, sequence, ..
+        } = &*self.location;
+        let [from, to] = [*sequence, sequence + 1].map(keys::snapshot);
+        match engine.chunk_files() {
+            Some(files) => files.reload(*sequence),
+            None => engine.reload(Tree::Snapshot, &from, &to),
+        }
     }
 
     /// Lets `consume` read the chunks in order, and returns its result if all chunks are intact and

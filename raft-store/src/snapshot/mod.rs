@@ -166,6 +166,8 @@ impl<C: StoreTypes> SnapshotStore<C> {
         self.state.lock().committing.push(file.clone());
         self.jobs.send_and_wait(job).await?;
         self.state.lock().set_current(meta.clone(), file.clone());
+        let health = &self.jobs.health;
+        health.update_damage(|damage| std::mem::take(&mut damage.snapshot));
         self.delete_unused().await?;
         Ok(Snapshot {
             meta: meta.clone(),

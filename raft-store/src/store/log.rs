@@ -93,6 +93,7 @@ impl<C: StoreTypes> LogStore<C> {
                 log.first_index = log_id.index;
             }
             log.last = Some(log_id);
+            log.terms.add(log_id);
             log.cache.push(entry, bytes.len());
         }
         Ok(staged)
@@ -173,12 +174,17 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         {
             let mut log = self.shared.view.lock();
             log.truncations += 1;
+            log.terms.retain(0..since);
+            self.shared.health.retain_damage(|index| index < since);
             log.cache.truncate(since);
             log.last = last_kept;
             log.assert_cache_is_suffix();
         }
         let job = move |done| Job::Truncate { since, done };
-        Ok(self.jobs.send_and_wait(job).await?)
+        self.jobs.send_and_wait(job).await?;
+        // An append that was still queued has counted the truncated entries as written.
+        self.shared.view.lock().cache.truncate(since);
+        Ok(())
     }
 
     /// Takes effect for readers at once. Does not wait for the I/O worker to delete the entries
@@ -198,6 +204,11 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
                 log.last = Some(up_to);
             }
             log.cache.purge(up_to.index);
+            log.terms.retain(up_to.index + 1..u64::MAX);
+            log.points = log.points.split_off(&(up_to.index + 1));
+            self.shared
+                .health
+                .retain_damage(|index| index > up_to.index);
             log.assert_cache_is_suffix();
         }
         Ok(self.jobs.send(Job::Purge { up_to }).await?)

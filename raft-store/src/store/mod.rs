@@ -2,6 +2,7 @@
 //! store, and the I/O worker that performs the writes of both.
 
 pub(crate) mod log;
+pub(crate) mod offline;
 mod recovery;
 pub(crate) mod seed;
 pub(crate) mod state_machine;
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::log::cache::LogCache;
+use crate::log::terms::KnownTerms;
 use crate::log::{LogView, SharedLog};
 use crate::snapshot::file::Snapshot;
 use crate::snapshot::{SnapshotStore, snapshot_name};
@@ -38,7 +40,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     config: StoreConfig,
 ) -> Result<OpenedStore<C>, StoreError> {
     let machine: SharedMachine<C> = machine;
-    let recovered = recovery::recover(engine.as_ref())?;
+    let recovered = recovery::recover(engine.as_ref(), config.on_damage)?;
     let meter = StoreMeter::default();
     let health = StoreHealth::default();
     let shared = Arc::new(SharedLog {
@@ -46,6 +48,9 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         engine: Arc::clone(&engine),
         health: health.clone(),
         view: Mutex::new(initial_log_view(&recovered, &config)),
+        on_damage: config.on_damage,
+        deleting: Mutex::default(),
+        scrubbing: parking_lot::RwLock::default(),
     });
     let (sender, receiver) = mpsc::channel(config.queue_capacity.max(1));
     let jobs = JobQueue { sender, health };
@@ -69,6 +74,10 @@ fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView
     let last = recovered.last_log_id();
     let end = last.map_or(0, |last| last.index + 1);
     let purged_end = recovered.purged.map_or(0, |purged| purged.index + 1);
+    let mut terms = KnownTerms::default();
+    if let Some(last) = last {
+        terms.add(last);
+    }
     LogView {
         vote: recovered.vote,
         committed: recovered.committed,
@@ -76,7 +85,10 @@ fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView
         first_index: recovered.log.map_or(purged_end, |(first, _)| first.index),
         last,
         cache: LogCache::new(config.cache_entries, config.cache_bytes, end),
+        terms,
         truncations: 0,
         unwritten_points: BTreeMap::new(),
+        points: BTreeMap::new(),
+        restored_end: 0,
     }
 }

@@ -2,14 +2,17 @@
 //! removes what a crash left behind. All checks run before any write, so a rejected store is left
 //! unchanged.
 
+use std::ops::Range;
+
 use quorate_model::protocol::frame::{self, Format, FrameError};
 
 use crate::engine::batches;
+use crate::format::identify::StoredLog;
 use crate::format::keys::{self, next_key};
 use crate::format::record::{self, SnapshotRecord, StoreRecord};
 use crate::format::types::{LogId, Vote};
 use crate::format::{points, read_entry};
-use crate::{Engine, StoreError, Tree, Write};
+use crate::{DamagePolicy, Engine, StoreError, Tree, Write};
 
 /// Upper bound on log indexes and snapshot sequence numbers. No real store reaches it.
 const MAX_PLAUSIBLE_INDEX: u64 = u64::MAX >> 1;
@@ -44,7 +47,10 @@ impl RecoveredState {
 /// Reads and validates the metadata and the log's keys, then removes what a crash left behind. Only
 /// the first, last and committed entries are decoded; other entries and snapshot chunks are
 /// verified when they are read.
-pub(crate) fn recover(engine: &dyn Engine) -> Result<RecoveredState, StoreError> {
+pub(crate) fn recover(
+    engine: &dyn Engine,
+    on_damage: DamagePolicy,
+) -> Result<RecoveredState, StoreError> {
     let is_new = check_format(engine)?;
     let mut recovered = RecoveredState {
         vote: read_meta(engine, keys::VOTE, record::decode_vote)?,
@@ -57,9 +63,27 @@ pub(crate) fn recover(engine: &dyn Engine) -> Result<RecoveredState, StoreError>
     };
     check_index_ranges(&recovered)?;
     check_purged(&recovered)?;
-    recovered.log = read_log_bounds(engine, recovered.purged)?;
+    let stored = StoredLog {
+        indexes: read_log_indexes(engine, recovered.purged)?,
+        purged: recovered.purged,
+        max_term: recovered.vote.map_or(0, |vote| vote.leader_id.term),
+    };
+    let id_at = |index| match read_entry(engine, index) {
+        Err(error)
+            if error.is_damage()
+                && on_damage == DamagePolicy::Mark
+                && stored.indexes.contains(&index) =>
+        {
+            let mut ids = stored.identify(engine, index)?.into_iter().flatten();
+            ids.find(|id| id.index == index).ok_or(error)
+        }
+        read => read.map(|(entry, _)| entry.log_id),
+    };
+    if !stored.indexes.is_empty() {
+        recovered.log = Some((id_at(stored.indexes.start)?, id_at(stored.indexes.end - 1)?));
+    }
     check_vote(&recovered)?;
-    check_committed(engine, &recovered)?;
+    check_committed(&recovered, id_at)?;
     let purge_write = discard_superseded_log(&mut recovered);
     // Record the purge before `remove_leftovers` deletes the entries.
     if let Some(write) = purge_write {
@@ -159,11 +183,8 @@ fn discard_superseded_log(recovered: &mut RecoveredState) -> Option<Write> {
     Some(record::put_purged(snapshot_last))
 }
 
-/// Returns the first and last entry after `purged`. Fails if the log has a gap.
-fn read_log_bounds(
-    engine: &dyn Engine,
-    purged: Option<LogId>,
-) -> Result<Option<LogBounds>, StoreError> {
+/// Returns the indexes of the entries after `purged`. Fails if the log has a gap.
+fn read_log_indexes(engine: &dyn Engine, purged: Option<LogId>) -> Result<Range<u64>, StoreError> {
     let start = purged.map_or(0, |purged| purged.index + 1);
     let mut from = keys::log(start);
     let mut checker = LogKeyChecker {
@@ -181,12 +202,7 @@ fn read_log_bounds(
             _ => break,
         }
     }
-    if checker.next_index == start {
-        return Ok(None);
-    }
-    let (first, _) = read_entry(engine, start)?;
-    let (last, _) = read_entry(engine, checker.next_index - 1)?;
-    Ok(Some((first.log_id, last.log_id)))
+    Ok(start..checker.next_index)
 }
 
 /// Checks that log keys, visited in ascending order, have no gaps. Each entry is stored as
@@ -251,7 +267,10 @@ fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
 /// Checks that the committed entry is in the snapshot or the log. The committed ID is written after
 /// the entries it covers, and those are never truncated, so a missing entry means that data was
 /// lost. A store without a committed ID is valid, because the leader sends the ID again.
-fn check_committed(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(), StoreError> {
+fn check_committed(
+    recovered: &RecoveredState,
+    id_at: impl Fn(u64) -> Result<LogId, StoreError>,
+) -> Result<(), StoreError> {
     let Some(committed) = recovered.committed else {
         return Ok(());
     };
@@ -264,9 +283,8 @@ fn check_committed(engine: &dyn Engine, recovered: &RecoveredState) -> Result<()
         let detail = format!("entry {committed} was committed, but the last one is {last}");
         return Err(StoreError::corrupt(meta_location(keys::COMMITTED), detail));
     }
-    let (entry, _) = read_entry(engine, committed.index)?;
-    if entry.log_id != committed {
-        let found_id = entry.log_id;
+    let found_id = id_at(committed.index)?;
+    if found_id != committed {
         let detail = format!("entry {committed} was committed, but the log holds {found_id}");
         return Err(StoreError::corrupt(meta_location(keys::COMMITTED), detail));
     }

@@ -19,8 +19,8 @@ use crate::snapshot::{SnapshotStore, snapshot_name};
 use crate::store::recovery;
 use crate::write::job::Job;
 use crate::{
-    MachineError, Offload, PointRecord, SnapshotBuilder, SnapshotFile, StoreError, StoreMeter,
-    StoreTypes,
+    DamagePolicy, MachineError, Offload, PointRecord, SnapshotBuilder, SnapshotFile, StoreError,
+    StoreMeter, StoreTypes,
 };
 
 /// Approximate on-disk size of a log entry, excluding its payload.
@@ -80,9 +80,14 @@ impl<C: StoreTypes> StateMachineStore<C> {
         let log_end = self.log.view.lock().end_index();
         let mut previous = self.applied.last_log_id.map(|last| last.index);
         let mut chain_end = previous.map_or(0, |previous| previous + 1);
+        // A damaged summary breaks the chain, and the entries after it are applied again.
+        let read_summary = |index| match points::read_summary(engine, index) {
+            Err(error) if error.is_damage() && self.log.on_damage == DamagePolicy::Mark => Ok(None),
+            read => read,
+        };
         while let Some(index) = points::next_index(engine, chain_end)?
             && index < log_end
-            && let Some(record) = points::read_summary(engine, index)?
+            && let Some(record) = read_summary(index)?
             && record.previous == previous
         {
             let result = write_lock(&*self.machine)?.restore_snapshot_point(index, &record.summary);
@@ -92,9 +97,11 @@ impl<C: StoreTypes> StateMachineStore<C> {
             // The entry was applied, so it is committed, even if the stored commit index lags.
             let mut view = self.log.view.lock();
             view.committed = view.committed.max(self.applied.last_log_id);
+            view.points.insert(index, (self.applied.clone(), previous));
             previous = Some(index);
             chain_end = index + 1;
         }
+        self.log.view.lock().restored_end = chain_end;
         recovery::remove_points_since(engine, chain_end)
     }
 
@@ -148,6 +155,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
             record,
         });
         let mut view = self.log.view.lock();
+        view.points
+            .insert(index, (point.meta.clone(), point.previous));
         view.unwritten_points.insert(index, Arc::clone(&point));
         point
     }
@@ -202,6 +211,23 @@ impl<C: StoreTypes> StateMachineStore<C> {
             "the captured state is not at a snapshot point"
         );
         Ok((encoder, snapshot_point))
+    }
+}
+
+impl<C: StoreTypes> Drop for StateMachineStore<C> {
+    /// Queues a last snapshot point if the store was closed in good order.
+    fn drop(&mut self) {
+        let health = &self.log.health;
+        if health.is_closed()
+            && health.error().is_none()
+            && let Some(last) = self.applied.last_log_id
+            && let Ok(mut machine) = self.machine.write()
+            && let Some(record) = machine.take_final_point(last.index)
+        {
+            let point = self.stage_point(last.index, record);
+            // Without the point, its entries are applied again.
+            let _ = self.snapshots.jobs.sender.try_send(Job::WritePoint(point));
+        }
     }
 }
 

@@ -282,6 +282,8 @@ impl<C: StoreTypes> Writer<C> {
         let Some(mut range) = self.pending_deletes.pop_front() else {
             return;
         };
+        let shared = Arc::clone(&self.shared);
+        let _deleting = shared.deleting.lock();
         let keys = self
             .engine
             .keys(range.tree, &range.from, &range.to, KEYS_PER_DELETE_STEP);
@@ -407,6 +409,8 @@ impl<C: StoreTypes> Writer<C> {
     /// shorter log without gaps. A large entry is stored as numbered parts, one per key. Part 0 is
     /// removed first, because recovery ignores a last entry whose part 0 is missing.
     fn remove_entries_since(&mut self, since: u64) -> Result<(), StoreError> {
+        let shared = Arc::clone(&self.shared);
+        let _deleting = shared.deleting.lock();
         let mut keys = Vec::new();
         let mut from = keys::log(since);
         loop {

@@ -1,9 +1,10 @@
-//! Tests that after any damage to its files, a storage engine either recovers every synced write or
-//! refuses to open.
+//! Tests that after any damage to its files, a storage engine either refuses to open, or recovers
+//! every synced key with a value that is intact or fails its own checksum.
 
 use std::fs;
 use std::path::Path;
 
+use quorate_model::protocol::frame::{self, Format};
 use quorate_raft_store::{
     Engine, KeyValue, SegmentEngine, SegmentOptions, SledEngine, StoreError, Tree, Write,
 };
@@ -15,6 +16,7 @@ use crate::common::files::{copy_directory, data_files, edit_file};
 type OpenFn = fn(&Path) -> Result<Box<dyn Engine>, StoreError>;
 
 const ENGINES: [OpenFn; 2] = [open_sled, open_segments];
+const VALUE: Format = Format::new(*b"TEST", 1);
 const WRITE_COUNT: usize = 9;
 /// The file in which an engine records how many writes it has acknowledged.
 const WATERMARK_FILE: &str = "watermark";
@@ -27,13 +29,12 @@ fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
         max_segment_bytes: 16 << 10,
-        ..SegmentOptions::default()
     };
     Ok(Box::new(SegmentEngine::open_with(path, options)?))
 }
 
 fn value(number: usize) -> Vec<u8> {
-    format!("value number {number:04}").into_bytes()
+    frame::encode_raw(VALUE, format!("value number {number:04}").as_bytes())
 }
 
 /// Flips a bit in every stored copy of `value`.
@@ -91,16 +92,24 @@ impl Fixture {
         fs::copy(previous, directory.join(WATERMARK_FILE)).unwrap();
     }
 
-    /// Applies `damage` to a copy of the files and returns whether the engine refuses to open.
+    /// Applies `damage` to a copy of the files and returns whether it is detected.
     /// Panics if it opens with different contents, if it fails with anything but `Corrupt`, or if a
     /// second attempt succeeds where the first failed.
-    fn refuses_to_open(&self, damage: impl FnOnce(&Path)) -> bool {
+    fn detects(&self, damage: impl FnOnce(&Path)) -> bool {
         let damaged = copy_directory(self.files.path());
         damage(damaged.path());
         match (self.open)(damaged.path()) {
             Ok(engine) => {
-                assert_eq!(contents(&*engine), self.expected, "data was lost silently");
-                false
+                let mut found = contents(&*engine);
+                let is_damaged = found != self.expected;
+                let expected = self.expected.iter().flatten();
+                for ((_, value), (_, intact)) in found.iter_mut().flatten().zip(expected) {
+                    if frame::decode_raw(VALUE, value).is_err() {
+                        value.clone_from(intact);
+                    }
+                }
+                assert_eq!(found, self.expected, "data was lost silently");
+                is_damaged
             }
             Err(first_error) => {
                 let second_copy = copy_directory(damaged.path());
@@ -114,10 +123,10 @@ impl Fixture {
 }
 
 #[test]
-fn flipped_bit_in_any_synced_write_is_refused() {
+fn flipped_bit_in_any_synced_write_is_detected() {
     for fixture in ENGINES.map(Fixture::new) {
         for number in 0..WRITE_COUNT {
-            let refused = fixture.refuses_to_open(|path| flip_value(path, &value(number)));
+            let refused = fixture.detects(|path| flip_value(path, &value(number)));
             assert!(refused, "write {number}");
         }
     }
@@ -131,11 +140,10 @@ fn flips_and_truncations_never_lose_data_silently() {
         let bytes = fs::read(&file).unwrap();
         let last_nonzero = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         // Damage nine evenly spaced offsets in the used part of the file, before its zero padding.
-        // Either result is fine: `refuses_to_open` panics if the engine opens with data missing.
+        // Either result is fine: `detects` panics if the engine opens with data missing.
         for offset in (0..=8).map(|step| last_nonzero * step / 8) {
-            fixture
-                .refuses_to_open(|path| edit_file(&path.join(name), |bytes| bytes[offset] ^= 0xff));
-            fixture.refuses_to_open(|path| {
+            fixture.detects(|path| edit_file(&path.join(name), |bytes| bytes[offset] ^= 0xff));
+            fixture.detects(|path| {
                 edit_file(&path.join(name), |bytes| bytes.truncate(offset));
             });
         }
@@ -146,11 +154,9 @@ fn flips_and_truncations_never_lose_data_silently() {
 fn deleted_data_files_are_refused() {
     for fixture in ENGINES.map(Fixture::new) {
         for index in 0..data_files(fixture.files.path()).len() {
-            assert!(
-                fixture.refuses_to_open(|path| fs::remove_file(&data_files(path)[index]).unwrap())
-            );
+            assert!(fixture.detects(|path| fs::remove_file(&data_files(path)[index]).unwrap()));
         }
-        assert!(fixture.refuses_to_open(|path| {
+        assert!(fixture.detects(|path| {
             for file in data_files(path) {
                 fs::remove_file(file).unwrap();
             }
@@ -167,7 +173,7 @@ fn lost_watermark_is_refused() {
     ];
     for fixture in ENGINES.map(Fixture::new) {
         for (name, damage) in damages {
-            let refused = fixture.refuses_to_open(|path| damage(&path.join(WATERMARK_FILE)));
+            let refused = fixture.detects(|path| damage(&path.join(WATERMARK_FILE)));
             assert!(refused, "{name}");
         }
     }
@@ -176,7 +182,7 @@ fn lost_watermark_is_refused() {
 #[test]
 fn watermark_that_lags_after_power_loss_is_accepted() {
     for fixture in ENGINES.map(Fixture::new) {
-        assert!(!fixture.refuses_to_open(|path| fixture.rewind_watermark(path)));
+        assert!(!fixture.detects(|path| fixture.rewind_watermark(path)));
     }
 }
 

@@ -9,6 +9,7 @@ mod lost_writes;
 mod mutants;
 mod power_loss;
 mod recovery;
+mod scrub;
 mod segment_files;
 mod sigkill;
 mod sled_files;

@@ -16,12 +16,6 @@ const BLOCK_BYTES: usize = 4096;
 const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
     initial_segment_bytes: 8 << 10,
     max_segment_bytes: 32 << 10,
-    verified_bytes: usize::MAX,
-};
-/// Startup loads all segments but the newest from their index files.
-const UNVERIFIED_SEGMENTS: SegmentOptions = SegmentOptions {
-    verified_bytes: 0,
-    ..SMALL_SEGMENTS
 };
 
 /// The contents of an engine: values by tree and key.
@@ -93,10 +87,7 @@ proptest! {
 
     /// After a crash, the contents must equal those at the last sync or after some later batch.
     #[test]
-    fn synced_writes_survive_and_batches_are_atomic(
-        steps in steps(),
-        verified_bytes in 0..100_000_usize,
-    ) {
+    fn synced_writes_survive_and_batches_are_atomic(steps in steps()) {
         let directory = tempfile::tempdir().unwrap();
         let mut engine = open(directory.path());
         let mut expected = Pairs::new();
@@ -114,8 +105,7 @@ proptest! {
                 }
                 Step::Crash => {
                     drop(engine);
-                    let options = SegmentOptions { verified_bytes, ..SMALL_SEGMENTS };
-                    engine = SegmentEngine::open_with(directory.path(), options).unwrap();
+                    engine = open(directory.path());
                     let recovered = contents(&engine);
                     prop_assert!(states_since_sync.contains(&recovered));
                     expected = recovered;
@@ -170,7 +160,6 @@ fn segments_stay_small_while_the_log_is_short() {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
         max_segment_bytes: 64 << 20,
-        ..SMALL_SEGMENTS
     };
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
     for key in 1..300 {
@@ -321,6 +310,7 @@ fn corruption_is_reported_without_changes() {
         let directory = populated_directory();
         for path in data_files(directory.path()).iter().rev().skip(1).take(1) {
             overwrite(path, offset, &[0xa5; 8]);
+            std::fs::remove_file(index_file(path)).unwrap();
         }
         open_error(directory.path())
     };
@@ -356,7 +346,7 @@ fn invalid_index_files_are_rebuilt() {
     let orphan = directory.path().join("0.index");
     std::fs::write(&orphan, &intact[0]).unwrap();
 
-    let engine = SegmentEngine::open_with(directory.path(), UNVERIFIED_SEGMENTS).unwrap();
+    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
     assert!(contents(&engine) == expected);
     assert!(read_all().eq(intact));
     assert!(!orphan.exists());
@@ -374,7 +364,7 @@ fn missing_or_truncated_segment_is_detected_despite_its_index_file() {
             damage(&data_files(directory.path())[position]);
             // The first attempt must not leave an index file that hides the damage.
             for _ in 0..2 {
-                let result = SegmentEngine::open_with(directory.path(), UNVERIFIED_SEGMENTS);
+                let result = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS);
                 assert!(result.unwrap_err().is_damage());
             }
         }

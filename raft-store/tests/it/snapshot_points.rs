@@ -265,7 +265,6 @@ fn open_segments(directory: &Path) -> TestStore {
     let options = SegmentOptions {
         initial_segment_bytes: 512 << 10,
         max_segment_bytes: 512 << 10,
-        verified_bytes: 0,
     };
     let engine = SegmentEngine::open_with(directory, options).unwrap();
     let config = StoreConfig {

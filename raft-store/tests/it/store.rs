@@ -232,7 +232,6 @@ async fn purge_frees_disk_space_without_further_writes() {
     let options = SegmentOptions {
         initial_segment_bytes: 256 << 10,
         max_segment_bytes: 256 << 10,
-        ..SegmentOptions::default()
     };
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
     let mut store = open_store(Arc::new(engine)).unwrap();

@@ -91,9 +91,14 @@ def limit_link(cluster, first, second, megabits):
     cluster is torn down. Needs root.
     """
     cluster.cleanup.enter_context(network_namespace())
+    limit_paths(permutations([first, second]), megabits)
+
+
+def limit_paths(paths, megabits):
+    """Limits the UDP traffic of each (source, target). Call it once, in a network namespace."""
     # HTB only classifies. Packets that match no filter bypass it.
     run("tc qdisc add dev lo root handle 1: htb")
-    for n, (source, target) in enumerate(permutations([first, second]), start=1):
+    for n, (source, target) in enumerate(paths, start=1):
         run(f"tc class add dev lo parent 1: classid 1:{n} htb rate 10gbit burst 1m quantum 65536")
         run(f"tc qdisc add dev lo parent 1:{n} tbf rate {megabits}mbit burst 16k latency 20ms")
         run(

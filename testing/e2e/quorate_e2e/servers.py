@@ -1,4 +1,4 @@
-"""Real servers for the connector tests, installed by `install_connector_servers` in .ci/full.
+"""Real servers for the tests of connectors and backups, installed by their steps in .ci/full.
 
 A `with` block starts a server on free loopback ports, and deletes its data at the end. Within the
 block, `stop`, `kill` and `start` keep the ports and the data.
@@ -6,6 +6,7 @@ block, `stop`, `kill` and `start` keep the ports and the data.
 
 import csv
 import io
+import json
 import os
 import secrets
 import shutil
@@ -166,6 +167,39 @@ class ServerProcess:
         self.process.send_signal(signal.SIGCONT)
         self.process.wait(TIMEOUT_SECONDS)
         self.process = None
+
+
+class SeaweedFs(ServerProcess):
+    """An S3 server, which rclone knows as `offsite`. Its fixed ports need a private network."""
+
+    READY_TEXT = b"Start Seaweed S3 API Server"
+
+    def __init__(self):
+        super().__init__(pki=None)
+        self.url = f"http://{HOST}:8333"
+
+    def prepare(self):
+        identity = {
+            "name": self.username,
+            "credentials": [{"accessKey": self.username, "secretKey": self.password}],
+            "actions": ["Admin", "Read", "Write", "List"],
+        }
+        self.config_file.write_text(json.dumps({"identities": [identity]}))
+        (self.directory / "rclone.conf").write_text(
+            f"[offsite]\ntype = s3\nprovider = Other\nendpoint = {self.url}\n"
+            f"access_key_id = {self.username}\nsecret_access_key = {self.password}\n"
+        )
+
+    def command(self):
+        command = ["weed", "server", "-dir=.", f"-ip={HOST}", "-master.telemetry=false"]
+        command += ["-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]
+        return [*command, "-s3", f"-s3.config={self.config_file}"]
+
+    def rclone(self, *arguments, **options):
+        return run(["rclone", "--config", self.directory / "rclone.conf", *arguments], **options)
+
+    def list(self, remote):
+        return sorted(self.rclone("lsf", remote).split())
 
 
 class Postgres(ServerProcess):

@@ -4,6 +4,7 @@ Each scenario starts its own cluster. The victim is the leader or a follower of 
 have both roles, or a replicant of three cores and two replicants.
 """
 
+import os
 import signal
 import subprocess
 import threading
@@ -220,3 +221,27 @@ def test_high_latency_raises_an_alarm(binary, report):
         started = time.monotonic()
         wait_until("high_latency shows", lambda: any(map(has_alarm, cluster.nodes)), ALARM_TIMEOUT)
         report.add(f"alarm after {time.monotonic() - started:.0f} s")
+
+
+@pytest.mark.parametrize("role", ["replicant"])
+def test_failover_while_nothing_reads_the_logs(role, cluster, report):
+    fifo = cluster.directory / "stderr"
+    os.mkfifo(fifo)
+    pipe = os.open(fifo, os.O_RDWR | os.O_NONBLOCK)
+    cluster.cleanup.callback(os.close, pipe)
+    cluster.start(wrapper=["sh", "-c", 'exec "$@" 2>"$0"', fifo])
+    victim, survivor = pick_nodes(cluster, role)
+    mover = mqtt.connect(victim, **MOVER)
+    mover.subscribe("before")
+    with suppress(BlockingIOError):
+        while True:
+            os.write(pipe, b"\n")
+
+    started = time.monotonic()
+    victim.process.kill()
+    move_to(survivor)
+    elapsed = time.monotonic() - started
+    report.add(f"CONNACK after {elapsed:.2f} s")
+    report.require(elapsed <= FAILOVER_LIMIT, f"over {FAILOVER_LIMIT} s")
+    survivor.process.terminate()
+    assert survivor.process.wait(GIVE_UP) == 0

@@ -288,13 +288,13 @@ def test_oversubscribed(binary, report):
 class Flood:
     """A QoS 0 publisher that sends as fast as the broker reads, and its subscriber."""
 
-    def __init__(self, source, target):
-        self.subscriber = mqtt.connect(target, "flood-subscriber")
-        self.subscriber.subscribe("flood")
-        self.publisher = mqtt.connect(source, "flood-publisher")
+    def __init__(self, source, target, name="flood", payload_bytes=FLOOD_PAYLOAD_BYTES):
+        self.subscriber = mqtt.connect(target, f"{name}-subscriber")
+        self.subscriber.subscribe(name)
+        self.publisher = mqtt.connect(source, f"{name}-publisher")
         for client in (self.subscriber, self.publisher):
             client.socket.settimeout(0.2)
-        body = mqtt.prefixed("flood") + self.publisher.properties() + bytes(FLOOD_PAYLOAD_BYTES)
+        body = mqtt.prefixed(name) + self.publisher.properties() + bytes(payload_bytes)
         packet = mqtt.encode_packet(mqtt.PUBLISH << 4, body)
         self.batch = memoryview(packet * 16)
         self.offset = 0
@@ -311,6 +311,29 @@ class Flood:
             if not data:
                 raise ConnectionError("the subscriber was disconnected")
             self.received_bytes += len(data)
+
+
+def test_large_messages_do_not_queue_on_a_slow_link(binary, report):
+    size = 500_000
+    with local_cluster(binary, overrides=["broker.threads=1"]) as cluster:
+        source, target = cluster.replicants
+        limit_link(cluster, source, target, 10)
+        cluster.start()
+        probe = Probe("probe", source, target)
+        floods = [Flood(source, target, f"flood-{n}", size) for n in range(8)]
+        steps = [step for flood in floods for step in (flood.send, flood.receive)]
+        ahead = []
+        with running(report, "a flood", steps, interval=0):
+            time.sleep(FLOOD_WARM_UP)
+            for _ in range(11):
+                before = sum(flood.received_bytes for flood in floods)
+                probe.round_trip()
+                ahead.append((sum(flood.received_bytes for flood in floods) - before) / size)
+        median = sorted(ahead)[len(ahead) // 2]
+        report.add(f"{median:.1f} messages ahead; {describe_latencies(probe.delivery_latencies)}")
+        report.require(median < 4, "a small message waited for a large one of each publisher")
+        report.require(all(flood.received_bytes for flood in floods), "a publisher had no turn")
+        report.require_no_node_down(cluster)
 
 
 @pytest.mark.parametrize("megabits", [10, 100])

@@ -55,6 +55,14 @@ struct Arguments {
     #[arg(long, requires = "full_cluster")]
     #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors"])]
     flood: bool,
+    /// With --full-cluster: put the nodes in three zones, and lose one zone at a time.
+    #[arg(long, requires = "full_cluster")]
+    #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood"])]
+    zones: bool,
+    /// With --full-cluster: keep damaging different entries of the message log on all cores.
+    #[arg(long, requires = "full_cluster")]
+    #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood", "zones"])]
+    bit_rot: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -133,6 +141,10 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, FullClusterPlan::queue)
     } else if arguments.connectors {
         report::run_seeds(&options, FullClusterPlan::connectors)
+    } else if arguments.bit_rot {
+        report::run_seeds(&options, FullClusterPlan::bit_rot)
+    } else if arguments.zones {
+        report::run_seeds(&options, FullClusterPlan::zones)
     } else if arguments.flood {
         report::run_seeds(&options, FullClusterPlan::flood)
     } else if arguments.full_cluster {

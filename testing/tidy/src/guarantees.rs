@@ -78,6 +78,7 @@ fn links_to_defects_resolve() {
 #[test]
 fn design_pages_name_existing_code() {
     let mut names = test_names();
+    names.extend(python_test_names());
     let function = Regex::new(r"\bfn ([a-z0-9_]+)").unwrap();
     for (_, text) in files_ending_with(".rs") {
         let functions = function.captures_iter(text);

@@ -4,6 +4,8 @@
 //! it, so if the response is late, the request is *hedged*: it is also sent to the next replica,
 //! and the first response counts. A failed core thus costs a short delay instead of a timeout.
 //!
+//! A read of older messages goes to a replica in the node's own zone first.
+//!
 //! Tail reads and group polls are subscriptions: the shard's leader goes on pushing what follows its
 //! response, and the caller's next read or poll takes what has arrived.
 
@@ -61,6 +63,9 @@ const SUSPICION: Duration = Duration::from_secs(10);
 pub trait LogCores: Sync {
     /// The cores that store `shard`; see [`replicas_in`].
     fn replicas(&self, shard: u8) -> Vec<NodeId>;
+
+    /// False if the caller has no zone.
+    fn is_in_own_zone(&self, core: NodeId) -> bool;
 
     /// The caller, if it is a core. Its own replica is preferred to the leader, except for reads of
     /// the newest messages.
@@ -177,19 +182,27 @@ struct Routes {
     /// For each shard, the replica to try first is the one with the lowest ID from this on.
     first: BTreeMap<u8, NodeId>,
     suspected_until: BTreeMap<NodeId, Instant>,
+    /// The replicas in this node's zone that have failed a read, by shard and core.
+    avoided_until: BTreeMap<(u8, NodeId), Instant>,
     /// A moving average.
     write_latency: Duration,
 }
 
 impl Routes {
     /// Sorts `replicas`, which are in ID order, into the order in which to try them.
-    fn rank(&mut self, shard: u8, replicas: &mut [NodeId], local: Option<NodeId>, now: Instant) {
+    fn rank(
+        &mut self,
+        shard: u8,
+        replicas: &mut [NodeId],
+        preferred: Option<NodeId>,
+        now: Instant,
+    ) {
         self.suspected_until.retain(|_, until| now < *until);
         let first = self.first.get(&shard);
         replicas.sort_by_key(|core| {
             (
                 self.suspected_until.contains_key(core),
-                Some(*core) != local,
+                Some(*core) != preferred,
                 Some(core) < first,
             )
         });
@@ -352,8 +365,13 @@ impl ShardClient {
             ReadDepth::All => READ_HEDGE,
         };
         let request = LogRequest::CatchUp(read);
-        let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);
-        match response.await? {
+        let response = if needs_newest(&request) {
+            self.call(cores, &request, Some(hedge), READ_TIMEOUT)
+                .await?
+        } else {
+            self.read_in_own_zone(cores, &request).await?
+        };
+        match response {
             LogResponse::CaughtUp(batch) => Ok(batch),
             _ => Err(unexpected_response()),
         }
@@ -468,9 +486,15 @@ impl ShardClient {
             | ObjectRequest::StoreDeadLetters(..)
             | ObjectRequest::Removed(..) => READ_HEDGE,
         };
+        let is_replay = matches!(&request, ObjectRequest::Read(read) if !read.waits);
         let request = LogRequest::Objects { shard, request };
-        let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);
-        match response.await? {
+        let response = if is_replay {
+            self.read_in_own_zone(cores, &request).await?
+        } else {
+            self.call(cores, &request, Some(hedge), READ_TIMEOUT)
+                .await?
+        };
+        match response {
             LogResponse::Objects(response) => Ok(response),
             _ => Err(unexpected_response()),
         }
@@ -511,6 +535,51 @@ impl ShardClient {
         }
     }
 
+    /// Like `call`, but first tries a replica in this node's zone. One that fails or is overtaken
+    /// loses that preference for a while.
+    async fn read_in_own_zone(
+        &self,
+        cores: &dyn LogCores,
+        request: &LogRequest,
+    ) -> Result<LogResponse, LogError> {
+        let shard = request.shard();
+        let anywhere = || self.call(cores, request, Some(READ_HEDGE), READ_TIMEOUT);
+        let Some(near) = self.replica_in_own_zone(cores, shard) else {
+            return anywhere().await;
+        };
+        let call = |core| {
+            cores
+                .call(core, request, READ_TIMEOUT)
+                .map_ok(|reply| (reply, ()))
+        };
+        let served = self.try_from(Some(near), cores, request, Some(READ_HEDGE), call);
+        let Served { core, reply, .. } = served.await?;
+        // A core that names no leader may be cut off.
+        if core != near || reply.leader.is_none() {
+            let until = Instant::now() + SUSPICION;
+            self.routes
+                .lock()
+                .avoided_until
+                .insert((shard, near), until);
+        }
+        // Only the leader knows where a stream ends.
+        if reply.leader != Some(core) && reaches_end_of_stream(&reply.response) {
+            return anywhere().await;
+        }
+        Ok(reply.response)
+    }
+
+    fn replica_in_own_zone(&self, cores: &dyn LogCores, shard: u8) -> Option<NodeId> {
+        let mut replicas = cores.replicas(shard);
+        replicas.retain(|core| cores.is_in_own_zone(*core));
+        let now = Instant::now();
+        let mut routes = self.routes.lock();
+        routes.avoided_until.retain(|_, until| now < *until);
+        replicas.retain(|core| !routes.avoided_until.contains_key(&(shard, *core)));
+        routes.rank(shard, &mut replicas, cores.local_node(), now);
+        replicas.first().copied()
+    }
+
     async fn call(
         &self,
         cores: &dyn LogCores,
@@ -535,13 +604,25 @@ impl ShardClient {
         hedge: Option<Duration>,
         attempt: impl Fn(NodeId) -> F,
     ) -> Result<Served<T>, LogError> {
+        let local = cores.local_node().filter(|_| !needs_newest(request));
+        self.try_from(local, cores, request, hedge, attempt).await
+    }
+
+    /// Starts with `preferred`, unless that core is suspected.
+    async fn try_from<T, F: Future<Output = Result<(LogReply, T), LogError>>>(
+        &self,
+        preferred: Option<NodeId>,
+        cores: &dyn LogCores,
+        request: &LogRequest,
+        hedge: Option<Duration>,
+        attempt: impl Fn(NodeId) -> F,
+    ) -> Result<Served<T>, LogError> {
         let shard = request.shard();
         let hedge = hedge.map(|hedge| self.timing.with_latency(hedge));
         let mut replicas = cores.replicas(shard);
-        let local = cores.local_node().filter(|_| !needs_newest(request));
         self.routes
             .lock()
-            .rank(shard, &mut replicas, local, Instant::now());
+            .rank(shard, &mut replicas, preferred, Instant::now());
         replicas.truncate(if hedge.is_some() { usize::MAX } else { 1 });
         let mut untried = replicas.into_iter();
         let mut awaited = Vec::new();
@@ -633,6 +714,13 @@ fn needs_newest(request: &LogRequest) -> bool {
     }
 }
 
+fn reaches_end_of_stream(response: &LogResponse) -> bool {
+    let LogResponse::Objects(ObjectResponse::Read(batch)) = response else {
+        return false;
+    };
+    batch.parts.iter().any(|part| part.is_at_end)
+}
+
 /// Such a request can be slow on a core that is well.
 const fn may_read_disk(request: &LogRequest) -> bool {
     match request {
@@ -672,6 +760,7 @@ mod tests {
         leader: Option<u64>,
         silent: Option<u64>,
         local: Option<u64>,
+        in_own_zone: Option<u64>,
         /// The number of replies that a core pushes before it falls silent. `None` closes the stream.
         pushes: Option<u32>,
         called: Mutex<Vec<u64>>,
@@ -680,6 +769,10 @@ mod tests {
     impl LogCores for Cores {
         fn replicas(&self, _: u8) -> Vec<NodeId> {
             [1, 2, 3].map(NodeId::new).into()
+        }
+
+        fn is_in_own_zone(&self, core: NodeId) -> bool {
+            self.in_own_zone == Some(core.get())
         }
 
         fn local_node(&self) -> Option<NodeId> {
@@ -754,6 +847,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_follow_the_leader() {
         assert_eq!(calls(Some(3), None).await, [1, 3, 3, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_stay_in_their_zone_while_its_replica_responds() {
+        for (silent, expected) in [(None, &[2, 2, 2][..]), (Some(2), &[2, 1, 3, 3])] {
+            let client = ShardClient::default();
+            let cores = Cores {
+                leader: Some(3),
+                in_own_zone: Some(2),
+                silent,
+                ..Cores::default()
+            };
+            let request = LogRequest::Objects {
+                shard: 0,
+                request: ObjectRequest::Stats(Vec::new()),
+            };
+            for _ in 0..3 {
+                client.read_in_own_zone(&cores, &request).await.unwrap();
+            }
+            assert_eq!(cores.called.into_inner(), expected);
+        }
     }
 
     /// `session list` would otherwise miss the messages that have just been acknowledged.

@@ -171,6 +171,7 @@ fn core_settings(config: &Config, peers: Peers) -> NodeSettings {
         bootstrap_mode: BootstrapMode::SingleNode,
         shards: config.sessions.shard_count(None),
         shard_replicas: config.sessions.log_replicas,
+        zone: config.node.zone.clone(),
         timing: config.cluster.timeouts(),
         transport: TransportConfig::default(),
         environment: Environment::system(rand::random()),

@@ -86,6 +86,7 @@ impl Cli {
             advertise: vec![self.bind.to_string()],
             version: env!("CARGO_PKG_VERSION").to_owned(),
             memory_limit: None,
+            zone: None,
             cookie: None,
             replicant_secret: Some(secret),
             token: None,

@@ -3,7 +3,7 @@
 //! Both are wasted if the client gives up meanwhile, so a reactor starts only as many as finish
 //! promptly. The other connections wait, at no cost but their memory. See `docs/design/overload.md`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::RangeInclusive;
 
@@ -20,7 +20,7 @@ const TARGET_CLAIM_MS: u64 = 500;
 const MAX_HANDSHAKES_PER_TURN: usize = 32;
 /// A turn starts handshakes for this long. They are slow on a node that is short of CPU.
 const HANDSHAKE_TIME_MS: u64 = 5;
-/// The limit of each queue.
+/// The limit of each lane of a queue.
 const MAX_WAITING: usize = 65_536;
 /// A connection that has waited this long is *overdue*.
 const OVERDUE_MS: u64 = 500;
@@ -61,14 +61,32 @@ struct Throttle {
     reviews_left: u8,
 }
 
+/// Two lanes that take turns, so that one holder's flood gets only half of the turns. The holder
+/// of a claim is its principal, and that of a handshake its address.
+#[derive(Debug, Default)]
+struct WaitingQueue {
+    /// The connections whose holder had at least half of the queue when they arrived.
+    majority: Lane,
+    others: Lane,
+    is_turn_of_others: bool,
+    /// The number of each holder's connections. None is zero.
+    counts: BTreeMap<u64, usize>,
+}
+
 /// Serves connections in order of arrival, but overdue ones last and the newest of them first. Under
 /// overload, the oldest would give up just as their turn came.
 #[derive(Debug, Default)]
-struct WaitingQueue {
+struct Lane {
     /// Oldest first, with the time of arrival.
-    recent: VecDeque<(ConnectionKey, MonotonicTime)>,
+    recent: VecDeque<(Waiter, MonotonicTime)>,
     /// Oldest first.
-    overdue: VecDeque<ConnectionKey>,
+    overdue: VecDeque<Waiter>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Waiter {
+    key: ConnectionKey,
+    holder: u64,
 }
 
 impl Admission {
@@ -116,8 +134,13 @@ impl Admission {
     }
 
     /// Returns false if the queue is full.
-    pub(super) fn queue_claim(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
-        self.claims.push(key, now)
+    pub(super) fn queue_claim(
+        &mut self,
+        key: ConnectionKey,
+        holder: u64,
+        now: MonotonicTime,
+    ) -> bool {
+        self.claims.push(key, holder, now)
     }
 
     /// The next connection that may claim. `is_waiting` tells which ones have not closed.
@@ -187,8 +210,13 @@ impl Admission {
     }
 
     /// Returns false if the queue is full.
-    pub(super) fn queue_handshake(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
-        self.handshakes.push(key, now)
+    pub(super) fn queue_handshake(
+        &mut self,
+        key: ConnectionKey,
+        holder: u64,
+        now: MonotonicTime,
+    ) -> bool {
+        self.handshakes.push(key, holder, now)
     }
 
     pub(super) fn next_handshake(
@@ -221,9 +249,10 @@ impl Admission {
             // The next storm may meet a slower cluster.
             self.window = Window::new(CLAIM_WINDOW);
         }
-        let overdue = &mut self.claims.overdue;
-        let excess = overdue.len().saturating_sub(MAX_WAIT_IN_REVIEWS * admitted);
-        overdue.drain(..excess.min(admitted)).collect()
+        let overdue = self.claims.majority.overdue.len() + self.claims.others.overdue.len();
+        let excess = overdue.saturating_sub(MAX_WAIT_IN_REVIEWS * admitted);
+        let oldest = std::iter::from_fn(|| self.claims.pop_hopeless());
+        oldest.take(excess.min(admitted)).collect()
     }
 
     fn review_throttle(&mut self, admitted: usize, abandoned: usize) {
@@ -250,17 +279,24 @@ impl Admission {
 
 impl WaitingQueue {
     fn len(&self) -> usize {
-        self.recent.len() + self.overdue.len()
+        self.majority.len() + self.others.len()
     }
 
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn push(&mut self, key: ConnectionKey, now: MonotonicTime) -> bool {
-        let has_room = self.len() < MAX_WAITING;
+    fn push(&mut self, key: ConnectionKey, holder: u64, now: MonotonicTime) -> bool {
+        let count = self.counts.get(&holder).copied().unwrap_or(0);
+        let lane = if 2 * count >= self.len() {
+            &mut self.majority
+        } else {
+            &mut self.others
+        };
+        let has_room = lane.len() < MAX_WAITING;
         if has_room {
-            self.recent.push_back((key, now));
+            lane.recent.push_back((Waiter { key, holder }, now));
+            self.counts.insert(holder, count + 1);
         }
         has_room
     }
@@ -270,21 +306,69 @@ impl WaitingQueue {
         now: MonotonicTime,
         is_waiting: impl Fn(ConnectionKey) -> bool,
     ) -> Option<ConnectionKey> {
-        while let Some((key, arrived_at)) = self.recent.pop_front() {
-            if arrived_at.millis_until(now) >= OVERDUE_MS {
-                self.overdue.push_back(key);
-            } else if is_waiting(key) {
-                return Some(key);
+        loop {
+            let mut lanes = [&mut self.majority, &mut self.others];
+            if self.is_turn_of_others {
+                lanes.reverse();
+            }
+            let waiter = lanes.into_iter().find_map(|lane| lane.pop(now))?;
+            uncount(&mut self.counts, waiter);
+            if is_waiting(waiter.key) {
+                self.is_turn_of_others = !self.is_turn_of_others;
+                return Some(waiter.key);
             }
         }
-        std::iter::from_fn(|| self.overdue.pop_back()).find(|key| is_waiting(*key))
+    }
+
+    /// Removes the oldest overdue connection of the lane that has more of them.
+    fn pop_hopeless(&mut self) -> Option<ConnectionKey> {
+        let lanes = [&mut self.others.overdue, &mut self.majority.overdue];
+        let longer = lanes.into_iter().max_by_key(|overdue| overdue.len())?;
+        let waiter = longer.pop_front()?;
+        uncount(&mut self.counts, waiter);
+        Some(waiter.key)
     }
 
     fn retain(&mut self, is_waiting: impl Fn(ConnectionKey) -> bool) {
-        self.recent.retain(|(key, _)| is_waiting(*key));
-        self.overdue.retain(|key| is_waiting(*key));
-        self.recent.shrink_to_fit();
-        self.overdue.shrink_to_fit();
+        let mut keep = |waiter: Waiter| {
+            let stays = is_waiting(waiter.key);
+            if !stays {
+                uncount(&mut self.counts, waiter);
+            }
+            stays
+        };
+        for lane in [&mut self.majority, &mut self.others] {
+            lane.recent.retain(|(waiter, _)| keep(*waiter));
+            lane.overdue.retain(|waiter| keep(*waiter));
+            lane.recent.shrink_to_fit();
+            lane.overdue.shrink_to_fit();
+        }
+    }
+}
+
+fn uncount(counts: &mut BTreeMap<u64, usize>, waiter: Waiter) {
+    let Some(count) = counts.get_mut(&waiter.holder) else {
+        panic!("{waiter:?} was not counted");
+    };
+    *count -= 1;
+    if *count == 0 {
+        counts.remove(&waiter.holder);
+    }
+}
+
+impl Lane {
+    fn len(&self) -> usize {
+        self.recent.len() + self.overdue.len()
+    }
+
+    fn pop(&mut self, now: MonotonicTime) -> Option<Waiter> {
+        while let Some((waiter, arrived_at)) = self.recent.pop_front() {
+            if arrived_at.millis_until(now) < OVERDUE_MS {
+                return Some(waiter);
+            }
+            self.overdue.push_back(waiter);
+        }
+        self.overdue.pop_back()
     }
 }
 
@@ -306,7 +390,7 @@ mod tests {
     fn with_waiting_claims(count: u32) -> Admission {
         let mut admission = Admission::new(&Timing::DEFAULT);
         for slot in 0..count {
-            assert!(admission.queue_claim(key(slot), at(0)));
+            assert!(admission.queue_claim(key(slot), 0, at(0)));
         }
         admission
     }
@@ -335,7 +419,7 @@ mod tests {
     fn overdue_connections_are_served_last_and_closed_ones_never() {
         let mut queue = WaitingQueue::default();
         for (slot, arrival) in [(0, 0), (1, 1), (2, 2), (3, 900), (4, 901), (5, 902)] {
-            queue.push(key(slot), at(arrival));
+            queue.push(key(slot), 0, at(arrival));
         }
         let is_waiting = |key: ConnectionKey| ![1, 4].contains(&key.slot);
         let served = std::iter::from_fn(|| queue.pop(at(1_000), is_waiting));
@@ -388,9 +472,19 @@ mod tests {
         assert!(!with_waiting_claims(64).try_start_handshake(at(0)));
         let mut admission = with_waiting_claims(0);
         while admission.try_start_handshake(at(0)) {}
-        admission.queue_handshake(key(1), at(0));
+        admission.queue_handshake(key(1), 0, at(0));
         assert_eq!(admission.next_handshake(at(0), |_| true), None);
         admission.start_turn();
         assert_eq!(admission.next_handshake(at(0), |_| true), Some(key(1)));
+    }
+
+    #[test]
+    fn flood_of_one_principal_does_not_keep_another_waiting_for_admission() {
+        let mut admission = with_waiting_claims(MAX_WAITING as u32);
+        let bystander = key(u32::MAX);
+        assert!(!admission.queue_claim(bystander, 0, at(0)));
+        assert!(admission.queue_claim(bystander, 1, at(0)));
+        let served = [(); 3].map(|()| admission.next_claim(at(0), |_| true).unwrap());
+        assert_eq!(served, [key(0), bystander, key(1)]);
     }
 }

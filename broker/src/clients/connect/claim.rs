@@ -43,6 +43,7 @@ use crate::messaging::persistent::LogReader;
 use crate::messaging::{authorization, delivery, publish, subscribe};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections, PendingConnect, Phase};
+use crate::state::mailbox::ReactorEvent;
 use crate::state::session::trace_packet;
 use crate::state::session::{PersistentSession, Sessions, qos2_positions};
 use crate::state::turn::{Effect, FILTER_WORK, Timer, Turn};
@@ -218,6 +219,16 @@ impl ClaimHandler<'_> {
         // Admission can let a later CONNECT of the client go first.
         if self.has_newer_connection(&pending) {
             return self.close_superseded(key);
+        }
+        // Many more connections than the reserve holds may have been waiting.
+        let metrics = &self.shared.metrics;
+        let clients = metrics.clients.load(Ordering::Relaxed);
+        if !metrics.health.has_room(clients, pending.params.clean_start) {
+            let detail = "the node is short of memory";
+            return self.refuse(key, &pending, ReasonCode::ServerBusy, detail);
+        }
+        if metrics.health.is_refusing() {
+            self.connections.admit_to_memory_reserve(key);
         }
         let local_session = self.sessions.find(&pending.params.client_id);
         let outlives_connection = pending.params.session_expiry_s > 0;
@@ -772,7 +783,10 @@ impl ClaimHandler<'_> {
     /// Sends the CONNACK and attaches the connection to a new or resumed session. Returns the
     /// session and the Session Present flag.
     pub(crate) fn attach(&mut self, key: ConnectionKey, granted: Granted) -> Option<SessionKey> {
-        self.connections.get(key)?;
+        for (victim, pool) in self.connections.get(key)?.confirm_login() {
+            let mailbox = &self.shared.mailboxes[victim.reactor.index()];
+            mailbox.push(ReactorEvent::Displace(victim.key, pool));
+        }
         let Granted {
             pending,
             grant,

@@ -143,7 +143,9 @@ impl HandshakeHandler<'_> {
                 &"the node is being drained",
             );
         }
-        if self.shared.metrics.health.is_refusing() {
+        let health = &shared.metrics.health;
+        let clients = shared.metrics.clients.load(Ordering::Relaxed);
+        if !health.has_room(clients, connect.clean_start) {
             return self.refuse(
                 applicant,
                 ReasonCode::ServerBusy,
@@ -387,7 +389,7 @@ impl HandshakeHandler<'_> {
     }
 
     fn start_claim(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>) {
-        // A banned user must not displace another's connection before its claim is refused.
+        // A banned user must not take any room while its claim waits.
         let user = pending.identity.user();
         let address = pending.identity.address;
         if user.is_some() && is_banned(self.shared, &pending.params.client_id, user, address) {
@@ -395,13 +397,11 @@ impl HandshakeHandler<'_> {
             return self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
         }
         let holder = pending.identity.holder();
-        let displaced = match self.connections.log_in(key, holder, self.turn.reactor()) {
-            Ok(displaced) => displaced,
-            Err(pool) => return self.refuse_for_room(key, &pending, pool),
-        };
-        for (victim, pool) in displaced {
-            let mailbox = &self.shared.mailboxes[victim.reactor.index()];
-            mailbox.push(ReactorEvent::Displace(victim.key, pool));
+        let session = self.sessions.find(&pending.params.client_id);
+        let predecessor = session.and_then(|session| self.sessions[session].connection);
+        let reactor = self.turn.reactor();
+        if let Err(pool) = self.connections.log_in(key, holder, predecessor, reactor) {
+            return self.refuse_for_room(key, &pending, pool);
         }
         let listener = &self.shared.listeners[usize::from(pending.identity.listener)];
         let of_listener = listener.config().common.max_inflight;

@@ -49,7 +49,8 @@ impl AdmissionHandler<'_> {
         if admission.try_start_handshake(self.shared.clock.now()) {
             return true;
         }
-        if admission.queue_handshake(key, self.turn.now()) {
+        let holder = self.connections.get(key).map_or(0, Connection::holder);
+        if admission.queue_handshake(key, holder, self.turn.now()) {
             self.start_waiting(key);
         } else {
             let cause = RefusalCause::of(ReasonCode::ServerBusy);
@@ -82,7 +83,9 @@ impl AdmissionHandler<'_> {
         let will_bytes = pending.stored_will().map_or(0, |will| will.bytes());
         let address = pending.identity.address;
         pending.charge = self.waiting.budget.charge(address, will_bytes);
-        let is_queued = pending.charge.is_some() && admission.queue_claim(key, self.turn.now());
+        let holder = pending.identity.holder();
+        let is_queued =
+            pending.charge.is_some() && admission.queue_claim(key, holder, self.turn.now());
         self.connections.set_phase(key, Phase::Claiming(pending));
         if is_queued {
             self.start_waiting(key);

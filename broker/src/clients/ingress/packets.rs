@@ -16,6 +16,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
+use crate::messaging::forwarding::{Forwarder, LARGE_PUBLISH_BYTES, LinkUser};
 use crate::messaging::persistent::LogReader;
 use crate::shared::Shared;
 use crate::state::connection::{
@@ -31,6 +32,8 @@ use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 /// allows a larger CONNECT, but this fits a client ID, a user name, a maximum-length token and a 64
 /// KiB will.
 const MAX_CONNECT_BYTES: usize = 256 * 1024;
+/// The largest PUBLISH that can pass at critical memory pressure.
+const MAX_TRICKLE_BYTES: usize = 4 * 1024;
 
 /// What to do with the start of a connection's input.
 pub(crate) enum Next<'a> {
@@ -49,9 +52,20 @@ pub(crate) enum Next<'a> {
 /// Why a packet that is next in order cannot be handled yet.
 #[derive(Clone, Copy)]
 enum Hold {
-    MemoryLow,
+    MemoryLow {
+        /// The message may pass in the connection's turn.
+        is_small: bool,
+    },
     /// The packet would add about this cost to a congested queue.
     Congested(Resource, usize),
+}
+
+/// A PUBLISH that waits if it is to be forwarded over a busy link.
+struct LargePublish {
+    user: LinkUser,
+    topic: String,
+    bytes: u64,
+    is_for_log: bool,
 }
 
 /// Whether the reactor's heavy users of `resource` must wait.
@@ -69,6 +83,7 @@ pub(crate) struct PacketHandler<'a> {
     pub(crate) turn: &'a mut Turn,
     pub(crate) connections: &'a mut Connections,
     pub(crate) sessions: &'a mut Sessions,
+    pub(crate) forwarder: &'a mut Forwarder,
     pub(crate) log_reader: &'a LogReader,
     /// Another reactor's mailbox is full.
     pub(crate) is_mailbox_congested: bool,
@@ -129,7 +144,13 @@ impl PacketHandler<'_> {
                 return self.enqueue(key, session, frame, len);
             }
             Phase::Connected(_) => {
-                if let Some(hold) = self.hold_for(connection, frame)
+                let hold = self.hold_for(connection, frame);
+                if let Some(large) = self.large_publish(connection, key, frame)
+                    && self.hold_for_link(&large)
+                {
+                    return self.pause(key, PauseReason::LinkBusy);
+                }
+                if let Some(hold) = hold
                     && self.hold(key, hold)
                 {
                     return Next::Wait;
@@ -150,7 +171,8 @@ impl PacketHandler<'_> {
     #[inline]
     fn hold_for(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
         if frame.is_publish() && self.shared.metrics.health.pressure() == Pressure::Critical {
-            return Some(Hold::MemoryLow);
+            let is_small = self.resolved_len(connection, frame) <= MAX_TRICKLE_BYTES;
+            return Some(Hold::MemoryLow { is_small });
         }
         let usage = &connection.usage;
         let now = self.turn.now();
@@ -182,6 +204,46 @@ impl PacketHandler<'_> {
             return None;
         }
         check(Resource::Log(shard), 0)
+    }
+
+    /// `None` if no link is busy. A packet that has just waited for a queue is exempt, or it could
+    /// wait for the two in turn for ever.
+    #[inline]
+    fn large_publish(
+        &self,
+        connection: &Connection,
+        key: ConnectionKey,
+        frame: Frame<'_>,
+    ) -> Option<LargePublish> {
+        if frame.body.len() < LARGE_PUBLISH_BYTES || !self.forwarder.has_busy_link() {
+            return None;
+        }
+        if connection.usage.has_turn || !self.turn.may_yield() {
+            return None;
+        }
+        Some(LargePublish {
+            user: LinkUser {
+                key,
+                holder: connection.holder(),
+            },
+            topic: self.resolved_topic(connection, frame)?.to_owned(),
+            bytes: frame.body.len() as u64,
+            is_for_log: frame.is_reliable_publish() || self.shared.config.mqtt.keep_qos_0,
+        })
+    }
+
+    /// Returns whether the message now waits, so that the caller must pause its connection.
+    #[cold]
+    fn hold_for_link(&mut self, large: &LargePublish) -> bool {
+        if self.forwarder.shares().take_turn(large.user.key) {
+            return false;
+        }
+        let routes = self.forwarder.routes();
+        let peers = routes.possible_peers(self.shared, &large.topic, large.is_for_log);
+        let shares = self.forwarder.shares();
+        peers
+            .into_iter()
+            .any(|node| shares.hold(node, large.user, large.bytes))
     }
 
     /// Holds a heavy publisher's message if an object that it matches has a closed window.
@@ -233,7 +295,12 @@ impl PacketHandler<'_> {
     /// Pauses the connection and returns true, unless it has just waited for its turn.
     fn hold(&mut self, key: ConnectionKey, hold: Hold) -> bool {
         match hold {
-            Hold::MemoryLow => self.connections.pause(key, PauseReason::MemoryLow),
+            Hold::MemoryLow { is_small } => {
+                if self.connections.replace_has_turn(key, false) && is_small {
+                    return false;
+                }
+                self.connections.pause(key, PauseReason::MemoryLow);
+            }
             Hold::Congested(resource, cost) => {
                 let connection = self.connections.get(key);
                 let turn_applies = !matches!(resource, Resource::Object(_))
@@ -438,7 +505,15 @@ impl PacketHandler<'_> {
                 sequencer.promote(|frame| is_plain_qos_0(version, frame));
             }
             let connection = self.connections.get(key)?;
-            if let Some(hold) = self.hold_for(connection, connection.sequencer.peek(barriers)?)
+            let frame = connection.sequencer.peek(barriers)?;
+            let hold = self.hold_for(connection, frame);
+            if let Some(large) = self.large_publish(connection, key, frame)
+                && self.hold_for_link(&large)
+            {
+                self.connections.pause(key, PauseReason::LinkBusy);
+                return None;
+            }
+            if let Some(hold) = hold
                 && self.hold(key, hold)
             {
                 return None;

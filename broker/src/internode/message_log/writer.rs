@@ -119,6 +119,8 @@ pub(crate) struct LogWriter {
     /// The size of the queued messages for which a publisher waits.
     load: QueueLoad,
     is_shard_busy: AtomicBool,
+    /// A copy of what the view says. Updated after each write, and while publishers wait for it.
+    is_shard_overfull: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -304,10 +306,18 @@ impl LogWriter {
         Some(batch)
     }
 
-    /// Whether a full batch is waiting, so that the reactor's heavy publishers must wait too.
+    pub(crate) fn is_shard_overfull(&self) -> bool {
+        self.is_shard_overfull.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_shard_overfull(&self, is_overfull: bool) {
+        self.is_shard_overfull.store(is_overfull, Ordering::Relaxed);
+    }
+
+    /// Whether the reactor's heavy publishers must wait, behind a full batch or for retention.
     #[inline]
     pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
-        self.load.is_congested(reactor, MAX_BATCH_BYTES)
+        self.load.is_congested(reactor, MAX_BATCH_BYTES) || self.is_shard_overfull()
     }
 
     fn remove_from_load(&self, batch: &mut LogBatch) {

@@ -31,4 +31,4 @@ pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub use sender::LinkFault;
 pub(crate) use sender::{LINGER, Load, PeerEvents, PeerSender, Queued, UnackedBatch};
-pub(crate) use window::MIN_BATCH_BYTES;
+pub(crate) use window::{BATCHES_PER_WINDOW, MIN_BATCH_BYTES};

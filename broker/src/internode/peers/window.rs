@@ -14,7 +14,7 @@ const WINDOW_BYTES: RangeInclusive<usize> = 32 * 1024..=6 * 1024 * 1024;
 /// How much longer than the quickest one an ack may take.
 const TARGET_QUEUE_DELAY: Duration = Duration::from_millis(30);
 /// A batch that has grown to this part of the window is sent at once, which bounds the overshoot.
-const BATCHES_PER_WINDOW: usize = 4;
+pub(crate) const BATCHES_PER_WINDOW: usize = 4;
 const MAX_BATCH_BYTES: usize = 256 * 1024;
 /// The size of a full batch for a link whose window is unknown.
 pub(crate) const MIN_BATCH_BYTES: usize = *WINDOW_BYTES.start() / BATCHES_PER_WINDOW;

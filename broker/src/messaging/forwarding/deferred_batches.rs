@@ -1,7 +1,7 @@
 //! Keeps a forwarded message behind the addressed will of its publisher's previous connection.
 //!
-//! Such a will is followed by an empty batch that names its offset. A node
-//! defers that batch, and so its ack, until the tail has brought the will.
+//! If a node cannot answer a tail query, the will is followed by an empty batch with its offset.
+//! The node defers that batch, and so its ack, until the tail has brought the will.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,8 @@
 //! Shares busy links among the publishers of one reactor. In each period in which a link is busy,
 //! every publisher may add a quantum to it, and is then paused until that period ends.
+//!
+//! Two things could still build a long queue, and so wait for a later period: a large message, and
+//! the paused connections of a principal that has already added a window.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -9,27 +12,72 @@ use quorate_model::ids::NodeId;
 use crate::util::ids::ConnectionKey;
 
 const QUANTUM_BYTES: usize = 2 * 1024;
+/// A PUBLISH of this size is not handled while one of its links is busy.
+pub(crate) const LARGE_PUBLISH_BYTES: usize = 16 * 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct LinkShares {
+pub(crate) struct LinkShares {
     busy: BTreeMap<NodeId, BusyLink>,
+    /// The size of all large messages that have had their turn.
+    released_bytes: u64,
+    /// The connection whose large message has just waited, and so does not wait for another link.
+    has_turn: Option<ConnectionKey>,
 }
 
-#[derive(Debug)]
+/// A connection and its principal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LinkUser {
+    pub(crate) key: ConnectionKey,
+    pub(crate) holder: u64,
+}
+
+/// A connection that is paused for the link to `node`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkWaiter {
+    pub(crate) user: LinkUser,
+    node: NodeId,
+    reason: Wait,
+}
+
+/// In the order in which the connections resume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Wait {
+    /// `rank` is about what `released_bytes` would be at its turn, if the principals shared the
+    /// link evenly. A smaller message thus overtakes a larger one, but not for ever.
+    LargeMessage {
+        rank: u64,
+        bytes: u64,
+    },
+    /// It has been passed over, because its principal had added a window.
+    PrincipalShare,
+    Quantum,
+}
+
+#[derive(Debug, Default)]
 struct BusyLink {
     period: u64,
-    /// The bytes that each connection has added.
+    window_bytes: usize,
+    /// The bytes that each connection has added, and each principal's paused connections.
     used: HashMap<ConnectionKey, usize, RandomState>,
-    paused: Vec<ConnectionKey>,
+    used_by_holder: HashMap<u64, usize, RandomState>,
+    /// The number of each principal's large messages in `waiters`.
+    large_counts: HashMap<u64, u64, RandomState>,
+    waiters: Vec<LinkWaiter>,
+}
+
+impl LinkWaiter {
+    pub(crate) const fn has_large_message(&self) -> bool {
+        matches!(self.reason, Wait::LargeMessage { .. })
+    }
 }
 
 impl LinkShares {
     /// An earlier period stays until `end_periods`, so that its publishers are resumed.
-    pub(super) fn on_busy(&mut self, node: NodeId, period: u64) {
+    pub(super) fn on_busy(&mut self, node: NodeId, period: u64, window_bytes: usize) {
         self.busy.entry(node).or_insert_with(|| BusyLink {
             period,
-            used: HashMap::default(),
-            paused: Vec::new(),
+            window_bytes,
+            ..BusyLink::default()
         });
     }
 
@@ -38,47 +86,97 @@ impl LinkShares {
     }
 
     /// Returns whether the caller must pause the publisher.
-    pub(super) fn charge(&mut self, node: NodeId, publisher: ConnectionKey, bytes: usize) -> bool {
+    pub(super) fn charge(&mut self, node: NodeId, user: LinkUser, bytes: usize) -> bool {
         let Some(link) = self.busy.get_mut(&node) else {
             return false;
         };
-        let used = link.used.entry(publisher).or_default();
+        let used = link.used.entry(user.key).or_default();
         let was_paused = *used >= QUANTUM_BYTES;
         *used += bytes;
         let must_pause = *used >= QUANTUM_BYTES;
         if must_pause && !was_paused {
-            link.paused.push(publisher);
+            *link.used_by_holder.entry(user.holder).or_default() += *used;
+            let reason = Wait::Quantum;
+            link.waiters.push(LinkWaiter { user, node, reason });
         }
         must_pause
     }
 
-    /// Forgets the periods that are no longer `current`, and returns the publishers to resume. Their
-    /// order rotates, because the first to resume can fill the window alone.
+    pub(super) fn is_any_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Returns true once if the connection's large message has just waited for another link.
+    pub(crate) fn take_turn(&mut self, key: ConnectionKey) -> bool {
+        self.has_turn.take() == Some(key)
+    }
+
+    /// Returns whether the caller must pause the publisher of a large message for `node`.
+    pub(crate) fn hold(&mut self, node: NodeId, user: LinkUser, bytes: u64) -> bool {
+        let Some(link) = self.busy.get_mut(&node) else {
+            return false;
+        };
+        let count = link.large_counts.entry(user.holder).or_default();
+        *count += 1;
+        let rank = self.released_bytes + *count * bytes;
+        let reason = Wait::LargeMessage { rank, bytes };
+        link.waiters.push(LinkWaiter { user, node, reason });
+        true
+    }
+
+    /// Forgets the periods that are no longer `current`, and returns their waiters, for `release`.
+    /// Their order rotates, because the first to resume can fill the window alone.
     pub(super) fn end_periods(
         &mut self,
         current: impl Fn(NodeId) -> Option<u64>,
-    ) -> Vec<ConnectionKey> {
-        let mut resumed = Vec::new();
+    ) -> Vec<LinkWaiter> {
+        let mut waiters = Vec::new();
         self.busy.retain(|node, link| {
             let is_current = current(*node) == Some(link.period);
             if !is_current {
-                resumed.append(&mut link.paused);
+                waiters.append(&mut link.waiters);
             }
             is_current
         });
+        waiters.sort_by_key(|waiter| waiter.reason);
         let mut seen = HashSet::with_hasher(RandomState::default());
-        resumed.retain(|key| seen.insert(*key));
-        if !resumed.is_empty() {
-            resumed.rotate_left(1);
+        waiters.retain(|waiter| seen.insert(waiter.user.key));
+        if let Some(first) = waiters
+            .iter()
+            .position(|waiter| waiter.reason == Wait::Quantum)
+        {
+            waiters[first..].rotate_left(1);
         }
         // A publisher to several links goes at the pace of the slowest.
-        let is_paused = |link: &BusyLink, key: &ConnectionKey| {
-            link.used
-                .get(key)
-                .is_some_and(|used| *used >= QUANTUM_BYTES)
+        waiters.retain(|waiter| {
+            let links = self.busy.values();
+            let mut used = links.filter_map(|link| link.used.get(&waiter.user.key));
+            used.all(|used| *used < QUANTUM_BYTES)
+        });
+        waiters
+    }
+
+    /// Returns whether the caller must resume the connection. Otherwise those before it have made
+    /// the link busy again, and it waits for that period.
+    pub(crate) fn release(&mut self, mut waiter: LinkWaiter) -> bool {
+        let holder = waiter.user.holder;
+        let Some(link) = self.busy.get_mut(&waiter.node) else {
+            if let Wait::LargeMessage { bytes, .. } = waiter.reason {
+                self.released_bytes += bytes;
+                self.has_turn = self.is_any_busy().then_some(waiter.user.key);
+            }
+            return true;
         };
-        resumed.retain(|key| !self.busy.values().any(|link| is_paused(link, key)));
-        resumed
+        let used = link.used_by_holder.get(&holder).copied().unwrap_or(0);
+        if waiter.has_large_message() {
+            *link.large_counts.entry(holder).or_default() += 1;
+        } else if used >= link.window_bytes {
+            waiter.reason = Wait::PrincipalShare;
+        } else {
+            return true;
+        }
+        link.waiters.push(waiter);
+        false
     }
 }
 
@@ -86,26 +184,81 @@ impl LinkShares {
 mod tests {
     use super::*;
 
+    const NODE: NodeId = NodeId::new(1);
+    const WINDOW: usize = 2 * QUANTUM_BYTES;
+
+    fn user(slot: u32, holder: u64) -> LinkUser {
+        let key = ConnectionKey {
+            slot,
+            generation: 0,
+        };
+        LinkUser { key, holder }
+    }
+
+    fn users(waiters: &[LinkWaiter]) -> Vec<LinkUser> {
+        waiters.iter().map(|waiter| waiter.user).collect()
+    }
+
+    /// Ends the period, and returns the slots that resume. The first makes the link busy again.
+    fn next_period(shares: &mut LinkShares) -> Vec<u32> {
+        let mut resumed = Vec::new();
+        for waiter in shares.end_periods(|_| None) {
+            if shares.release(waiter) {
+                resumed.push(waiter.user.key.slot);
+                shares.on_busy(NODE, 1, WINDOW);
+                if !waiter.has_large_message() {
+                    shares.charge(NODE, waiter.user, QUANTUM_BYTES);
+                }
+            }
+        }
+        resumed
+    }
+
+    #[test]
+    fn large_messages_enter_a_busy_link_one_at_a_time_by_size_and_principal() {
+        let mut shares = LinkShares::default();
+        shares.on_busy(NODE, 1, WINDOW);
+        let messages = [(1, 500_000), (1, 500_000), (2, 500_000), (1, 20_000)];
+        for (slot, (holder, bytes)) in (0..).zip(messages) {
+            assert!(shares.hold(NODE, user(slot, holder), bytes));
+        }
+        for slot in [3, 0, 2, 1] {
+            assert_eq!(next_period(&mut shares), [slot]);
+        }
+    }
+
+    #[test]
+    fn connections_of_one_principal_take_turns_at_one_window_of_a_busy_link() {
+        let mut shares = LinkShares::default();
+        shares.on_busy(NODE, 1, WINDOW);
+        for slot in 0..100 {
+            shares.charge(NODE, user(slot, 1), QUANTUM_BYTES);
+        }
+        shares.charge(NODE, user(100, 2), QUANTUM_BYTES);
+        assert_eq!(next_period(&mut shares), [1, 2, 100]);
+        assert_eq!(next_period(&mut shares), [3, 4, 100]);
+    }
+
     #[test]
     fn busy_link_pauses_only_a_heavy_publisher_until_its_slowest_link_has_drained() {
         let [fast, slow] = [1, 2].map(NodeId::new);
-        let [light, heavy] = [1, 2].map(|slot| ConnectionKey {
-            slot,
-            generation: 0,
-        });
+        let [light, heavy] = [1, 2].map(|slot| user(slot, 0));
         let mut shares = LinkShares::default();
         assert!(!shares.charge(slow, heavy, 1 << 20));
         for node in [fast, slow] {
-            shares.on_busy(node, 1);
+            shares.on_busy(node, 1, WINDOW);
             assert!(shares.charge(node, heavy, QUANTUM_BYTES));
             assert!(!shares.charge(node, light, 100));
         }
-        assert_eq!(shares.end_periods(|node| (node == slow).then_some(1)), []);
-        assert_eq!(shares.end_periods(|_| Some(2)), [heavy]);
+        assert_eq!(
+            users(&shares.end_periods(|node| (node == slow).then_some(1))),
+            []
+        );
+        assert_eq!(users(&shares.end_periods(|_| Some(2))), [heavy]);
         for node in [fast, slow] {
-            shares.on_busy(node, 2);
+            shares.on_busy(node, 2, WINDOW);
             shares.charge(node, heavy, QUANTUM_BYTES);
         }
-        assert_eq!(shares.end_periods(|_| None), [heavy]);
+        assert_eq!(users(&shares.end_periods(|_| None)), [heavy]);
     }
 }

@@ -26,7 +26,8 @@ use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
 pub(crate) use deferred_batches::DeferredBatches;
-use link_shares::LinkShares;
+pub(crate) use link_shares::{LARGE_PUBLISH_BYTES, LinkUser};
+use link_shares::{LinkShares, LinkWaiter};
 use quorate_model::ids::NodeId;
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
@@ -39,19 +40,19 @@ use routes::Routes;
 pub(crate) use routes::{Destinations, MatchedObject};
 
 use crate::internode::peers::{
-    BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage, TailMarker,
-    TailPosition, UnackedBatch, read_entries,
+    BATCHES_PER_WINDOW, BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage,
+    TailMarker, TailPosition, UnackedBatch, read_entries,
 };
 use crate::internode::proposals::ForwardedTo;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::shared::Shared;
-use crate::state::connection::{Connections, PauseReason};
+use crate::state::connection::{Connection, Connections, PauseReason};
 use crate::state::mailbox::ReactorEvent;
 use crate::state::routing::{GroupSelection, RedispatchReason, Router};
 use crate::state::session::{Sessions, Target};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
-use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle, SessionKey};
+use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
 use crate::util::{content_hash, handler};
 
 /// Maximum total length of the group names attached to one copy of a message.
@@ -99,6 +100,14 @@ impl Forwarder {
         &mut self.routes
     }
 
+    pub(crate) const fn shares(&mut self) -> &mut LinkShares {
+        &mut self.shares
+    }
+
+    pub(crate) fn has_busy_link(&self) -> bool {
+        self.shares.is_any_busy()
+    }
+
     /// Looks up the destinations to which [`ForwardHandler::forward`] then sends the message.
     pub(crate) fn find_destinations(
         &mut self,
@@ -137,7 +146,7 @@ impl Forwarder {
     }
 
     /// Returns the publishers whose links are no longer busy.
-    pub(crate) fn review_links(&mut self, shared: &Shared) -> Vec<ConnectionKey> {
+    pub(crate) fn review_links(&mut self, shared: &Shared) -> Vec<LinkWaiter> {
         self.shares
             .end_periods(|node| shared.peers.sender(node)?.busy_period())
     }
@@ -147,10 +156,13 @@ impl Forwarder {
             .retain(|node, _| shared.peers.sender(*node).is_some());
     }
 
-    fn record_load(&mut self, node: NodeId, load: Load) {
+    fn record_load(&mut self, node: NodeId, load: Load, batch_bytes: usize) {
         match load {
             Load::Normal => {}
-            Load::Busy { period } => self.shares.on_busy(node, period),
+            Load::Busy { period } => {
+                self.shares
+                    .on_busy(node, period, BATCHES_PER_WINDOW * batch_bytes);
+            }
             _ => {
                 self.congested.retain(|(other, _)| *other != node);
                 self.congested.push((node, load));
@@ -247,7 +259,9 @@ impl ForwardHandler<'_> {
             return;
         };
         let bytes = message.topic.len() + message.properties.len() + message.payload.len();
-        if self.forwarder.shares.charge(node, key, bytes) && self.turn.may_yield() {
+        let holder = self.connections.get(key).map_or(0, Connection::holder);
+        let user = LinkUser { key, holder };
+        if self.forwarder.shares.charge(node, user, bytes) && self.turn.may_yield() {
             self.connections.pause(key, PauseReason::LinkBusy);
         }
     }
@@ -319,7 +333,7 @@ impl ForwardHandler<'_> {
                     batch_bytes,
                     confirmed,
                 }) => {
-                    self.forwarder.record_load(node, load);
+                    self.forwarder.record_load(node, load, batch_bytes);
                     self.forwarder.batch_bytes.insert(node, batch_bytes);
                     if !confirmed.is_empty() {
                         let mailbox = &self.shared.mailboxes[self.turn.reactor().index()];

@@ -126,7 +126,10 @@ impl MatchedObject {
         } else {
             let spec = view.catalog().get(id).map(|object| &object.spec);
             let refusing = spec.filter(|spec| spec.overflow == Overflow::Refuse);
-            refusing.map(|spec| spec.max_bytes)
+            // On a small disk, it refuses at about this share of the objects' budget.
+            let disks = view.log_limits().budget;
+            let share = disks.map_or(u64::MAX, |disks| disks.objects / 3);
+            refusing.map(|spec| spec.max_bytes.min(share))
         };
         Self {
             id,
@@ -380,6 +383,29 @@ impl Routes {
         });
         destinations.is_unknown |= !has_view;
         addressees
+    }
+
+    /// The peers to which [`Self::find`] may forward a message on `topic`.
+    pub(crate) fn possible_peers(
+        &mut self,
+        shared: &Shared,
+        topic: &str,
+        is_for_log: bool,
+    ) -> Vec<NodeId> {
+        let mut peers = Vec::new();
+        shared.control.view(&mut |view| {
+            for route in view.cached_targets(topic, &mut self.cache, CachedRoute::from_target) {
+                match route {
+                    CachedRoute::Node(node) => peers.push(*node),
+                    CachedRoute::LogReader(node) if !is_for_log => peers.push(*node),
+                    CachedRoute::Group {
+                        nodes, is_logged, ..
+                    } if !(*is_logged && is_for_log) => peers.extend_from_slice(nodes),
+                    _ => {}
+                }
+            }
+        });
+        peers
     }
 
     /// The nodes, including this one, whose persistent sessions read `topic` from the log.

@@ -57,7 +57,7 @@ pub(crate) struct ResolvedQueue {
     /// A revision at which the queue exists.
     pub(super) revision: Revision,
     pub(super) topics: Option<TopicFilter>,
-    delivery_topic: DeliveryTopic,
+    pub(super) delivery_topic: DeliveryTopic,
 }
 
 /// Its text is the Reason String of a SUBACK.

@@ -40,7 +40,11 @@ const CREDIT_MS: u64 = 12_000;
 /// A principal with this many scans waiting on a reactor has no credit.
 const MANY_SCANS: usize = 16;
 /// The most messages that a core examines for one read.
-const FULL_READ_MESSAGES: u64 = 8_192;
+pub(super) const FULL_READ_MESSAGES: u64 = 8_192;
+/// Readers share a scan only within a block of this many consecutive IDs, which bounds its work.
+const SHARING_BLOCK: u64 = 1_024;
+/// With fewer other readers, separate reads cost less than one that no core filters.
+pub(super) const MIN_COMPANIONS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadKind {
@@ -72,7 +76,7 @@ pub(super) struct ReadCost {
 pub(super) struct ReadQueue {
     replays: FairQueue<Permit>,
     scans: FairQueue<Permit>,
-    waiting: BTreeMap<OutletId, (ReadKind, Ticket)>,
+    waiting: BTreeMap<OutletId, (Permit, Ticket)>,
 }
 
 impl ReadKind {
@@ -120,13 +124,13 @@ impl ReadQueue {
             kind,
         };
         let ticket = self.queue(kind).push(requester, permit);
-        let previous = self.waiting.insert(reader, (kind, ticket));
+        let previous = self.waiting.insert(reader, (permit, ticket));
         assert!(previous.is_none(), "{reader:?} waits for two reads");
     }
 
     pub(super) fn remove(&mut self, reader: OutletId) {
-        if let Some((kind, ticket)) = self.waiting.remove(&reader) {
-            self.queue(kind).remove(ticket);
+        if let Some((permit, ticket)) = self.waiting.remove(&reader) {
+            self.queue(permit.kind).remove(ticket);
         }
     }
 
@@ -136,19 +140,39 @@ impl ReadQueue {
         Some(permit)
     }
 
+    /// The waiting readers that may share the read. None of them starts its own before that has
+    /// finished, because their principal has one slot for scans.
+    pub(super) fn companions(&self, permit: Permit) -> Vec<OutletId> {
+        let principal = permit.requester.principal;
+        let may_share = |other: &Permit| {
+            other.kind == ReadKind::Scan
+                && other.requester.principal == principal
+                && self.scans.waiting_of_client(other.requester) < MANY_SCANS
+        };
+        if !may_share(&permit) || self.scans.waiting(principal) < MIN_COMPANIONS {
+            return Vec::new();
+        }
+        let first = permit.reader.0 / SHARING_BLOCK * SHARING_BLOCK;
+        let block = self
+            .waiting
+            .range(OutletId(first)..OutletId(first + SHARING_BLOCK));
+        let sharing = block.filter(|(_, (other, _))| may_share(other));
+        sharing.map(|(id, _)| *id).collect()
+    }
+
     pub(super) fn finish(&mut self, permit: Permit) {
         self.queue(permit.kind).finish(permit.requester);
     }
 
     /// Charges a read that has turned out to be a scan. Each reactor waits for the debt as it was
-    /// after its own scan, so the reactors take turns.
+    /// after its own scan, so the reactors take turns. Returns whether the principal must pause.
     pub(super) fn charge_scan(
         &mut self,
         requester: Requester,
         cost: ReadCost,
         debts: &Debts,
         now: MonotonicTime,
-    ) {
+    ) -> bool {
         let client_has_many = self.scans.waiting_of_client(requester) >= MANY_SCANS;
         let factor = if cost.is_contended || client_has_many {
             DEBT_FACTOR
@@ -161,6 +185,7 @@ impl ReadQueue {
         let until = debts.charge(requester.principal, debt, credit_ms, now);
         self.scans.pause(requester.principal, until);
         debts.charge(requester.client, debt, 0, now);
+        until > now
     }
 
     /// Returns when to call `pop` again, unless an earlier result covers that.

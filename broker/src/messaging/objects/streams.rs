@@ -4,6 +4,9 @@
 //! the end of its stream it joins the stream's *tail*. One waiting read serves all tails of the
 //! reactor. A reader that has no room for a message leaves the tail, and later reads from there.
 //!
+//! A scan also serves its *companions*: the filtered readers of the same principal that wait within
+//! its reach. They keep their own turns, so a fleet moves at the sum of its readers' speeds.
+//!
 //! ```text
 //! due ── its turn ──> reading ── at the end ──> live
 //!  ^                     |                        |
@@ -21,7 +24,7 @@ use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::{OFFSET_PROPERTY, ORIGINAL_TOPIC_PROPERTY, TIME_PROPERTY};
+use quorate_model::object::{OFFSET_PROPERTY, ORIGINAL_TOPIC_PROPERTY, StreamStart, TIME_PROPERTY};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -33,7 +36,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedStream;
 use super::outlet::{self, Outlet, OutletId};
-use super::reads::{Permit, ReadCost, ReadKind, ReadQueue};
+use super::reads::{FULL_READ_MESSAGES, MIN_COMPANIONS, Permit, ReadCost, ReadKind, ReadQueue};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::persistent::Checkpoints;
 use crate::shared::Shared;
@@ -43,6 +46,7 @@ use crate::state::session::Sessions;
 use crate::state::turn::{Timer, Turn};
 use crate::telemetry::incidents::{DeliveryFailure, Occurrence};
 use crate::telemetry::reader_lag::LagGauge;
+use crate::telemetry::scanners::Scanner;
 use crate::util::{PreciseTime, Requester, handler};
 
 /// Limits the reads in flight for the tails.
@@ -56,6 +60,8 @@ const CHECKPOINTS_PER_INTERVAL: usize = 64;
 /// after this many messages, plus `SKIP_MESSAGES_PER_READER` to pay for the checkpoints.
 const MIN_SKIP_MESSAGES: u64 = 4_096;
 const SKIP_MESSAGES_PER_READER: u64 = 16;
+/// A companion leaves a read after this many matches that it does not receive.
+const MAX_UNDELIVERED_MATCHES: u64 = 16;
 
 #[derive(Debug)]
 pub(crate) struct Streams {
@@ -97,6 +103,10 @@ struct Reader {
     unacked: BTreeMap<Offset, (StreamOffset, Timestamp)>,
     /// What its latest read has turned out to be.
     read_kind: Option<ReadKind>,
+    /// How many messages that read has passed, and the next is expected to.
+    reach: u64,
+    /// Its seek or latest read has reached the end, so a short read takes it to the tail.
+    is_near_end: bool,
     /// The messages since the start of its latest read, and those of them that the session got.
     offered: u64,
     delivered: u64,
@@ -121,6 +131,17 @@ struct OwnRead {
     from: StreamOffset,
     /// `None` before the response, and if the read has failed.
     found: Option<Found>,
+    sharing: Option<Sharing>,
+}
+
+/// The companions of a read, whose messages this reactor filters instead of the core.
+#[derive(Debug)]
+struct Sharing {
+    /// Each is at or after the read's start, and has been offered its messages so far. The value
+    /// is the number of removed messages that it passes.
+    companions: BTreeMap<OutletId, u64>,
+    /// Also has the read's own reader, and the companions that have left.
+    by_filter: FilterIndex<Vec<OutletId>>,
 }
 
 /// What remains to be known of a `StreamPart` once its messages have been delivered.
@@ -155,6 +176,14 @@ impl Reader {
         }
     }
 
+    /// How many offsets from the reader's position on have no message in an unfiltered `part`.
+    fn absent_from(&self, part: &StreamPart) -> u64 {
+        let next = self.next.offset;
+        let earlier = part.messages.partition_point(|(offset, _)| *offset < next);
+        let present = (part.messages.len() - earlier) as u64;
+        part.next.offset.get().saturating_sub(next.get() + present)
+    }
+
     fn update_lag(&self) {
         let first_unacked = self.unacked.values().next();
         let oldest = first_unacked.map(|(_, stored_at)| *stored_at);
@@ -173,6 +202,7 @@ impl Reader {
     /// A reader with a filter has to show that it is not scanning.
     fn expected_read_kind(&self) -> ReadKind {
         match (self.read_kind, &self.topics) {
+            _ if self.is_near_end => ReadKind::Replay,
             (Some(kind), _) => kind,
             (None, Some(_)) => ReadKind::Scan,
             (None, None) => ReadKind::Replay,
@@ -252,6 +282,48 @@ impl Streams {
         self.readers.remove(&id);
     }
 
+    /// `None` if the read has too few companions.
+    fn share(&mut self, permit: Permit, hash_seed: u64) -> Option<Sharing> {
+        let owner = self.readers.get(&permit.reader)?;
+        let own_topics = owner.topics.clone()?;
+        let stream = owner.stream;
+        let from = owner.next.offset.get();
+        let reach = from..=from.saturating_add(owner.reach);
+        let mut companions = BTreeMap::new();
+        let mut by_filter = FilterIndex::new(hash_seed);
+        for id in self.queue.companions(permit) {
+            if let Some(reader) = self.readers.get_mut(&id)
+                && let Some(topics) = &reader.topics
+                && reader.stream == stream
+                && reach.contains(&reader.next.offset.get())
+            {
+                by_filter
+                    .get_or_insert_filter_with(topics, Vec::new)
+                    .push(id);
+                companions.insert(id, 0);
+                reader.offered = 0;
+                reader.delivered = 0;
+            }
+        }
+        if companions.len() < MIN_COMPANIONS {
+            return None;
+        }
+        by_filter
+            .get_or_insert_filter_with(&own_topics, Vec::new)
+            .push(permit.reader);
+        Some(Sharing {
+            companions,
+            by_filter,
+        })
+    }
+
+    fn sharing(&mut self, read: StreamReadId) -> Option<&mut Sharing> {
+        match read {
+            StreamReadId::Reader(id) => self.in_flight.get_mut(&OutletId(id))?.sharing.as_mut(),
+            StreamReadId::Tails(_) => None,
+        }
+    }
+
     fn is_in_tail(&self, id: OutletId) -> bool {
         let reader = self.readers.get(&id);
         let tail = reader.and_then(|reader| self.tails.get(&reader.stream));
@@ -312,6 +384,9 @@ impl StreamHandler<'_> {
             next,
             unacked: BTreeMap::new(),
             read_kind: None,
+            reach: FULL_READ_MESSAGES,
+            is_near_end: start.is_some()
+                && matches!(stream.start, None | Some(StreamStart::Latest)),
             offered: 0,
             delivered: 0,
             needs_empty_queue: false,
@@ -354,7 +429,7 @@ impl StreamHandler<'_> {
                 .iter()
                 .map(|(id, tail)| (*id, tail.next))
                 .collect();
-            self.send(read, streams, None);
+            self.send(read, self.request(read, streams, None));
         }
     }
 
@@ -395,34 +470,48 @@ impl StreamHandler<'_> {
             .record_turn(permit.requester.principal, self.turn.now());
         reader.offered = 0;
         reader.delivered = 0;
+        let from = reader.next.offset;
+        let streams = vec![(reader.stream, reader.next)];
+        let topics = reader.topics.clone();
+        let read_id = StreamReadId::Reader(id.0);
+        let mut request = self.request(read_id, streams, topics);
+        let sharing = self.streams.share(permit, self.shared.config.hash_seed);
+        if sharing.is_some() {
+            // The limit on bytes stays, or the response could time out on a slow link.
+            request.topics = None;
+            request.max_messages = u32::MAX;
+        }
         let read = OwnRead {
             permit,
             sent_at: self.shared.clock.precise_now(),
-            from: reader.next.offset,
+            from,
             found: None,
+            sharing,
         };
-        let streams = vec![(reader.stream, reader.next)];
-        let topics = reader.topics.clone();
         self.streams.in_flight.insert(id, read);
-        self.send(StreamReadId::Reader(id.0), streams, topics);
+        self.send(read_id, request);
         true
     }
 
-    fn send(
+    fn request(
         &self,
         read: StreamReadId,
         streams: Vec<(ObjectId, StreamPosition)>,
         topics: Option<TopicFilter>,
-    ) {
+    ) -> StreamRead {
         let limits = self.sessions.limits();
         let half = |limit: usize| u32::try_from(limit.div_ceil(2)).unwrap_or(u32::MAX);
-        let request = ObjectRequest::Read(StreamRead {
+        StreamRead {
             streams,
             topics,
             max_messages: half(limits.max_queue_messages),
             max_bytes: half(limits.max_queue_bytes),
             waits: matches!(read, StreamReadId::Tails(_)),
-        });
+        }
+    }
+
+    fn send(&self, read: StreamReadId, request: StreamRead) {
+        let request = ObjectRequest::Read(request);
         self.shared
             .log
             .request_objects(self.turn.reactor(), request, move |response| {
@@ -449,6 +538,12 @@ impl StreamHandler<'_> {
                 missed,
                 is_at_end: part.is_at_end,
             });
+            if let Some(sharing) = own.sharing.as_mut().filter(|_| missed > 0) {
+                for (id, count) in &mut sharing.companions {
+                    let reader = self.streams.readers.get(id);
+                    *count = reader.map_or(0, |reader| missed.min(reader.absent_from(part)));
+                }
+            }
         }
         let next = match read {
             StreamReadId::Reader(id) => self
@@ -498,6 +593,16 @@ impl StreamHandler<'_> {
         offset: StreamOffset,
         fetched: &FetchedMessage<'_>,
     ) -> bool {
+        let mut sharers: Vec<OutletId> = Vec::new();
+        if let Some(sharing) = self.streams.sharing(read) {
+            sharing
+                .by_filter
+                .for_each_match(fetched.topic, |readers| sharers.extend(readers));
+            self.turn.add_work(1);
+            if sharers.is_empty() {
+                return true;
+            }
+        }
         let Some(record) = Record::decode(fetched.body) else {
             return true;
         };
@@ -519,6 +624,9 @@ impl StreamHandler<'_> {
             shard_offset: fetched.offset,
         };
         let continues = match read {
+            StreamReadId::Reader(id) if !sharers.is_empty() => {
+                self.deliver_to_sharers(OutletId(id), &sharers, &message, position, fetched.time)
+            }
             StreamReadId::Reader(id) => {
                 self.mark_behind(OutletId(id), fetched.time);
                 self.deliver_to(OutletId(id), &message, position, fetched.time)
@@ -528,6 +636,37 @@ impl StreamHandler<'_> {
             }
         };
         self.streams.properties = properties;
+        continues
+    }
+
+    /// Returns false if the read's `owner` has no room.
+    fn deliver_to_sharers(
+        &mut self,
+        owner: OutletId,
+        sharers: &[OutletId],
+        message: &MessageRef<'_>,
+        position: StreamPosition,
+        stored_at: Timestamp,
+    ) -> bool {
+        let read = StreamReadId::Reader(owner.0);
+        let mut continues = true;
+        for &id in sharers {
+            self.turn.add_work(1);
+            let sharing = self.streams.sharing(read);
+            let is_companion = sharing.is_some_and(|sharing| sharing.companions.contains_key(&id));
+            if id != owner && !is_companion {
+                continue;
+            }
+            self.mark_behind(id, stored_at);
+            let has_room = self.deliver_to(id, message, position, stored_at);
+            continues &= has_room || is_companion;
+            let is_wasteful =
+                |reader: &Reader| reader.offered > reader.delivered + MAX_UNDELIVERED_MATCHES;
+            let leaves = !has_room || self.streams.readers.get(&id).is_some_and(is_wasteful);
+            if leaves && let Some(sharing) = self.streams.sharing(read) {
+                sharing.companions.remove(&id);
+            }
+        }
         continues
     }
 
@@ -620,6 +759,17 @@ impl StreamHandler<'_> {
         if let StreamReadId::Reader(id) = read {
             self.try_join_tail(OutletId(id), part.is_at_end);
         }
+        let Some(sharing) = self.streams.sharing(read) else {
+            return;
+        };
+        for (id, missed) in mem::take(&mut sharing.companions) {
+            self.advance(id, part.next);
+            self.record_gap(id, missed);
+            self.try_join_tail(id, part.is_at_end);
+            if self.streams.is_in_tail(id) {
+                self.streams.queue.remove(id);
+            }
+        }
     }
 
     fn advance(&mut self, id: OutletId, next: StreamPosition) {
@@ -705,7 +855,24 @@ impl StreamHandler<'_> {
             let requester = read.permit.requester;
             let debts = &self.shared.scan_debts;
             let queue = &mut self.streams.queue;
-            queue.charge_scan(requester, cost, debts, now);
+            if queue.charge_scan(requester, cost, debts, now) {
+                self.record_pause(id);
+            }
+        }
+    }
+
+    fn record_pause(&self, id: OutletId) {
+        if let Some(reader) = self.streams.readers.get(&id)
+            && let Some(entry) = self.sessions.resolve(reader.outlet.session)
+        {
+            let scanner = Scanner {
+                user: entry.access.user().map(|user| user.as_str().to_owned()),
+                client_id: entry.session.client_id().as_str().to_owned(),
+            };
+            let principal = reader.requester.principal;
+            self.shared
+                .scanners
+                .record_pause(principal, scanner, self.turn.now());
         }
     }
 
@@ -718,9 +885,19 @@ impl StreamHandler<'_> {
         // A reader that has stopped within the part meets the later gaps again.
         let missed = found.missed.min(passed.saturating_sub(reader.offered));
         let kind = ReadKind::of(passed - missed, reader.delivered);
+        reader.is_near_end = found.is_at_end;
         if passed > missed {
             reader.read_kind = Some(kind);
+            reader.reach = passed;
         }
+        self.record_gap(id, missed);
+        kind
+    }
+
+    fn record_gap(&mut self, id: OutletId, missed: u64) {
+        let Some(reader) = self.streams.readers.get(&id) else {
+            return;
+        };
         let session = reader.outlet.session;
         if missed > 0 && self.sessions.contains(session) {
             let occurrence = Occurrence::times(missed);
@@ -728,7 +905,6 @@ impl StreamHandler<'_> {
                 .record_incident(session.key, DeliveryFailure::StreamGap, occurrence);
         }
         self.count_missed(missed);
-        kind
     }
 
     fn mark_behind(&mut self, id: OutletId, stored_at: Timestamp) {

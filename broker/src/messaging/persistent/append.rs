@@ -42,14 +42,16 @@ use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
 
 /// Larger messages do not fit into a log entry.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
-const MAX_FILTER_BYTES: usize = 2 * 1024 * 1024;
+/// Limits a message together with its filters and addressees.
+const MAX_STORED_BYTES: usize = 6 * 1024 * 1024;
 /// Publishers are paused once a shard's append queue reaches this size.
 const APPEND_QUEUE_FULL_BYTES: usize = 4 * 1024 * 1024;
 
 /// `filter_bytes` is the length of the filters that the message is to be logged for, and of its
 /// addressees.
 pub(crate) fn fits_into_log(message: &MessageRef<'_>, filter_bytes: usize) -> bool {
-    message.memory_size() <= MAX_MESSAGE_BYTES && filter_bytes <= MAX_FILTER_BYTES
+    let bytes = message.memory_size();
+    bytes <= MAX_MESSAGE_BYTES && bytes + filter_bytes <= MAX_STORED_BYTES
 }
 
 /// What an append needs to know about the message's publisher.
@@ -367,7 +369,11 @@ impl AppendHandler<'_> {
             .session
             .and_then(|session| self.sessions.resolve(session));
         if let Some(key) = entry.and_then(|entry| entry.connection) {
-            let resource = Resource::Log(source.shard);
+            // A connection waits for one shard, but its messages can go to two.
+            let connection = self.connections.get(key);
+            let previous = connection.and_then(|connection| connection.usage.shard());
+            let is_overfull = |shard: &u8| self.shared.log.shard(*shard).writer.is_shard_overfull();
+            let resource = Resource::Log(previous.filter(is_overfull).unwrap_or(source.shard));
             let bytes = topic.len() + filters.as_str().len() + append.record.len();
             let now = self.turn.now();
             self.connections
@@ -555,7 +561,8 @@ impl AppendHandler<'_> {
                         append.logged_groups.as_deref(),
                         &mut append.addressees,
                     );
-                    if current.is_unknown || current.filter_bytes > MAX_FILTER_BYTES {
+                    let bytes = topic.len() + append.record.len() + current.filter_bytes;
+                    if current.is_unknown || bytes > MAX_STORED_BYTES {
                         self.write_message(&topic, filters.get(), append);
                     } else {
                         append.view_revision = current.log_revision;

@@ -19,6 +19,7 @@ use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 
 use super::plan::{Plan, RetainAction};
+use super::tail_queries::Unreported;
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::message_log::LogWaiter;
 use crate::internode::peers::{BatchKey, TailMarker, TailPosition};
@@ -150,16 +151,25 @@ impl PublishHandler<'_> {
                     end,
                     ack_ids,
                 });
-            } else if recipient == WillRecipient::Reader {
-                let queries = &mut self.publishes.tail_queries;
-                for ack_id in queries.ask(node, position, ack_ids, self.shared, self.turn) {
-                    self.confirm(ack_id);
-                }
-            } else {
-                handler!(self => ForwardHandler {
-                    shared, turn, connections, sessions, delivery, forwarder
-                })
-                .send_barrier(node, position, ack_ids);
+                continue;
+            }
+            let queries = &mut self.publishes.tail_queries;
+            let peer = (node, recipient);
+            if let Some(unreported) = queries.ask(peer, position, ack_ids, self.shared, self.turn) {
+                self.on_unreported(unreported);
+            }
+        }
+    }
+
+    fn on_unreported(&mut self, unreported: Unreported) {
+        if unreported.needs_barrier {
+            handler!(self => ForwardHandler {
+                shared, turn, connections, sessions, delivery, forwarder
+            })
+            .send_barrier(unreported.peer, unreported.position, unreported.wills);
+        } else {
+            for ack_id in unreported.wills {
+                self.confirm(ack_id);
             }
         }
     }
@@ -189,8 +199,8 @@ impl PublishHandler<'_> {
     }
 
     pub(crate) fn on_tail_query_timer(&mut self) {
-        for ack_id in self.publishes.tail_queries.on_timer(self.shared, self.turn) {
-            self.confirm(ack_id);
+        for unreported in self.publishes.tail_queries.on_timer(self.shared, self.turn) {
+            self.on_unreported(unreported);
         }
     }
 

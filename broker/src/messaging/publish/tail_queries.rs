@@ -1,14 +1,16 @@
-//! Asks the peers whose persistent sessions read a will from the log to report its delivery.
+//! Asks the peers that get a will from the log to report its delivery.
 //!
 //! A query and its report are empty batches, so they survive a lost connection. Both are
 //! acknowledged at once: only the will waits, and with it its client's next connection.
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use quorate_model::ids::NodeId;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::peers::{BatchKey, BatchWriter, LinkFault, TailMarker, TailPosition};
+use crate::messaging::persistent::WillRecipient;
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
 use crate::util::ids::{PendingAckId, ReactorNumber};
@@ -16,12 +18,20 @@ use crate::util::ids::{PendingAckId, ReactorNumber};
 /// A draining node must remove its wills before it exits, or another node publishes them again.
 const DRAINING_TIMEOUT_MS: u64 = 250;
 
-/// Each end keeps a query for at most `Timing::ordering_timeout`. The methods return the wills that
-/// no longer wait for a peer, which the caller must confirm.
+/// Each end keeps a query for at most `Timing::ordering_timeout`.
 pub(super) struct TailQueries {
-    sent: BTreeMap<(NodeId, TailPosition), SentQuery>,
+    sent: BTreeMap<(NodeId, TailPosition, WillRecipient), SentQuery>,
     received: Vec<ReceivedQuery>,
     has_timer: bool,
+}
+
+/// Wills that get no report from `peer`.
+pub(super) struct Unreported {
+    pub(super) peer: NodeId,
+    pub(super) position: TailPosition,
+    pub(super) wills: Vec<PendingAckId>,
+    /// The peer is an addressee, and its time has not run out, so its link must keep the order.
+    pub(super) needs_barrier: bool,
 }
 
 struct SentQuery {
@@ -48,31 +58,40 @@ impl TailQueries {
 
     pub(super) fn ask(
         &mut self,
-        peer: NodeId,
+        (peer, recipient): (NodeId, WillRecipient),
         position: TailPosition,
         wills: Vec<PendingAckId>,
         shared: &Shared,
         turn: &mut Turn,
-    ) -> Vec<PendingAckId> {
+    ) -> Option<Unreported> {
         if !can_report(peer, shared) {
-            return wills;
+            let needs_barrier = recipient == WillRecipient::Addressee;
+            return Some(Unreported {
+                peer,
+                position,
+                wills,
+                needs_barrier,
+            });
         }
         send(peer, turn.reactor(), TailMarker::Query(position), shared);
         let query = self
             .sent
-            .entry((peer, position))
+            .entry((peer, position, recipient))
             .or_insert_with(|| SentQuery {
                 sent_at: turn.now(),
                 wills: Vec::new(),
             });
         query.wills.extend(wills);
         self.set_timer(turn);
-        Vec::new()
+        None
     }
 
+    /// Returns the wills that the caller must confirm.
     pub(super) fn on_report(&mut self, peer: NodeId, position: TailPosition) -> Vec<PendingAckId> {
-        let query = self.sent.remove(&(peer, position));
-        query.map_or_else(Vec::new, |query| query.wills)
+        let recipients = [WillRecipient::Reader, WillRecipient::Addressee];
+        let queries = recipients.map(|recipient| self.sent.remove(&(peer, position, recipient)));
+        let queries = queries.into_iter().flatten();
+        queries.flat_map(|query| query.wills).collect()
     }
 
     pub(super) fn on_query(
@@ -100,7 +119,7 @@ impl TailQueries {
             .retain(|query| !query.try_answer(shared, turn));
     }
 
-    pub(super) fn on_timer(&mut self, shared: &Shared, turn: &mut Turn) -> Vec<PendingAckId> {
+    pub(super) fn on_timer(&mut self, shared: &Shared, turn: &mut Turn) -> Vec<Unreported> {
         let timeout_ms = if turn.is_draining() {
             DRAINING_TIMEOUT_MS
         } else {
@@ -109,11 +128,18 @@ impl TailQueries {
         let now = turn.now();
         self.received
             .retain(|query| now < query.received_at.plus_millis(timeout_ms));
-        let mut wills = Vec::new();
-        self.sent.retain(|(peer, _), query| {
-            let waits = now < query.sent_at.plus_millis(timeout_ms) && can_report(*peer, shared);
+        let mut unreported = Vec::new();
+        self.sent.retain(|&(peer, position, recipient), query| {
+            let has_time = now < query.sent_at.plus_millis(timeout_ms);
+            let waits = has_time && can_report(peer, shared);
             if !waits {
-                wills.append(&mut query.wills);
+                let is_cut_short = has_time || turn.is_draining();
+                unreported.push(Unreported {
+                    peer,
+                    position,
+                    wills: mem::take(&mut query.wills),
+                    needs_barrier: is_cut_short && recipient == WillRecipient::Addressee,
+                });
             }
             waits
         });
@@ -121,7 +147,7 @@ impl TailQueries {
         if !self.sent.is_empty() || !self.received.is_empty() {
             self.set_timer(turn);
         }
-        wills
+        unreported
     }
 
     /// No event signals a timeout or a stall, so a timer runs while any query is open.

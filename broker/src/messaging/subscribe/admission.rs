@@ -55,6 +55,7 @@ pub(super) fn admit(
     check_form(filter, limits).map_err(refuse)?;
     // Replacing an existing subscription uses no further quota.
     if !filters.contains(filter) {
+        check_logged_length(entry, filter).map_err(refuse)?;
         check_client_limits(filters, filter, shared).map_err(refuse)?;
         let quotas = check_complex_shapes(entry, filter, shared)
             .and_then(|()| check_routes(filters, filter, shared));
@@ -83,6 +84,18 @@ fn check_form(filter: &TopicFilter, limits: &Limits) -> Result<(), ClientLimit> 
         return Ok(());
     };
     Err((ReasonCode::TopicFilterInvalid, limit))
+}
+
+/// A logged message lists its matching patterns, at most one of each shape. Only nine shapes can
+/// then be longer than this limit, so that the list stays within 3 MiB, whoever subscribes.
+fn check_logged_length(entry: &SessionEntry, filter: &TopicFilter) -> Result<(), ClientLimit> {
+    let pattern = filter.pattern();
+    let may_be_logged = entry.persistent.is_some() || filter.share_group().is_some();
+    if may_be_logged && pattern.len() > MAX_DEEP_BYTES && pattern.contains('+') {
+        let limit = "the limit of 2KB on a persistent or shared filter with `+`";
+        return Err((ReasonCode::TopicFilterInvalid, limit));
+    }
+    Ok(())
 }
 
 fn check_client_limits(

@@ -275,7 +275,7 @@ impl SubscribeHandler<'_> {
         if is_for_object {
             options.qos = objects::granted_qos(&filter, options.qos);
         }
-        let is_overloaded = self.is_overloaded(session, slot);
+        let is_overloaded = self.is_overloaded(session, &filter, slot);
         let shared = self.shared;
         let entry = &mut self.sessions[session];
         let now = self.turn.now();

@@ -19,6 +19,9 @@ use crate::util::ids::{ConnectionKey, SessionKey};
 pub(super) const FILTERS_PER_SLICE: usize = 64;
 /// A client whose unanswered SUBSCRIBEs hold at most this much is not blamed for the reactor's.
 const MAX_EXEMPT_BYTES: usize = 32 * 1024;
+/// What a client may subscribe to if it has connected while the node is short of memory.
+const RESERVED_FILTERS: usize = 8;
+const MAX_RESERVED_FILTER_BYTES: usize = 256;
 
 /// The slot of a pending SUBSCRIBE or UNSUBSCRIBE.
 #[derive(Clone, Copy, Debug)]
@@ -41,14 +44,25 @@ pub(super) struct Remainder {
 impl SubscribeHandler<'_> {
     /// Whether a filter must be refused for lack of memory. A small request is exempt from the
     /// limit on pending SUBSCRIBEs, which other clients can reach.
-    pub(super) fn is_overloaded(&self, session: SessionKey, slot: FilterSlot) -> bool {
+    pub(super) fn is_overloaded(
+        &self,
+        session: SessionKey,
+        filter: &TopicFilter,
+        slot: FilterSlot,
+    ) -> bool {
+        let entry = &self.sessions[session];
+        let connection = entry.connection.and_then(|key| self.connections.get(key));
         let has_many_pending = || {
-            let connection = self.sessions[session].connection;
-            let connection = connection.and_then(|key| self.connections.get(key));
             connection
                 .is_none_or(|connection| connection.sequencer.subscribe_bytes() > MAX_EXEMPT_BYTES)
         };
-        self.shared.metrics.health.is_refusing()
+        let fits_reserve = || {
+            let is_small = entry.filters.len() < RESERVED_FILTERS
+                && filter.as_str().len() <= MAX_RESERVED_FILTER_BYTES;
+            connection.is_some_and(|connection| connection.usage.uses_memory_reserve)
+                && (is_small || entry.filters.contains(filter))
+        };
+        self.shared.metrics.health.is_refusing() && !fits_reserve()
             || self.subscriptions.subscribes.is_full()
                 && (slot.filter >= FILTERS_PER_SLICE || has_many_pending())
     }

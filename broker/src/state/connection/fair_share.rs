@@ -4,6 +4,9 @@
 //! with little debt never waits. While the queue is congested, the others wait in order of debt,
 //! lowest first, until there is room or their debt is repaid. The queue itself stays in order of
 //! arrival, so commands that depend on one another cannot be reordered.
+//!
+//! A principal gains little from many connections: the principals take turns at the room, and one
+//! whose connections together add much without waiting is charged more for it.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +21,17 @@ const FREE_DEBT_BYTES: u64 = 32 * 1024;
 /// Bounds a wait to 5 s. Connections at this limit take turns.
 const MAX_DEBT_BYTES: u64 = FREE_DEBT_BYTES + 5_000 * REPAID_BYTES_PER_MS;
 
+/// A principal may add as much without waiting as this many connections.
+const CONNECTIONS_PER_PRINCIPAL: usize = 16;
+/// Multiplies the costs of a principal beyond that. Each connection keeps 2 KB/s, so that the
+/// ordinary devices of a large fleet still do not wait.
+const SURCHARGE_FACTOR: usize = 32;
+/// The surcharge applies only for this long after another principal has added something.
+const CONTENTION_MS: u64 = 10_000;
+const PRINCIPAL_BUCKETS: usize = 1_024;
+/// The allowances of this many connections add up to a turn's work budget.
+const MAX_RESUMED_PER_PRINCIPAL: usize = 512;
+
 /// A queue that all of the node's clients share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
@@ -30,14 +44,16 @@ pub(crate) enum Resource {
 
 /// One connection's debts. Each is stored as the time at which it is repaid, multiplied by
 /// `REPAID_BYTES_PER_MS`, so that it needs no update as time passes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     proposals: u64,
     log: u64,
     /// The shard to which the client's latest message was appended.
     shard: Option<u8>,
     /// The connection has waited, so its next packet does not.
-    pub(super) has_turn: bool,
+    pub(crate) has_turn: bool,
+    /// The client connected while the node was short of memory.
+    pub(crate) uses_memory_reserve: bool,
     /// Its latest wait was for an object. A turn at another resource does not open a window.
     pub(crate) has_awaited_object: bool,
 }
@@ -47,7 +63,7 @@ impl Usage {
         self.shard
     }
 
-    pub(super) fn charge(&mut self, resource: Resource, cost: usize, now: MonotonicTime) {
+    fn charge(&mut self, resource: Resource, cost: usize, now: MonotonicTime) {
         let repaid_at = self.repaid_at(resource, cost, now);
         match resource {
             Resource::Proposals => self.proposals = repaid_at,
@@ -79,19 +95,128 @@ impl Usage {
     }
 }
 
+/// What the principals of a reactor have added without having to wait.
+#[derive(Debug)]
+pub(super) struct Principals {
+    /// By their hash, so that millions take no more memory. Those in one bucket are charged as one.
+    buckets: Vec<Usage>,
+    latest: Option<u64>,
+    contended_until: MonotonicTime,
+}
+
+impl Default for Principals {
+    fn default() -> Self {
+        Self {
+            buckets: vec![Usage::default(); PRINCIPAL_BUCKETS],
+            latest: None,
+            contended_until: MonotonicTime::default(),
+        }
+    }
+}
+
+impl Principals {
+    /// Adds `cost` to the debt of a connection of the principal `holder`.
+    #[inline]
+    pub(super) fn charge(
+        &mut self,
+        holder: u64,
+        connection: &mut Usage,
+        resource: Resource,
+        mut cost: usize,
+        now: MonotonicTime,
+    ) {
+        if self
+            .latest
+            .replace(holder)
+            .is_some_and(|other| other != holder)
+        {
+            self.contended_until = now.plus_millis(CONTENTION_MS);
+        }
+        if now < self.contended_until {
+            let principal = &mut self.buckets[holder as usize % PRINCIPAL_BUCKETS];
+            // One flooding connection waits by itself, and must not make its siblings pay.
+            if connection.due_at(resource, 0, now) <= now {
+                let free = cost.min(FREE_DEBT_BYTES as usize);
+                principal.charge(resource, free / CONNECTIONS_PER_PRINCIPAL, now);
+            }
+            if principal.due_at(resource, 0, now) > now {
+                cost *= SURCHARGE_FACTOR;
+            }
+        }
+        connection.charge(resource, cost, now);
+    }
+}
+
+/// Divides the `yielded` connections, each with its principal, into those that a turn resumes and
+/// those that it leaves. The first can use the whole budget, so the principals take turns at being
+/// `first`.
+pub(super) fn share_turn(
+    mut yielded: Vec<(u64, ConnectionKey)>,
+    first: &mut u64,
+) -> (Vec<ConnectionKey>, Vec<ConnectionKey>) {
+    yielded.sort_by_key(|(holder, _)| (*holder <= *first, *holder));
+    if let Some((holder, _)) = yielded.first() {
+        *first = *holder;
+    }
+    let mut resumed = Vec::new();
+    let mut left = Vec::new();
+    for of_principal in yielded.chunk_by(|a, b| a.0 == b.0) {
+        let mut keys = of_principal.iter().map(|(_, key)| *key);
+        resumed.extend(keys.by_ref().take(MAX_RESUMED_PER_PRINCIPAL));
+        left.extend(keys);
+    }
+    (resumed, left)
+}
+
 /// The connections that wait for a resource, each at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    /// Ordered by due time, and then by arrival. No inner map is empty.
-    by_resource: BTreeMap<Resource, BTreeMap<(MonotonicTime, u64), ConnectionKey>>,
+    /// No queue is empty.
+    by_resource: BTreeMap<Resource, WaitQueue>,
     arrivals: u64,
 }
 
+/// A waiting connection's due time, and the number of its arrival.
+type Rank = (MonotonicTime, u64);
+
+/// Both maps have an entry for each connection.
+#[derive(Debug, Default)]
+struct WaitQueue {
+    holders: BTreeMap<Rank, u64>,
+    by_holder: BTreeMap<(u64, Rank), ConnectionKey>,
+    /// The next room goes to the first principal from here on.
+    next_holder: u64,
+}
+
+impl WaitQueue {
+    fn pop(&mut self, is_congested: bool, now: MonotonicTime) -> Option<ConnectionKey> {
+        let (holder, rank) = if is_congested {
+            let (rank, holder) = self.holders.range(..=(now, u64::MAX)).next()?;
+            (*holder, *rank)
+        } else {
+            let later = self.by_holder.range((self.next_holder, Rank::default())..);
+            let (&(holder, rank), _) = later.chain(&self.by_holder).next()?;
+            self.next_holder = holder.wrapping_add(1);
+            (holder, rank)
+        };
+        self.holders.remove(&rank);
+        self.by_holder.remove(&(holder, rank))
+    }
+}
+
 impl Waiters {
-    pub(super) fn add(&mut self, resource: Resource, due_at: MonotonicTime, key: ConnectionKey) {
+    pub(super) fn add(
+        &mut self,
+        resource: Resource,
+        holder: u64,
+        due_at: MonotonicTime,
+        key: ConnectionKey,
+    ) {
         self.arrivals += 1;
+        let rank = (due_at, self.arrivals);
         let waiters = self.by_resource.entry(resource).or_default();
-        waiters.insert((due_at, self.arrivals), key);
+        waiters.holders.insert(rank, holder);
+        waiters.by_holder.insert((holder, rank), key);
     }
 
     /// The resources for which a connection waits.
@@ -99,7 +224,7 @@ impl Waiters {
         self.by_resource.keys().copied()
     }
 
-    /// Removes the connection with the lowest debt, if it may proceed. It may have closed.
+    /// Removes the connection whose turn it is, if one may proceed. It may have closed.
     pub(super) fn pop(
         &mut self,
         resource: Resource,
@@ -107,12 +232,8 @@ impl Waiters {
         now: MonotonicTime,
     ) -> Option<ConnectionKey> {
         let waiters = self.by_resource.get_mut(&resource)?;
-        let first = waiters.first_entry()?;
-        if is_congested && first.key().0 > now {
-            return None;
-        }
-        let key = first.remove();
-        if waiters.is_empty() {
+        let key = waiters.pop(is_congested, now)?;
+        if waiters.holders.is_empty() {
             self.by_resource.remove(&resource);
         }
         Some(key)
@@ -124,6 +245,13 @@ mod tests {
     use super::*;
 
     const NOW: MonotonicTime = MonotonicTime::from_millis(10_000);
+
+    fn key(slot: u32) -> ConnectionKey {
+        ConnectionKey {
+            slot,
+            generation: 0,
+        }
+    }
 
     #[test]
     fn only_a_connection_with_a_large_recent_debt_waits() {
@@ -141,14 +269,10 @@ mod tests {
 
     #[test]
     fn lowest_debt_goes_first_and_no_wait_outlasts_its_due_time() {
-        let key = |slot| ConnectionKey {
-            slot,
-            generation: 0,
-        };
         let mut waiters = Waiters::default();
         let resource = Resource::Proposals;
         for (slot, wait_s) in [(1, 5), (2, 5), (3, 1)] {
-            waiters.add(resource, NOW.plus_seconds(wait_s), key(slot));
+            waiters.add(resource, 0, NOW.plus_seconds(wait_s), key(slot));
         }
         assert_eq!(waiters.pop(resource, true, NOW), None);
         assert_eq!(waiters.pop(resource, false, NOW), Some(key(3)));
@@ -158,5 +282,44 @@ mod tests {
             Some(key(2))
         );
         assert_eq!(waiters.resources().count(), 0);
+    }
+
+    #[test]
+    fn principals_take_turns_at_a_queue_however_many_connections_wait() {
+        let mut waiters = Waiters::default();
+        for slot in 0..1_000 {
+            waiters.add(Resource::Proposals, 1, NOW, key(slot));
+        }
+        waiters.add(Resource::Proposals, 2, NOW, key(1_000));
+        let served = [(); 3].map(|()| waiters.pop(Resource::Proposals, false, NOW).unwrap());
+        assert_eq!(served, [0, 1_000, 1].map(key));
+    }
+
+    #[test]
+    fn flood_over_many_connections_waits_but_light_siblings_and_a_lone_fleet_do_not() {
+        let mut principals = Principals::default();
+        // Whether a new connection must wait once it has added `cost`.
+        let mut waits = |holder: u64, cost: usize| {
+            let mut usage = Usage::default();
+            principals.charge(holder, &mut usage, Resource::Log(0), cost, NOW);
+            usage.due_at(Resource::Log(0), 0, NOW) > NOW
+        };
+        assert!((0..1_000).all(|_| !waits(1, 16_000)));
+        assert!(!waits(2, 16_000));
+        assert_eq!((0..1_000).filter(|_| !waits(1, 16_000)).count(), 32);
+        assert!(!waits(1, 500));
+        assert!(!waits(2, 16_000));
+    }
+
+    #[test]
+    fn principals_take_turns_at_the_budget_and_each_resumes_a_bounded_number() {
+        let mut yielded: Vec<_> = (0..1_000).map(|slot| (1, key(slot))).collect();
+        yielded.push((2, key(1_000)));
+        let mut first = 0;
+        for expected in [0, 1_000, 0] {
+            let (resumed, left) = share_turn(yielded.clone(), &mut first);
+            assert_eq!(resumed[0], key(expected));
+            assert_eq!((resumed.len(), left.len()), (513, 488));
+        }
     }
 }

@@ -30,6 +30,7 @@ pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
 use quorate_listener::{ClientNames, Layers, Listener, Output, Peeked, Socket};
+use quorate_mqtt::codec::frame::{self, Split};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
 pub(crate) use sequencer::{Barriers, QueuedPacket};
@@ -188,6 +189,23 @@ impl Connection {
     fn is_sheddable(&self) -> bool {
         let registration = self.registration.as_ref();
         registration.is_some_and(Registration::is_sheddable)
+    }
+
+    /// Identifies the connection's principal or, while it is sheddable, its address.
+    pub(crate) fn holder(&self) -> u64 {
+        self.registration.as_ref().map_or(0, Registration::holder)
+    }
+
+    /// Returns the connections that the caller must close, now that this one's claim is granted.
+    pub(crate) fn confirm_login(&self) -> Vec<(Occupant, Pool)> {
+        let registration = self.registration.as_ref();
+        registration.map_or_else(Vec::new, Registration::confirm)
+    }
+
+    /// Whether the next packet of the buffered input is an acknowledgement.
+    fn is_acknowledging(&self) -> bool {
+        let next = frame::split(&self.input, usize::MAX);
+        matches!(next, Ok(Split::Complete { frame, .. }) if frame.is_acknowledgement())
     }
 
     const fn occupant(&self, reactor: ReactorNumber) -> Occupant {

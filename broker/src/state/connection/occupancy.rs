@@ -7,6 +7,9 @@
 //! Clients that have logged in leave a reserve of each pool to new connections. A login that finds
 //! no other room *displaces* a connection of the largest principal, unless its own principal would
 //! then be the larger one. Two principals therefore never displace each other in turn.
+//!
+//! The displaced connection is closed only once the login's claim has been granted, and otherwise
+//! gets its room back. A login that takes over a connection of this node displaces that one first.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Range;
@@ -49,12 +52,6 @@ pub(crate) struct Capacity {
     pub(crate) listener: usize,
 }
 
-/// A successful login. The caller must close the `displaced` connections, which no longer count.
-pub(crate) struct Admitted {
-    pub(crate) registration: Registration,
-    pub(crate) displaced: Vec<(Occupant, Pool)>,
-}
-
 /// Shared by all reactors.
 pub(crate) struct Occupancy(Mutex<Ledgers>);
 
@@ -63,6 +60,10 @@ struct Ledgers {
     /// With the time at which each became sheddable.
     sheddable: Ledger<MonotonicTime>,
     logged_in: Ledger<()>,
+    /// The open connections whose room a login has taken. They use the reserve meanwhile.
+    displaced: BTreeMap<EntryId, (Occupant, Pool)>,
+    /// Whom each login has displaced, until its claim has ended. No list is empty.
+    victims: BTreeMap<EntryId, Vec<EntryId>>,
 }
 
 /// Counts a connection until it is dropped.
@@ -70,6 +71,7 @@ pub(crate) struct Registration {
     occupancy: Arc<Occupancy>,
     id: EntryId,
     is_sheddable: bool,
+    has_victims: bool,
 }
 
 /// The hash of a holder, a listener, and a number that increases with each registration.
@@ -103,6 +105,10 @@ impl Pool {
 }
 
 impl Occupant {
+    fn is_in(self, pool: Pool) -> bool {
+        self.charges().iter().any(|(other, _)| *other == pool)
+    }
+
     fn charges(self) -> [(Pool, usize); 2] {
         [
             (Pool::Listener(self.listener), 1),
@@ -118,6 +124,8 @@ impl Default for Occupancy {
             sheddable: Ledger::new(1),
             // A principal's only connection is never displaced.
             logged_in: Ledger::new(2),
+            displaced: BTreeMap::new(),
+            victims: BTreeMap::new(),
         }))
     }
 }
@@ -140,11 +148,15 @@ impl Occupancy {
             occupancy: Arc::clone(self),
             id,
             is_sheddable: true,
+            has_victims: false,
         }
     }
 
+    /// A displaced connection counts, because either it or its successor is about to close.
     pub(crate) fn has_sheddable(&self, pool: Pool) -> bool {
-        self.0.lock().sheddable.total(pool) > 0
+        let ledgers = self.0.lock();
+        let mut displaced = ledgers.displaced.values();
+        ledgers.sheddable.total(pool) > 0 || displaced.any(|(victim, _)| victim.is_in(pool))
     }
 
     /// Up to `count` connections to shed: the older half of those of the largest addresses, as far
@@ -172,45 +184,53 @@ impl Occupancy {
     }
 
     /// Counts a connection of the principal `holder`, or returns the pool that has no room for it.
+    /// `predecessor` is the connection that it is about to take over.
     pub(super) fn log_in(
         self: &Arc<Self>,
         occupant: Occupant,
         holder: u64,
+        predecessor: Option<&Registration>,
         capacity: Capacity,
-    ) -> Result<Admitted, Pool> {
+    ) -> Result<Registration, Pool> {
         let mut ledgers = self.0.lock();
         let id = ledgers.next_id(holder, occupant);
-        let ledger = &mut ledgers.logged_in;
+        let predecessor = predecessor.filter(|other| other.holder() == holder);
         let limits = [capacity.listener, capacity.descriptors];
-        let mut removed = Vec::new();
         for ((pool, amount), limit) in occupant.charges().into_iter().zip(limits) {
             // If the limit has been lowered, it is enough that the usage does not grow.
-            let limit = limit.max(ledger.total(pool));
-            while ledger.total(pool) + amount > limit {
-                let Some((victim_id, victim)) = ledger.displaceable(pool, holder, amount) else {
-                    for (victim_id, victim, _) in removed {
-                        ledger.insert(victim_id, victim, ());
-                    }
+            let limit = limit.max(ledgers.logged_in.total(pool));
+            while ledgers.logged_in.total(pool) + amount > limit {
+                let ledger = &ledgers.logged_in;
+                let own = predecessor.and_then(|other| ledger.get(other.id, pool));
+                let other = || ledger.displaceable(pool, holder, amount, &ledgers.victims);
+                let Some((victim_id, victim)) = own.or_else(other) else {
+                    ledgers.reinstate_victims_of(id);
                     return Err(pool);
                 };
-                ledger.remove(victim_id);
-                removed.push((victim_id, victim, pool));
+                ledgers.logged_in.remove(victim_id);
+                ledgers.displaced.insert(victim_id, (victim, pool));
+                ledgers.victims.entry(id).or_default().push(victim_id);
             }
         }
-        ledger.insert(id, occupant, ());
-        let displaced = removed.into_iter().map(|(_, victim, pool)| (victim, pool));
-        Ok(Admitted {
-            registration: Registration {
-                occupancy: Arc::clone(self),
-                id,
-                is_sheddable: false,
-            },
-            displaced: displaced.collect(),
+        ledgers.logged_in.insert(id, occupant, ());
+        Ok(Registration {
+            occupancy: Arc::clone(self),
+            id,
+            is_sheddable: false,
+            has_victims: ledgers.victims.contains_key(&id),
         })
     }
 }
 
 impl Ledgers {
+    fn reinstate_victims_of(&mut self, login: EntryId) {
+        for id in self.victims.remove(&login).unwrap_or_default() {
+            if let Some((occupant, _)) = self.displaced.remove(&id) {
+                self.logged_in.insert(id, occupant, ());
+            }
+        }
+    }
+
     const fn next_id(&mut self, holder: u64, occupant: Occupant) -> EntryId {
         self.next_number += 1;
         (holder, occupant.listener, self.next_number)
@@ -218,6 +238,21 @@ impl Ledgers {
 }
 
 impl Registration {
+    pub(super) const fn holder(&self) -> u64 {
+        self.id.0
+    }
+
+    /// Makes a login final. Returns the connections that the caller must close to make room for it.
+    pub(super) fn confirm(&self) -> Vec<(Occupant, Pool)> {
+        if !self.has_victims {
+            return Vec::new();
+        }
+        let mut ledgers = self.occupancy.0.lock();
+        let victims = ledgers.victims.remove(&self.id).unwrap_or_default();
+        let open = victims.iter().filter_map(|id| ledgers.displaced.remove(id));
+        open.collect()
+    }
+
     pub(super) const fn is_sheddable(&self) -> bool {
         self.is_sheddable
     }
@@ -230,6 +265,8 @@ impl Drop for Registration {
             ledgers.sheddable.remove(self.id);
         } else {
             ledgers.logged_in.remove(self.id);
+            ledgers.displaced.remove(&self.id);
+            ledgers.reinstate_victims_of(self.id);
         }
     }
 }
@@ -284,12 +321,25 @@ impl<T> Ledger<T> {
         })
     }
 
+    /// `None` unless the connection counts in `pool`.
+    fn get(&self, id: EntryId, pool: Pool) -> Option<(EntryId, Occupant)> {
+        let (occupant, _) = self.entries.get(&id)?;
+        occupant.is_in(pool).then_some((id, *occupant))
+    }
+
     /// The newest connection of the largest holder, if that would still have as much as `holder`
-    /// with a further `amount`.
-    fn displaceable(&self, pool: Pool, holder: u64, amount: usize) -> Option<(EntryId, Occupant)> {
+    /// with a further `amount`. A login that has `victims` is spared: its room may be theirs.
+    fn displaceable(
+        &self,
+        pool: Pool,
+        holder: u64,
+        amount: usize,
+        victims: &BTreeMap<EntryId, Vec<EntryId>>,
+    ) -> Option<(EntryId, Occupant)> {
         let (largest, usage) = self.ranking(pool).next()?;
         let newest = self.entries_of(largest, pool);
-        let newest = newest.filter_map(|mut range| range.next_back());
+        let newest =
+            newest.filter_map(|mut range| range.rfind(|(id, _)| !victims.contains_key(id)));
         let (id, (victim, _)) = newest.max_by_key(|((_, _, number), _)| *number)?;
         let freed = match pool {
             Pool::Descriptors => usize::from(victim.descriptors),
@@ -362,9 +412,9 @@ mod tests {
         let mut registrations = Vec::new();
         // Returns the slots of the displaced connections.
         let mut log_in = |holder: u64, occupant: Occupant| -> Result<Vec<u32>, Pool> {
-            let admitted = occupancy.log_in(occupant, holder, CAPACITY)?;
-            registrations.push(admitted.registration);
-            let displaced = admitted.displaced.iter();
+            let registration = occupancy.log_in(occupant, holder, None, CAPACITY)?;
+            let displaced = registration.confirm().into_iter();
+            registrations.push(registration);
             Ok(displaced.map(|(victim, _)| victim.key.slot).collect())
         };
         for (slot, listener) in [(0, 0), (1, 0), (2, 0), (3, 0), (4, 1), (5, 1)] {

@@ -27,13 +27,12 @@ use quorate_mqtt::session::{NegotiatedLimits, Outbox};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
-use super::fair_share::Waiters;
+use super::fair_share::{Principals, Waiters, share_turn};
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
 use super::sequencer::{PacketQueueBudget, Sequencer};
 use super::{
-    Authenticating, Barriers, Capacity, Connection, ConnectionOutbox, Occupancy, Occupant,
-    OutputPool, PartialPacketTotals, PauseReason, PendingConnect, Phase, Pool, QueuedPacket,
-    Resource,
+    Authenticating, Barriers, Capacity, Connection, ConnectionOutbox, Occupancy, OutputPool,
+    PartialPacketTotals, PauseReason, PendingConnect, Phase, Pool, QueuedPacket, Resource,
 };
 use crate::config::BrokerConfig;
 use crate::state::listeners::Listeners;
@@ -85,7 +84,10 @@ pub(crate) struct Connections {
     paused: Vec<(ConnectionKey, PauseReason)>,
     /// Connections that were paused until the next turn, usually because of the work budget.
     yielded: Vec<ConnectionKey>,
+    /// The principal whose yielded connections were resumed first in the latest turn.
+    first_resumed: u64,
     waiters: Waiters,
+    principals: Principals,
     /// The latest connection to use a topic alias, and the length of its aliased topics since it
     /// last yielded.
     aliased: Option<(ConnectionKey, usize)>,
@@ -181,7 +183,9 @@ impl Connections {
             readable: Vec::new(),
             paused: Vec::new(),
             yielded: Vec::new(),
+            first_resumed: 0,
             waiters: Waiters::default(),
+            principals: Principals::default(),
             aliased: None,
             woken: Vec::new(),
             migrating: Vec::new(),
@@ -328,16 +332,17 @@ impl Connections {
         }
     }
 
-    /// Counts the connection against its principal, `holder`. Returns the connections that the
-    /// caller must close to make room for it, or else the pool that has no room.
+    /// Counts the connection against its principal, `holder`, or returns the pool that has no room.
+    /// `predecessor` is the connection that has its client ID.
     pub(crate) fn log_in(
         &mut self,
         key: ConnectionKey,
         holder: u64,
+        predecessor: Option<ConnectionKey>,
         reactor: ReactorNumber,
-    ) -> Result<Vec<(Occupant, Pool)>, Pool> {
-        let Some(connection) = lookup(&mut self.slots, key) else {
-            return Ok(Vec::new());
+    ) -> Result<(), Pool> {
+        let Some(connection) = self.get(key) else {
+            return Ok(());
         };
         let descriptors = self.metrics.descriptors.limit();
         let capacity = Capacity {
@@ -345,9 +350,12 @@ impl Connections {
             listener: self.listeners[usize::from(connection.listener)].max_clients(),
         };
         let occupant = connection.occupant(reactor);
-        let admitted = self.occupancy.log_in(occupant, holder, capacity)?;
-        connection.registration = Some(admitted.registration);
-        Ok(admitted.displaced)
+        let predecessor = predecessor.and_then(|key| self.get(key)?.registration.as_ref());
+        let registration = self
+            .occupancy
+            .log_in(occupant, holder, predecessor, capacity)?;
+        self.slots[key.slot].registration = Some(registration);
+        Ok(())
     }
 
     /// Counts the connection towards the limit for its address, if its listener has one. Returns
@@ -961,13 +969,48 @@ impl Connections {
         }
     }
 
+    /// Returns the yielded connections that this turn is to resume. The caller must `unpause` each.
+    pub(crate) fn take_yielded(&mut self) -> Vec<ConnectionKey> {
+        let mut sharing = Vec::new();
+        let mut acknowledging = Vec::new();
+        for key in mem::take(&mut self.yielded) {
+            match self.get(key) {
+                // Subscribers whose acks were left for later would overflow.
+                Some(connection) if connection.is_acknowledging() => acknowledging.push(key),
+                Some(connection) => sharing.push((connection.holder(), key)),
+                None => {}
+            }
+        }
+        let (mut resumed, left) = share_turn(sharing, &mut self.first_resumed);
+        self.yielded = left;
+        resumed.append(&mut acknowledging);
+        resumed
+    }
+
     /// Returns the connections paused for `reason`. The caller must `unpause` each.
     pub(crate) fn take_paused(&mut self, reason: PauseReason) -> Vec<ConnectionKey> {
-        if reason == PauseReason::Yielded {
-            return mem::take(&mut self.yielded);
-        }
         let paused = self.paused.extract_if(.., |(_, other)| *other == reason);
         paused.map(|(key, _)| key).collect()
+    }
+
+    /// Like [`Self::take_paused`], for the first `count` connections that `is_chosen` accepts.
+    pub(crate) fn take_some_paused(
+        &mut self,
+        reason: PauseReason,
+        count: usize,
+        is_chosen: impl Fn(&Connection) -> bool,
+    ) -> Vec<ConnectionKey> {
+        let paused = self.paused.extract_if(.., |(key, other)| {
+            *other == reason
+                && lookup(&mut self.slots, *key).is_none_or(|connection| is_chosen(connection))
+        });
+        paused.take(count).map(|(key, _)| key).collect()
+    }
+
+    pub(crate) fn admit_to_memory_reserve(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.usage.uses_memory_reserve = true;
+        }
     }
 
     /// Ends a pause for `reason`. Returns whether there was one, which may have buffered input.
@@ -987,7 +1030,9 @@ impl Connections {
         now: MonotonicTime,
     ) {
         if let Some(connection) = lookup(&mut self.slots, key) {
-            connection.usage.charge(resource, cost, now);
+            let holder = connection.holder();
+            self.principals
+                .charge(holder, &mut connection.usage, resource, cost, now);
         }
     }
 
@@ -1002,11 +1047,13 @@ impl Connections {
     ) {
         let now = turn.now();
         let mut due_at = now;
+        let mut holder = 0;
         if let Some(connection) = lookup(&mut self.slots, key) {
+            holder = connection.holder();
             due_at = connection.usage.due_at(resource, cost, now);
             connection.usage.has_awaited_object = matches!(resource, Resource::Object(_));
         }
-        self.waiters.add(resource, due_at, key);
+        self.waiters.add(resource, holder, due_at, key);
         self.pause(key, PauseReason::AwaitingTurn);
     }
 

@@ -222,6 +222,30 @@ fn principal_that_has_all_connections_makes_room_for_another() {
 }
 
 #[test]
+fn takeover_or_refused_claim_on_a_full_listener_displaces_nobody() {
+    let mut listener = tcp_listener();
+    listener.common.max_connections = NonZeroU32::new(30).unwrap();
+    let broker = TestBroker::with_listeners(vec![listener]);
+    let users = Users::add_to(&broker);
+    users.set("fleet", mosquitto_hash("secret", 1));
+    users.set("other", mosquitto_hash("secret", 1));
+    let log_in =
+        |id: &str, user: &str| broker.connect(&connect_as(Version::V5, id, user, "secret"));
+    let mut clients: Vec<Client> = (0..29).map(|id| log_in(&id.to_string(), "fleet")).collect();
+    clients.push(log_in("29", "other"));
+    for (index, user) in [(0, "fleet"), (29, "other")] {
+        let successor = log_in(&index.to_string(), user);
+        clients[index].expect_disconnect(ReasonCode::SessionTakenOver);
+        clients[index] = successor;
+    }
+    let foreign_id = connect_as(Version::V5, "1", "other", "secret");
+    broker.expect_refusal(&foreign_id, ReasonCode::NotAuthorized);
+    let extra = connect_as(Version::V5, "extra", "fleet", "secret");
+    broker.expect_refusal(&extra, ReasonCode::ServerBusy);
+    clients.iter_mut().for_each(Client::expect_nothing_pending);
+}
+
+#[test]
 fn connection_that_lingers_after_a_takeover_gives_up_its_descriptor() {
     let broker = TestBroker::with_config(|config| config.max_descriptors = Some(2));
     let connect = Connect::new(Version::V5, "greedy");

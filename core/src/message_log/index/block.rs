@@ -1,27 +1,29 @@
 //! The index of a range of offsets.
 //!
 //! A *posting* describes one message. A block groups its postings into *lists*, one for each set of
-//! filters that messages were logged for, so every message is in exactly one list. The totals of
-//! the lists stay in memory. The postings are kept apart, and are needed only to look inside a
-//! list.
+//! filters that messages were logged for, so every message is in exactly one list. The postings
+//! are kept apart, and are needed only to look inside a list.
+//!
+//! A fleet with a filter for each device can need a list for each message. A block with more than a
+//! few lists is therefore *paged*: only a Bloom filter of their topic filters stays in memory.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{BacklogSize, BacklogSpan, FetchedMessage, LoggedFor, Record};
 use quorate_model::topic::filter::TopicFilter;
+use rkyv::rancor::{Panic, ResultExt};
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::bloom::Bloom;
+
 /// The approximate size of a compressed posting on disk.
 const POSTING_BYTES: u32 = 16;
-/// Charged for each filter of a list, in addition to its length. It exceeds the memory that the
-/// list takes, so `sessions.max_log_bytes` also bounds the memory of the index.
-const LIST_CHARGE_BYTES: usize = 256;
-const MIN_SWEPT_SETS: usize = 16_384;
+/// The same for a list, without its filters.
+const LIST_BYTES: usize = 40;
 
 /// Secret, so that clients cannot choose filters that collide. It never affects results.
 static HASH_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
@@ -42,31 +44,23 @@ pub(crate) struct Posting {
 }
 
 /// The filters that a message was logged for.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct FilterSet {
-    encoded: Arc<str>,
-    /// Sorted.
-    filters: Box<[TopicFilter]>,
-}
-
-/// Lets all blocks of a shard share each filter set.
-#[derive(Debug, Default)]
-pub(super) struct FilterSets {
-    sets: HashMap<Arc<str>, Arc<FilterSet>>,
-    /// The number of sets at which the unused ones are removed next.
-    sweep_at: usize,
+    /// The sets of all lists of the block, so that loading it allocates nothing for each.
+    text: Arc<str>,
+    range: Range<u32>,
 }
 
 /// A filter with its hash, so that it can be looked up in many blocks.
 #[derive(Clone, Debug)]
 pub(crate) struct FilterKey {
-    hash: u32,
+    hash: u64,
     filter: TopicFilter,
 }
 
 #[derive(Debug)]
 pub(crate) struct PostingList {
-    pub(crate) filters: Arc<FilterSet>,
+    pub(crate) filters: FilterSet,
     pub(crate) totals: ListTotals,
 }
 
@@ -99,9 +93,38 @@ pub(crate) struct Bounds {
 #[derive(Debug)]
 pub(crate) struct Block {
     pub(crate) bounds: Bounds,
-    pub(crate) lists: Box<[PostingList]>,
-    /// The hash of each filter of each list, with the index of the list. Sorted.
-    by_filter: Box<[(u32, u32)]>,
+    /// The sum over the lists.
+    pub(crate) stored_bytes: u64,
+    pub(super) lists: Residency,
+}
+
+/// What a block keeps in memory of its lists.
+#[derive(Debug)]
+pub(super) enum Residency {
+    Resident(Arc<Lists>),
+    /// Only a stored block can be paged.
+    Paged(Bloom),
+}
+
+/// The lists of one block.
+#[derive(Debug, Default)]
+pub(crate) struct Lists {
+    lists: Box<[PostingList]>,
+    /// Each filter of each list, sorted. Built by the first lookup, which a survey never makes.
+    by_filter: OnceLock<Box<[FilterPlace]>>,
+    /// Includes `by_filter`, even before it is built.
+    memory_size: usize,
+}
+
+/// The lists of each block of a snapshot point, in the order of its attachments.
+pub(crate) type PointLists = Vec<Arc<Lists>>;
+
+#[derive(Clone, Copy, Debug)]
+struct FilterPlace {
+    hash: u32,
+    list: u32,
+    /// Where the filter starts in the list's encoded set.
+    start: u32,
 }
 
 /// The form in which a block is stored.
@@ -112,8 +135,12 @@ pub(super) struct BlockRecord {
 }
 
 /// Collects the messages of a block. Those with equal filters must be added in offset order.
-#[derive(Clone, Debug, Default)]
-pub(super) struct BlockBuilder(Vec<(Arc<FilterSet>, Posting)>);
+#[derive(Debug, Default)]
+pub(super) struct BlockBuilder {
+    /// The encoded filter sets. Consecutive messages with the same set share it.
+    text: String,
+    messages: Vec<(Range<usize>, Posting)>,
+}
 
 impl Posting {
     /// `share_bytes` is the message's share of its entry.
@@ -171,49 +198,29 @@ impl Posting {
 }
 
 impl FilterSet {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &TopicFilter> {
-        self.filters.iter()
+    /// A filter can occur more than once.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
+        LoggedFor::new(self.encoded()).texts()
     }
 
     pub(crate) fn encoded_len(&self) -> usize {
-        self.encoded.len()
+        self.range.len()
     }
 
-    fn charge(&self) -> usize {
-        self.encoded.len() + self.filters.len() * LIST_CHARGE_BYTES
-    }
-}
-
-impl FilterSets {
-    pub(super) fn get(&mut self, filters: LoggedFor<'_>) -> Arc<FilterSet> {
-        if let Some(set) = self.sets.get(filters.as_str()) {
-            return Arc::clone(set);
-        }
-        if self.sets.len() >= self.sweep_at {
-            self.sets.retain(|_, set| Arc::strong_count(set) > 1);
-            self.sweep_at = MIN_SWEPT_SETS.max(2 * self.sets.len());
-        }
-        let mut sorted: Vec<TopicFilter> = filters.filters().collect();
-        sorted.sort_unstable();
-        sorted.dedup();
-        let set = Arc::new(FilterSet {
-            encoded: filters.as_str().into(),
-            filters: sorted.into(),
-        });
-        self.sets.insert(Arc::clone(&set.encoded), Arc::clone(&set));
-        set
+    fn encoded(&self) -> &str {
+        &self.text[self.range.start as usize..self.range.end as usize]
     }
 }
 
 impl FilterKey {
     pub(crate) fn new(filter: TopicFilter) -> Self {
-        let hash = hash_filter(&filter);
+        let hash = hash_filter(filter.as_str());
         Self { hash, filter }
     }
 }
 
-fn hash_filter(filter: &TopicFilter) -> u32 {
-    xxh3_64_with_seed(filter.as_str().as_bytes(), *HASH_SEED) as u32
+fn hash_filter(filter: &str) -> u64 {
+    xxh3_64_with_seed(filter.as_bytes(), *HASH_SEED)
 }
 
 impl ListTotals {
@@ -265,32 +272,129 @@ impl Bounds {
     }
 }
 
-impl Block {
-    fn new(bounds: Bounds, lists: Box<[PostingList]>) -> Self {
-        let mut by_filter = Vec::with_capacity(lists.len());
-        for (index, list) in (0..).zip(&lists) {
-            let hashes = list.filters.iter().map(hash_filter);
-            by_filter.extend(hashes.map(|hash| (hash, index)));
-        }
-        by_filter.sort_unstable();
-        by_filter.dedup();
+impl Lists {
+    /// Takes the encoded filter set and the totals of each list.
+    fn new(lists: &[(&str, ListTotals)]) -> Self {
+        let text: String = lists.iter().map(|(filters, _)| *filters).collect();
+        let text = Arc::<str>::from(text);
+        let filter_count = LoggedFor::new(&text).texts().count();
+        let mut end = 0;
+        let to_list = |&(encoded, totals): &(&str, ListTotals)| {
+            let start = end;
+            end += encoded.len() as u32;
+            let filters = FilterSet {
+                text: Arc::clone(&text),
+                range: start..end,
+            };
+            PostingList { filters, totals }
+        };
+        let lists: Box<[PostingList]> = lists.iter().map(to_list).collect();
+        let by_filter_bytes = filter_count * size_of::<FilterPlace>();
         Self {
-            bounds,
+            memory_size: size_of_val(&*lists) + text.len() + by_filter_bytes,
             lists,
-            by_filter: by_filter.into(),
+            by_filter: OnceLock::new(),
         }
     }
 
-    /// The indexes of the lists whose messages were logged for a filter, in ascending order.
-    pub(crate) fn lists_for<'a>(&'a self, key: &'a FilterKey) -> impl Iterator<Item = usize> + 'a {
-        let start = self.by_filter.partition_point(|(hash, _)| *hash < key.hash);
-        let same_hash = self.by_filter[start..].iter();
-        let same_hash = same_hash.take_while(|(hash, _)| *hash == key.hash);
-        let indexes = same_hash.map(|(_, index)| *index as usize);
-        indexes.filter(|index| {
-            let filters = &self.lists[*index].filters.filters;
-            filters.binary_search(&key.filter).is_ok()
-        })
+    pub(crate) fn all(&self) -> &[PostingList] {
+        &self.lists
+    }
+
+    /// The indexes of the lists whose messages were logged for a filter, in no particular order.
+    pub(super) fn find<'a>(&'a self, key: &'a FilterKey) -> impl Iterator<Item = usize> + 'a {
+        let by_filter = self.by_filter.get_or_init(|| self.places());
+        let hash = key.hash as u32;
+        let candidates = &by_filter[by_filter.partition_point(|place| place.hash < hash)..];
+        let same_hash = candidates
+            .iter()
+            .take_while(move |place| place.hash == hash);
+        let found = same_hash.filter(|place| {
+            let encoded = self.lists[place.list as usize].filters.encoded();
+            let mut filters = LoggedFor::new(&encoded[place.start as usize..]).texts();
+            filters.next() == Some(key.filter.as_str())
+        });
+        found.map(|place| place.list as usize)
+    }
+
+    fn places(&self) -> Box<[FilterPlace]> {
+        let mut places = Vec::with_capacity(self.lists.len());
+        for (list, PostingList { filters, .. }) in (0..).zip(&self.lists) {
+            let mut start = 0;
+            for filter in filters.iter() {
+                let hash = hash_filter(filter) as u32;
+                places.push(FilterPlace { hash, list, start });
+                // A terminator follows each filter.
+                start += filter.len() as u32 + 1;
+            }
+        }
+        places.sort_unstable_by_key(|place| place.hash);
+        places.into()
+    }
+
+    pub(super) fn bloom(&self) -> Bloom {
+        let filters = self.lists.iter().flat_map(|list| list.filters.iter());
+        Bloom::new(filters.map(hash_filter).collect())
+    }
+
+    pub(super) const fn memory_size(&self) -> usize {
+        self.memory_size
+    }
+}
+
+impl ArchivedBlockRecord {
+    pub(super) fn to_lists(&self) -> Lists {
+        let lists = self.lists.iter().map(|list| {
+            let totals = rkyv::deserialize::<ListTotals, Panic>(&list.1).always_ok();
+            (list.0.as_str(), totals)
+        });
+        Lists::new(&lists.collect::<Vec<_>>())
+    }
+}
+
+impl Block {
+    fn new(bounds: Bounds, lists: &[(&str, ListTotals)]) -> Self {
+        let sizes = lists.iter().map(|(_, totals)| totals.size().stored_bytes);
+        Self {
+            bounds,
+            stored_bytes: sizes.sum(),
+            lists: Residency::Resident(Arc::new(Lists::new(lists))),
+        }
+    }
+
+    /// The lists of a block that has not been paged yet.
+    pub(super) fn resident_lists(&self) -> &Arc<Lists> {
+        let Residency::Resident(lists) = &self.lists else {
+            panic!("a block was paged before it was stored");
+        };
+        lists
+    }
+
+    pub(super) const fn paged(&self, bloom: Bloom) -> Self {
+        Self {
+            bounds: self.bounds,
+            stored_bytes: self.stored_bytes,
+            lists: Residency::Paged(bloom),
+        }
+    }
+
+    pub(super) const fn bloom(&self) -> Option<&Bloom> {
+        match &self.lists {
+            Residency::Resident(_) => None,
+            Residency::Paged(bloom) => Some(bloom),
+        }
+    }
+
+    /// False only if no list has the filter.
+    pub(super) fn may_have(&self, key: &FilterKey) -> bool {
+        self.bloom().is_none_or(|bloom| bloom.may_contain(key.hash))
+    }
+
+    pub(super) fn memory_size(&self) -> usize {
+        match &self.lists {
+            Residency::Resident(lists) => lists.memory_size(),
+            Residency::Paged(bloom) => bloom.memory_size(),
+        }
     }
 
     /// The bounds for one list. Other consumers' messages in the block may expire much sooner.
@@ -302,77 +406,84 @@ impl Block {
         }
     }
 
-    pub(super) fn message_count(&self) -> usize {
-        let counts = self.lists.iter().map(|list| list.totals.messages as usize);
-        counts.sum()
-    }
-
     pub(super) fn to_record(&self) -> BlockRecord {
-        let lists = self.lists.iter();
-        let lists = lists.map(|list| (list.filters.encoded.to_string(), list.totals));
+        let lists = self.resident_lists().all().iter();
+        let lists = lists.map(|list| (list.filters.encoded().to_owned(), list.totals));
         BlockRecord {
             bounds: self.bounds,
             lists: lists.collect(),
         }
     }
 
-    pub(super) fn from_record(record: &BlockRecord, sets: &mut FilterSets) -> Self {
-        let lists = record.lists.iter().map(|(filters, totals)| PostingList {
-            filters: sets.get(LoggedFor::new(filters)),
-            totals: *totals,
-        });
-        Self::new(record.bounds, lists.collect())
+    pub(super) fn from_record(record: &BlockRecord) -> Self {
+        let lists = record.lists.iter();
+        let lists = lists.map(|(filters, totals)| (filters.as_str(), *totals));
+        Self::new(record.bounds, &lists.collect::<Vec<_>>())
     }
 
     /// What a block from [`BlockBuilder::finish`] adds to the size of its shard.
     pub(super) fn charge(&self) -> u64 {
-        let lists: usize = self.lists.iter().map(|list| list.filters.charge()).sum();
-        (lists + self.message_count() * POSTING_BYTES as usize) as u64
+        let charge = |list: &PostingList| {
+            let postings = list.totals.messages * POSTING_BYTES;
+            u64::from(list_charge(list.filters.encoded()) + postings)
+        };
+        self.resident_lists().all().iter().map(charge).sum()
     }
+}
+
+const fn list_charge(encoded_filters: &str) -> u32 {
+    (LIST_BYTES + encoded_filters.len()) as u32
 }
 
 impl BlockBuilder {
     pub(super) const fn len(&self) -> usize {
-        self.0.len()
+        self.messages.len()
     }
 
-    pub(super) fn push(&mut self, filters: Arc<FilterSet>, posting: Posting) {
-        self.0.push((filters, posting));
+    pub(super) fn push(&mut self, filters: LoggedFor<'_>, posting: Posting) {
+        let filters = filters.as_str();
+        if !self.text.ends_with(filters) {
+            self.text.push_str(filters);
+        }
+        let end = self.text.len();
+        self.messages.push((end - filters.len()..end, posting));
     }
 
     /// Adds the messages of a block from [`Self::finish_temporary`].
     pub(super) fn extend(&mut self, block: &Block, postings: &[Posting]) {
-        for list in &block.lists {
+        for list in block.resident_lists().all() {
             for posting in list.slice(postings) {
-                self.push(Arc::clone(&list.filters), *posting);
+                self.push(LoggedFor::new(list.filters.encoded()), *posting);
             }
         }
     }
 
     /// Builds a block that is to be stored. The first message of each list pays for the list.
-    pub(super) fn finish(self) -> (Block, Vec<Posting>) {
-        self.build(|filters| u32::try_from(filters.charge()).unwrap_or(u32::MAX))
+    pub(super) fn finish(&self) -> (Block, Vec<Posting>) {
+        self.build(list_charge)
     }
 
     /// Builds a block that is to be merged into a larger one.
-    pub(super) fn finish_temporary(self) -> (Block, Vec<Posting>) {
+    pub(super) fn finish_temporary(&self) -> (Block, Vec<Posting>) {
         self.build(|_| 0)
     }
 
-    fn build(mut self, charge: impl Fn(&FilterSet) -> u32) -> (Block, Vec<Posting>) {
+    fn build(&self, charge: impl Fn(&str) -> u32) -> (Block, Vec<Posting>) {
+        let messages = self.messages.iter();
+        let messages = messages.map(|(range, posting)| (&self.text[range.clone()], posting));
+        let mut sorted: Vec<_> = messages.collect();
         // The sort is stable, so each list stays in offset order.
-        self.0.sort_by(|(a, _), (b, _)| a.encoded.cmp(&b.encoded));
-        let mut postings = Vec::with_capacity(self.0.len());
+        sorted.sort_by_key(|(filters, _)| *filters);
+        let mut postings = Vec::with_capacity(sorted.len());
         let mut lists = Vec::new();
-        for messages in self.0.chunk_by(|(a, _), (b, _)| Arc::ptr_eq(a, b)) {
-            let filters = Arc::clone(&messages[0].0);
+        for messages in sorted.chunk_by(|(a, _), (b, _)| a == b) {
+            let (filters, _) = messages[0];
             let start = postings.len();
-            postings.extend(messages.iter().map(|(_, posting)| *posting));
-            let first = &mut postings[start];
-            first.stored_bytes = first.stored_bytes.saturating_add(charge(&filters));
-            let totals = ListTotals::of(&postings, start..postings.len());
-            lists.push(PostingList { filters, totals });
+            postings.extend(messages.iter().map(|(_, posting)| **posting));
+            let first: &mut Posting = &mut postings[start];
+            first.stored_bytes = first.stored_bytes.saturating_add(charge(filters));
+            lists.push((filters, ListTotals::of(&postings, start..postings.len())));
         }
-        (Block::new(Bounds::of(&postings), lists.into()), postings)
+        (Block::new(Bounds::of(&postings), &lists), postings)
     }
 }

@@ -3,18 +3,21 @@
 //!
 //! ```text
 //! Append ──> page ──┐
-//!                   ├── at each snapshot point ──> blocks: totals in memory, postings on disk
+//!                   ├── at each snapshot point ──> blocks: lists and postings on disk
 //! Compact ──> run ──┘
 //! ```
 //!
 //! A *page* is a small, temporary block, so that taking a snapshot of the index costs little.
 //!
 //! - `block`: the index of a range of offsets.
-//! - `postings`: stores and caches the part of a block that is not kept in memory.
+//! - `bloom`: what a paged block keeps in memory.
+//! - `list_cache`, `postings`: cache the parts of a block that are on disk.
 //! - `snapshot`: a point-in-time copy of all blocks, and queries on it.
 //! - `offsets`: finds the Raft entry that appended a message.
 
 mod block;
+mod bloom;
+mod list_cache;
 mod offsets;
 mod postings;
 mod snapshot;
@@ -24,9 +27,11 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
-use block::{Block, BlockBuilder, BlockRecord, FilterSets};
-pub(crate) use block::{FilterSet, Posting, PostingList};
+use block::{Block, BlockBuilder, BlockRecord};
+pub(crate) use block::{FilterSet, Lists, PointLists, Posting, PostingList};
+use list_cache::ListCache;
 pub(super) use offsets::{OffsetIndex, OffsetsRecord};
+use parking_lot::Mutex;
 pub(crate) use postings::{AttachmentId, Attachments, IndexError};
 use postings::{PostingsCache, PostingsLocation};
 use quorate_model::ids::{Offset, ShardIndex};
@@ -37,11 +42,18 @@ pub(crate) use snapshot::{Coverage, Expiry, Extent, IndexSnapshot, Period, Subsc
 const PAGE_MESSAGES: usize = 512;
 /// A snapshot point is due after this many messages, however small they are.
 const POINT_MESSAGES: usize = 16_384;
+/// A block with about 20 lists is not worth paging, until such blocks take this fraction of the
+/// index's memory.
+const MAX_RESIDENT_BYTES: usize = 2_048;
+const MAX_RESIDENT_FRACTION: usize = 10;
+/// The part of the index's memory that the blocks leave to the cache of lists.
+const MIN_CACHE_FRACTION: usize = 5;
 
 /// The index by filter.
 #[derive(Debug, Default)]
 pub(super) struct MessageIndex {
-    filter_sets: FilterSets,
+    /// The memory for the stored blocks and `list_cache` together.
+    max_bytes: usize,
     /// The blocks of appended messages, one for each snapshot point, in offset order.
     appended: VecDeque<Extent>,
     /// The block of each run.
@@ -54,6 +66,7 @@ pub(super) struct MessageIndex {
     open_page_start: Offset,
     messages_since_point: usize,
     cache: Arc<PostingsCache>,
+    list_cache: Arc<Mutex<ListCache>>,
 }
 
 /// The blocks that were completed at one snapshot point. The postings of the `n`th are attachment
@@ -79,19 +92,23 @@ pub(super) struct SealedBlocks {
 }
 
 impl MessageIndex {
-    /// An index for the messages from offset `start` on.
-    pub(super) fn starting_at(start: Offset) -> Self {
+    pub(super) fn new(max_bytes: usize) -> Self {
         Self {
-            open_page_start: start,
+            max_bytes,
             ..Self::default()
         }
     }
 
+    /// Empties the index, which then takes the messages from offset `start` on.
+    pub(super) fn restart_at(&mut self, start: Offset) {
+        *self = Self::new(self.max_bytes);
+        self.open_page_start = start;
+    }
+
     /// Must be called in offset order.
     pub(super) fn add_appended(&mut self, message: &FetchedMessage<'_>, share_bytes: u32) {
-        let filters = self.filter_sets.get(message.filters);
         let posting = Posting::new(message, share_bytes);
-        self.open_page.push(filters, posting);
+        self.open_page.push(message.filters, posting);
         self.messages_since_point += 1;
         if self.open_page.len() >= PAGE_MESSAGES {
             self.close_page(message.offset.next());
@@ -113,8 +130,7 @@ impl MessageIndex {
     ) {
         let mut builder = BlockBuilder::default();
         for (message, share_bytes) in messages {
-            let filters = self.filter_sets.get(message.filters);
-            builder.push(filters, Posting::new(&message, share_bytes));
+            builder.push(message.filters, Posting::new(&message, share_bytes));
         }
         self.messages_since_point += builder.len();
         self.runs
@@ -146,7 +162,71 @@ impl MessageIndex {
         self.runs.retain(|source, _| sources.contains(source));
         older.extend(self.appended.iter().cloned());
         debug_assert!(older.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start));
+        let oldest_point = older.iter().filter_map(Extent::point).min();
         self.older = older.into();
+        let room = self.max_bytes.saturating_sub(self.block_bytes());
+        let mut cache = self.list_cache.lock();
+        cache.remove_before(oldest_point.unwrap_or_else(|| state.last_applied().next()));
+        cache.fit_to(room.max(self.max_bytes / MIN_CACHE_FRACTION));
+    }
+
+    fn block_bytes(&self) -> usize {
+        let extents = self.runs.values().chain(&self.appended);
+        extents.map(|extent| extent.block.memory_size()).sum()
+    }
+
+    pub(super) fn memory_size(&self) -> usize {
+        self.block_bytes() + self.list_cache.lock().memory_size()
+    }
+
+    /// Moves the lists of the larger blocks of a new `point` to the cache. Must be followed by
+    /// [`Self::update`].
+    fn page_out(&mut self, point: ShardIndex) {
+        let earlier = self.older.iter().filter(|extent| extent.point().is_some());
+        let resident = earlier.filter(|extent| extent.block.bloom().is_none());
+        let resident_bytes: usize = resident.map(|extent| extent.block.memory_size()).sum();
+        let has_room = resident_bytes < self.max_bytes / MAX_RESIDENT_FRACTION;
+        let mut by_number = BTreeMap::new();
+        let mut has_paged = false;
+        for extent in self.runs.values_mut().chain(self.appended.back_mut()) {
+            let Some(id) = extent.attachment().filter(|id| id.point == point) else {
+                continue;
+            };
+            let lists = Arc::clone(extent.block.resident_lists());
+            if lists.memory_size() > MAX_RESIDENT_BYTES || !has_room {
+                extent.block = Arc::new(extent.block.paged(lists.bloom()));
+                has_paged = true;
+            }
+            by_number.insert(id.number, lists);
+        }
+        if has_paged {
+            let lists = by_number.into_values().collect();
+            self.list_cache.lock().insert(point, lists);
+            self.fold_blooms();
+        }
+    }
+
+    /// Trades precision for memory until the blocks fit, starting with the most precise ones.
+    fn fold_blooms(&mut self) {
+        let max_bytes = self.max_bytes - self.max_bytes / MIN_CACHE_FRACTION;
+        let mut bytes = self.block_bytes();
+        while bytes > max_bytes {
+            let folds = |extent: &Extent| extent.block.bloom()?.folds();
+            let extents = self.runs.values().chain(&self.appended);
+            let Some(fewest) = extents.filter_map(folds).min() else {
+                return;
+            };
+            for extent in self.runs.values_mut().chain(&mut self.appended) {
+                if bytes > max_bytes
+                    && let Some(bloom) = extent.block.bloom()
+                    && bloom.folds() == Some(fewest)
+                {
+                    let folded = bloom.folded();
+                    bytes -= bloom.memory_size() - folded.memory_size();
+                    extent.block = Arc::new(extent.block.paged(folded));
+                }
+            }
+        }
     }
 
     pub(super) const fn is_point_due(&self) -> bool {
@@ -167,6 +247,7 @@ impl MessageIndex {
             sealed.add(point, Some(*source), run, &self.cache);
         }
         self.messages_since_point = 0;
+        self.page_out(point);
         self.update(state);
         sealed
     }
@@ -191,7 +272,7 @@ impl MessageIndex {
         for (number, stored) in (0..).zip(&record.0) {
             let extent = Extent {
                 offsets: stored.offsets.clone(),
-                block: Arc::new(Block::from_record(&stored.block, &mut self.filter_sets)),
+                block: Arc::new(Block::from_record(&stored.block)),
                 postings: PostingsLocation::Stored(AttachmentId { point, number }),
             };
             match stored.run {
@@ -200,6 +281,7 @@ impl MessageIndex {
             }
         }
         self.open_page_start = state.next_offset();
+        self.page_out(point);
         self.update(state);
     }
 
@@ -207,7 +289,7 @@ impl MessageIndex {
     pub(super) fn snapshot(&self, end: Offset, store: Arc<dyn Attachments>) -> IndexSnapshot {
         let mut newer: Vec<Extent> = self.pages.iter().cloned().collect();
         if self.open_page_start < end {
-            let page = self.open_page.clone().finish_temporary();
+            let page = self.open_page.finish_temporary();
             newer.push(in_memory(self.open_page_start..end, page));
         }
         IndexSnapshot {
@@ -215,8 +297,16 @@ impl MessageIndex {
             newer,
             end,
             cache: Arc::clone(&self.cache),
+            list_cache: Arc::clone(&self.list_cache),
             store,
         }
+    }
+}
+
+impl ArchivedBlocksRecord {
+    pub(super) fn to_lists(&self) -> PointLists {
+        let lists = self.0.iter().map(|extent| extent.block.to_lists());
+        lists.map(Arc::new).collect()
     }
 }
 

@@ -86,6 +86,16 @@ impl OffsetIndex {
         self.entries.get(position).copied()
     }
 
+    /// The offsets that the entry at `index` has appended, if any. `end` is the next offset.
+    pub(crate) fn appended_by(&self, index: ShardIndex, end: Offset) -> Option<Range<Offset>> {
+        let entries = &self.entries;
+        let position = entries
+            .binary_search_by_key(&index, |entry| entry.index)
+            .ok()?;
+        let next = entries.get(position + 1);
+        Some(entries[position].first_offset..next.map_or(end, |next| next.first_offset))
+    }
+
     /// Returns the discarded offsets in `range`, in ascending order.
     pub(crate) fn discarded_in(&self, range: Range<Offset>) -> Vec<Offset> {
         self.discarded.range(range).copied().collect()

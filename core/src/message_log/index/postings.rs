@@ -10,7 +10,7 @@ use quorate_model::protocol::compression;
 use quorate_model::protocol::frame::{self, Format};
 use quorate_raft_store::StoreError;
 
-use super::block::Posting;
+use super::block::{PointLists, Posting};
 
 const FORMAT: Format = Format::new(*b"QPST", 2);
 /// About 2.5 MB. The newest entry is kept whatever its size.
@@ -32,10 +32,13 @@ pub(crate) struct AttachmentId {
     pub(crate) number: u32,
 }
 
-/// Reads attachments from the shard's store.
+/// Reads the stored parts of the index from the shard's store.
 pub(crate) trait Attachments: Send + Sync {
     /// May wait for the disk. `None` if the point has been purged.
     fn read(&self, id: AttachmentId) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Like [`Self::read`], for the lists in the point's summary.
+    fn read_lists(&self, point: ShardIndex) -> Result<Option<PointLists>, StoreError>;
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -4,12 +4,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::{Offset, Revision, ShardIndex, Timestamp};
 use quorate_model::state::ReadPosition;
 use quorate_model::topic::filter::TopicFilter;
 
-use super::block::{Block, Bounds, FilterKey, Posting, PostingList};
-use super::postings::{Attachments, IndexError, Postings, PostingsCache, PostingsLocation};
+use super::block::{Block, Bounds, FilterKey, Lists, Posting, PostingList, Residency};
+use super::list_cache::ListCache;
+use super::postings::{
+    AttachmentId, Attachments, IndexError, Postings, PostingsCache, PostingsLocation,
+};
 
 /// The part of a block whose messages have been neither trimmed nor moved by a compaction.
 #[derive(Clone, Debug)]
@@ -27,6 +31,7 @@ pub(crate) struct IndexSnapshot {
     pub(super) newer: Vec<Extent>,
     pub(super) end: Offset,
     pub(super) cache: Arc<PostingsCache>,
+    pub(super) list_cache: Arc<Mutex<ListCache>>,
     pub(super) store: Arc<dyn Attachments>,
 }
 
@@ -108,11 +113,51 @@ impl IndexSnapshot {
     pub(crate) fn first_match(&self, subscriptions: &Subscriptions, from: Offset) -> Offset {
         let mut extents = self.extents_after(subscriptions.next().max(from));
         let first = extents.find_map(|extent| {
-            let matches = extent.matches(subscriptions);
+            if !extent.may_match(subscriptions) {
+                return None;
+            }
+            let Some(lists) = self.lists_in_memory(extent) else {
+                return Some(subscriptions.next().max(extent.offsets.start));
+            };
+            let matches = extent.matches(&lists, subscriptions);
             let first = matches.iter().map(Match::first_offset).min()?;
             Some(first.max(extent.offsets.start))
         });
         first.unwrap_or(self.end).max(from)
+    }
+
+    fn lists_in_memory(&self, extent: &Extent) -> Option<Arc<Lists>> {
+        match &extent.block.lists {
+            Residency::Resident(lists) => Some(Arc::clone(lists)),
+            Residency::Paged(_) => self.list_cache.lock().peek(extent.attachment()?),
+        }
+    }
+
+    /// All lists of the extent's block.
+    pub(crate) fn lists(&self, extent: &Extent) -> Result<Arc<Lists>, IndexError> {
+        let (Residency::Paged(_), Some(id)) = (&extent.block.lists, extent.attachment()) else {
+            return Ok(Arc::clone(extent.block.resident_lists()));
+        };
+        if let Some(lists) = self.list_cache.lock().get(id) {
+            return Ok(lists);
+        }
+        let loaded = self.store.read_lists(id.point)?;
+        let loaded = loaded.ok_or(IndexError::Outdated)?;
+        let mut cache = self.list_cache.lock();
+        cache.insert(id.point, loaded);
+        cache.peek(id).ok_or(IndexError::Outdated)
+    }
+
+    /// Like [`Self::lists`], but returns none if they are known not to match `subscriptions`.
+    pub(crate) fn lists_for(
+        &self,
+        extent: &Extent,
+        subscriptions: &Subscriptions,
+    ) -> Result<Arc<Lists>, IndexError> {
+        if !extent.may_match(subscriptions) {
+            return Ok(Arc::default());
+        }
+        self.lists(extent)
     }
 
     /// All postings of the extent's block.
@@ -127,11 +172,23 @@ impl IndexSnapshot {
 impl Extent {
     /// The snapshot point up to which the Raft log cannot be purged while the extent exists. `None`
     /// if that point is yet to come.
-    pub(crate) const fn point(&self) -> Option<ShardIndex> {
+    pub(crate) fn point(&self) -> Option<ShardIndex> {
+        self.attachment().map(|id| id.point)
+    }
+
+    pub(super) const fn attachment(&self) -> Option<AttachmentId> {
         match &self.postings {
             PostingsLocation::Memory(_) => None,
-            PostingsLocation::Stored(id) => Some(id.point),
+            PostingsLocation::Stored(id) => Some(*id),
         }
+    }
+
+    /// False only if the extent has no unconsumed message for `subscriptions`.
+    pub(crate) fn may_match(&self, subscriptions: &Subscriptions) -> bool {
+        subscriptions.0.iter().any(|(key, position)| {
+            let overlaps = position.next < self.offsets.end && self.offsets.start < position.end;
+            overlaps && position.since <= self.block.bounds.max_revision && self.block.may_have(key)
+        })
     }
 
     /// The postings of `list` that are in the extent, from offset `from` on.
@@ -195,13 +252,17 @@ impl Extent {
             .min(self.coverage_from(list, position.next))
     }
 
-    /// The lists that may have unconsumed messages for `subscriptions`. No message is in two
-    /// matches.
-    pub(crate) fn matches(&self, subscriptions: &Subscriptions) -> Vec<Match<'_>> {
+    /// Those of the block's `lists` that may have unconsumed messages for `subscriptions`. No
+    /// message is in two matches.
+    pub(crate) fn matches<'a>(
+        &self,
+        lists: &'a Lists,
+        subscriptions: &Subscriptions,
+    ) -> Vec<Match<'a>> {
         let mut found = Vec::new();
         for (key, position) in &subscriptions.0 {
-            for index in self.block.lists_for(key) {
-                if self.coverage(&self.block.lists[index], *position) != Coverage::Nothing {
+            for index in lists.find(key) {
+                if self.coverage(&lists.all()[index], *position) != Coverage::Nothing {
                     found.push((index, *position));
                 }
             }
@@ -210,7 +271,7 @@ impl Extent {
         found.sort_unstable_by_key(|(index, position)| (*index, position.end, position.since));
         found.dedup_by_key(|(index, position)| (*index, position.end));
         let to_match = |(index, position): (usize, ReadPosition)| Match {
-            list: &self.block.lists[index],
+            list: &lists.all()[index],
             position,
         };
         found.into_iter().map(to_match).collect()

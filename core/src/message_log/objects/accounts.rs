@@ -53,7 +53,12 @@ impl Accounts {
             let limit = catalog.get(*id).map(|object| object.spec.max_bytes);
             // Lower than for opening, so that an object is not counted again and again.
             let is_needed = part.needs_ledger(*id, tables, ledger.limit() / 3);
-            limit == Some(ledger.limit()) && is_needed
+            // The limit decides the weights of dead letters, but otherwise only the size of spans.
+            let tolerance = match part {
+                Part::Waiting => ledger.limit() / 4,
+                Part::DeadLetters => 0,
+            };
+            is_needed && limit.is_some_and(|limit| limit.abs_diff(ledger.limit()) <= tolerance)
         });
         if !self.ledgers.is_empty() {
             self.report_changes(tables);
@@ -83,12 +88,22 @@ impl Accounts {
                     ledger.on_row_changed(offset, rows);
                 }
             }
+            // The cursor may not reach a retry in a gap for a long time.
+            if let [Some(retry), None] = rows.map(|row| row.filter(|row| !row.is_dead_letter()))
+                && tables.next_held(id, offset) > offset
+                && let Some(ledger) = self.ledgers.get_mut(&(id, Part::Waiting))
+            {
+                ledger.on_gap(offset..offset.next(), retry.bytes.into());
+            }
         }
         for (id, gap) in self.seen.new_gaps(tables) {
             if let Some(ledger) = self.ledgers.get_mut(&(id, Part::Waiting)) {
                 // A gap that has grown may start in a span that has not changed.
                 let start = self.seen.next_held(id, gap.start.offset);
-                ledger.on_gap(start..gap.end.offset);
+                let later = self.seen.gaps_after(id, gap.start.offset);
+                let joined = later.take_while(|old| old.start.offset < gap.end.offset);
+                let added = joined.fold(gap.amount(), |rest, old| rest - old.amount());
+                ledger.on_gap(start..gap.end.offset, added.bytes);
             }
         }
     }

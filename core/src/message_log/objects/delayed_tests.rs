@@ -2,7 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use quorate_model::access::AccessStamp;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId, Origin, Revision, Sequence, Timestamp};
+use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
     Addressees, Author, Delay, LoggedForBuf, MessageWriter, Record, ShardCommand, ShardState,
     StoredMessage,
@@ -29,7 +31,8 @@ const fn author(principal: &'static str, client_id: &'static str) -> Author<'sta
     }
 }
 
-/// The status once each author has delayed a message with a payload of that size.
+/// The status once each author has delayed a message with a payload of that size. A replica that
+/// has loaded a snapshot must find the same.
 fn status_after(payloads: &[(Author<'_>, usize)]) -> ObjectStatus {
     let mut keys = LoggedForBuf::default();
     keys.push_object(ObjectId::DELAYED);
@@ -46,7 +49,7 @@ fn status_after(payloads: &[(Author<'_>, usize)]) -> ObjectStatus {
                 address: Ipv4Addr::LOCALHOST.into(),
                 is_stored_user: false,
                 is_granted: false,
-                stamp: None,
+                stamp: Some(AccessStamp::default()),
             }),
             properties: &[],
             payload: &vec![0; bytes],
@@ -76,7 +79,14 @@ fn status_after(payloads: &[(Author<'_>, usize)]) -> ObjectStatus {
     };
     let mut state = ShardState::default();
     state.apply(state.last_applied().next(), &batch, b"entry");
-    delayed_status(state.objects(), &QUOTAS, &ObjectStatus::default())
+    let mut loaded = ObjectTables::default();
+    for rows in state.objects().row_batches() {
+        loaded.apply_rows(rows);
+    }
+    let current = ObjectStatus::default();
+    let status = delayed_status(state.objects(), &QUOTAS, &current);
+    assert_eq!(delayed_status(&loaded, &QUOTAS, &current), status);
+    status
 }
 
 #[test]

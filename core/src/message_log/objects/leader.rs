@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_model::cluster::log_limits::LogLimitsUpdate;
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
@@ -23,6 +24,7 @@ use quorate_model::state::command::Command;
 use tokio::time::Instant;
 
 use super::accounts::{self, Accounts, Evictions, Part};
+use super::disk_share::DiskShares;
 use super::editions;
 use super::ledger::Ledger;
 use super::limits::{self, Removal};
@@ -32,8 +34,11 @@ use super::usage::{self, Holders, Reporter};
 use super::v3;
 use crate::message_log::Shard;
 use crate::message_log::index::IndexError;
+use crate::message_log::retention::budget::{self, Budget};
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
+use crate::message_log::retention::liveness;
 use crate::message_log::server::LogServer;
+use crate::message_log::shards::DiskLevel;
 use crate::message_log::shared::fetch::{self, CHECKPOINT_INTERVAL};
 
 /// How often the limits are checked while the shard does not change.
@@ -45,6 +50,8 @@ const DROP_ALARM_TIME: Duration = Duration::from_secs(600);
 const ROWS_PER_REQUEST: usize = 4_096;
 const STATUSES_PER_STEP: usize = 1_024;
 const USAGES_PER_STEP: usize = 32;
+/// The pause after dividing the disk budget is this many times as long as that took.
+const DIVISION_PAUSE_FACTOR: u32 = 100;
 
 /// Does the work while this core leads the shard. Never returns.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
@@ -58,6 +65,8 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             accounts: Arc::default(),
             reporter: Reporter::default(),
             edition_review: None,
+            shares: DiskShares::default(),
+            last_division: None,
         };
         let mut failures = FailureStreak::default();
         while shard.replica.leader_term().is_some() {
@@ -93,6 +102,9 @@ struct Leader<'a> {
     accounts: Arc<Mutex<Accounts>>,
     reporter: Reporter,
     edition_review: Option<(Instant, editions::Review)>,
+    shares: DiskShares,
+    /// Until when `shares` hold, and the shard's `total_bytes` when they were decided.
+    last_division: Option<(Instant, u64)>,
 }
 
 /// A step's reads are bounded, so that checkpoints do not wait for a large object.
@@ -106,6 +118,7 @@ enum Remaining {
 struct Settings {
     catalog: Catalog,
     quotas: Quotas,
+    budget: Option<Budget>,
     is_v3: bool,
 }
 
@@ -120,8 +133,16 @@ impl Settings {
         Self {
             catalog: state.view().catalog().clone(),
             quotas: *state.view().quotas(),
+            budget: Budget::of_objects(state.view()),
             is_v3: state.view().cluster_version() < 4,
         }
+    }
+
+    fn capped(mut self, shares: &DiskShares) -> Self {
+        for (id, cap) in &shares.caps {
+            self.catalog.cap_size(*id, *cap);
+        }
+        self
     }
 
     /// `None` for an unknown object.
@@ -193,6 +214,42 @@ impl Settings {
 }
 
 impl Leader<'_> {
+    fn settings(&self) -> Settings {
+        let declared = self.log.peers.core().read_local(Settings::of);
+        declared.capped(&self.shares)
+    }
+
+    /// Reviews the objects' shares of the disks.
+    async fn divide_budget(&mut self) -> Result<(), RetentionError> {
+        let core = self.log.peers.core();
+        let declared = core.read_local(Settings::of);
+        let max_bytes = declared.budget.map_or(u64::MAX, Budget::max_live_bytes);
+        let total_bytes = self.shard.total_bytes();
+        let started = Instant::now();
+        let is_due = self.last_division.is_none_or(|(until, bytes)| {
+            started >= until || total_bytes.abs_diff(bytes) > max_bytes / 32
+        });
+        if self.shard.retained_bytes() <= max_bytes / 4 {
+            self.shares = DiskShares::default();
+        } else if is_due {
+            let (state, index) = self.shard.state_and_index()?;
+            let previous = self.shares.clone();
+            let divide = move || {
+                let tables = state.objects();
+                let bytes = liveness::stored_object_bytes(&index, tables)?;
+                Ok::<_, IndexError>(previous.next(&declared.catalog, tables, bytes, max_bytes))
+            };
+            self.shares = self.shard.offload(divide).await?;
+            let until = Instant::now() + started.elapsed() * DIVISION_PAUSE_FACTOR;
+            self.last_division = Some((until, total_bytes));
+        }
+        let caps_objects = !self.shares.caps.is_empty();
+        if core.read_local(|state| state.view().log_limits().caps_objects) != caps_objects {
+            budget::commit(core, LogLimitsUpdate::CapsObjects(caps_objects)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns once an object that has changed since `seen` must refuse more than it does. Each
     /// moment until the brokers know adds to its excess.
     async fn wait_until_one_fills(&self, mut seen: ObjectTables) {
@@ -200,7 +257,7 @@ impl Leader<'_> {
         loop {
             applied.borrow_and_update();
             let tables = self.shard.objects();
-            let settings = self.log.peers.core().read_local(Settings::of);
+            let settings = self.settings();
             let has_filled = |id| settings.has_filled(id, &tables);
             if seen.changed_ids(&tables).any(has_filled) {
                 return;
@@ -228,6 +285,7 @@ impl Leader<'_> {
             return checkpointed.map(|()| Remaining::Nothing);
         }
         self.last_review = Some((Instant::now(), total_bytes));
+        let divided = self.divide_budget().await;
         let counted = self.count_holders().await;
         // Refusals come first, because each moment adds to an object's excess.
         let mut changed = self.update_statuses().await?;
@@ -240,6 +298,7 @@ impl Leader<'_> {
         self.forget_deleted().await?;
         self.prune_editions().await?;
         checkpointed?;
+        divided?;
         let remaining = counted?.max(removed?);
         if remaining == Remaining::Work {
             self.last_review = None;
@@ -250,13 +309,17 @@ impl Leader<'_> {
     async fn checkpoint(&self, term: u64) -> Result<(), RetentionError> {
         let core = self.log.peers.core();
         let outcomes = Arc::new(fetch::collect_outcomes(core, self.shard, term).await);
-        if !outcomes.objects.is_empty() || !outcomes.acked_ahead.is_empty() {
+        if !outcomes.objects.is_empty() {
             let snapshot = ObjectSnapshot::of(self.shard)?;
             let collected = Arc::clone(&outcomes);
             let build = move || {
                 let mut commands = snapshot.checkpoints(&collected.objects)?;
-                for (id, acked) in &collected.acked_ahead {
-                    commands.extend(snapshot.settlements(*id, acked, &BTreeMap::new())?);
+                for ahead in &collected.ahead {
+                    commands.extend(snapshot.settlements(
+                        ahead.id,
+                        &ahead.settled,
+                        &ahead.failed,
+                    )?);
                 }
                 Ok::<_, IndexError>(commands)
             };
@@ -291,7 +354,7 @@ impl Leader<'_> {
     }
 
     async fn count_holders(&self) -> Result<Remaining, RetentionError> {
-        let settings = self.log.peers.core().read_local(Settings::of);
+        let settings = self.settings();
         if settings.is_v3 {
             return Ok(Remaining::Nothing);
         }
@@ -314,7 +377,7 @@ impl Leader<'_> {
     async fn remove_excess(&mut self) -> Result<Remaining, RetentionError> {
         let core = self.log.peers.core();
         let now = self.shard.replica.entry_time();
-        let local = core.read_local(Settings::of);
+        let local = self.settings();
         let tables = self.shard.objects();
         let has_excess = self.accounts.lock().has_excess(&local.catalog, &tables);
         if !has_excess && local.removals(&tables, now).is_empty() {
@@ -322,7 +385,7 @@ impl Leader<'_> {
         }
         // The local state may have limits that an operator has raised since.
         let current = core.read_with_timeout(METADATA_TIMEOUT, Settings::of);
-        let current = current.await?.value;
+        let current = current.await?.value.capped(&self.shares);
         let catalog = current.catalog.clone();
         let shard = self.shard.clone();
         let mut accounts = self.accounts.lock().clone();
@@ -347,7 +410,8 @@ impl Leader<'_> {
         let (evictions, accounts) = self.shard.offload(build).await?;
         for (id, command) in &evictions.commands {
             let object = catalog.get(*id);
-            if object.is_some_and(|object| limits::is_alarming(object, command)) {
+            let is_capped = self.shares.caps.contains_key(id) && !limits::is_expiry(command);
+            if is_capped || object.is_some_and(|object| limits::is_alarming(object, command)) {
                 self.dropped_at.insert(*id, Instant::now());
             }
         }
@@ -360,7 +424,7 @@ impl Leader<'_> {
     /// The objects whose status has `changed` go first.
     async fn report_usages(&mut self, changed: &BTreeSet<ObjectId>) -> Result<(), RetentionError> {
         let core = self.log.peers.core();
-        let settings = core.read_local(Settings::of);
+        let settings = self.settings();
         if settings.is_v3 {
             return Ok(());
         }
@@ -451,7 +515,7 @@ impl Leader<'_> {
         }
         let (_, previous) = self.edition_review.take().unzip();
         let core = self.log.peers.core();
-        let catalog = core.read_local(Settings::of).catalog;
+        let catalog = self.settings().catalog;
         let has_editions = |object: &Object| !object.spec.earlier_editions().is_empty();
         if !catalog.connectors().any(has_editions) {
             return Ok(());
@@ -468,7 +532,7 @@ impl Leader<'_> {
     }
 
     async fn forget_deleted(&self) -> Result<(), RetentionError> {
-        let catalog = self.log.peers.core().read_local(Settings::of).catalog;
+        let catalog = self.settings().catalog;
         let tables = self.shard.objects();
         let deleted = tables.ids().filter(|id| catalog.is_deleted(*id));
         let commands = deleted.map(|id| (id, ObjectCommand::Forget)).collect();
@@ -478,7 +542,7 @@ impl Leader<'_> {
     /// Returns the objects whose status has changed.
     async fn update_statuses(&mut self) -> Result<BTreeSet<ObjectId>, RetentionError> {
         let core = self.log.peers.core();
-        let settings = core.read_local(Settings::of);
+        let settings = self.settings();
         let catalog = &settings.catalog;
         let tables = self.shard.objects();
         let now = self.shard.replica.entry_time();
@@ -515,18 +579,19 @@ impl Leader<'_> {
         Ok(changed)
     }
 
-    /// The limits of all objects together can exceed the disk. They are then refused while there is
-    /// still room for the sessions.
+    /// Refuses all objects if nothing else keeps them from taking the space of the sessions.
     fn disk_alarm_change(&self) -> Option<Command> {
         let core = self.log.peers.core();
         let alarm = LogAlarm::NoDiskForObjects;
         let is_raised = core.read_local(|state| state.view().has_alarm(&alarm));
-        let is_cause =
-            || self.shard.retained_bytes() > core.config().sessions().min_free_disk.bytes();
-        match (
-            is_raised,
-            self.log.shards.is_reserved_for_sessions() && is_cause(),
-        ) {
+        let lacks_disk = if core.read_local(Settings::of).budget.is_some() {
+            self.shares.is_exhausted
+        } else {
+            let min_free_bytes = core.config().sessions().min_free_disk.bytes();
+            self.log.shards.disk_level() >= DiskLevel::Short
+                && self.shard.retained_bytes() > min_free_bytes
+        };
+        match (is_raised, lacks_disk) {
             (false, true) => Some(Command::RaiseAlarm(alarm)),
             (true, false) => Some(Command::ClearAlarm(alarm)),
             _ => None,
@@ -551,7 +616,9 @@ impl Leader<'_> {
                         pending.len()
                     }
                     ObjectCommand::MarkAppended(rows) => rows.len(),
-                    ObjectCommand::Evict(eviction) => eviction.pending.len() + eviction.gaps.len(),
+                    ObjectCommand::Evict(eviction) => {
+                        eviction.pending.len() + eviction.gaps.len() + eviction.dead_letters.len()
+                    }
                     ObjectCommand::Rewind(_) | ObjectCommand::RewoundCheckpoint(..) => {
                         ROWS_PER_REQUEST
                     }

@@ -6,8 +6,8 @@
 //!           |<- counted ->|
 //! ```
 //!
-//! The leader deducts what it evicts. After any other change, a span is forgotten and counted again.
-//! Decisions use only the spans
+//! The leader deducts what it evicts. After any other change, apart from a few small gaps, a span
+//! is forgotten and counted again. Decisions use only the spans
 //! before the first such hole. Whoever is among the largest of a part that exceeds the limit by
 //! itself would also pay for the whole.
 
@@ -30,6 +30,9 @@ use crate::message_log::index::IndexError;
 const SPANS: u64 = 128;
 /// Bounds the work that one change causes. A span takes up to 12 KB of memory.
 const MAX_SPAN_WEIGHT: u64 = 16 << 20;
+/// A span may count removed messages up to this part of its weight. Acks of jobs that overtake a
+/// backlog could otherwise make holes faster than they are counted.
+const MAX_STALE_PART: u64 = 64;
 
 #[derive(Clone)]
 pub(super) struct Ledger {
@@ -51,6 +54,8 @@ struct Span {
     end: Offset,
     /// Shared, so that a copy of the ledger costs little.
     tally: Arc<Tally>,
+    /// The weight of the removed messages in `tally`.
+    stale: u64,
 }
 
 /// How many more pages of messages a step may read.
@@ -61,6 +66,20 @@ struct Counted {
     offset: Offset,
     key: ClientKey,
     weight: u64,
+}
+
+impl Span {
+    const fn new(end: Offset, tally: Arc<Tally>) -> Self {
+        Self {
+            end,
+            tally,
+            stale: 0,
+        }
+    }
+
+    fn is_accurate(&self) -> bool {
+        self.stale <= self.tally.total() / MAX_STALE_PART
+    }
 }
 
 impl PageBudget {
@@ -141,10 +160,20 @@ impl Ledger {
         }
     }
 
-    pub(super) fn on_gap(&mut self, offsets: Range<Offset>) {
-        if self.selection == Selection::Waiting {
-            self.forget(offsets);
+    /// Messages of this size have been removed from `offsets`.
+    pub(super) fn on_gap(&mut self, offsets: Range<Offset>, bytes: u64) {
+        if self.selection != Selection::Waiting {
+            return;
         }
+        if let Some((_, span)) = self.spans.range_mut(..=offsets.start).next_back()
+            && offsets.end <= span.end
+        {
+            span.stale += bytes;
+            if span.is_accurate() {
+                return;
+            }
+        }
+        self.forget(offsets);
     }
 
     pub(super) fn on_cursor(&mut self, cursor: ObjectCursor) {
@@ -179,6 +208,8 @@ impl Ledger {
             Selection::Waiting | Selection::Retries => snapshot.tables.waiting(self.id).bytes,
         };
         let span_weight = (self.limit.max(held) / SPANS).min(MAX_SPAN_WEIGHT);
+        // An eviction may have left little else in a span.
+        self.spans.retain(|_, span| span.is_accurate());
         let mut from = self.counted_end();
         while from < end && !budget.is_used_up() {
             let next = self.spans.range(from..).next();
@@ -202,7 +233,7 @@ impl Ledger {
             if tally.total() > 0 && tally.total() + message.weight > span_weight {
                 let end = message.offset;
                 let tally = Arc::new(std::mem::take(&mut tally));
-                self.spans.insert(start, Span { end, tally });
+                self.spans.insert(start, Span::new(end, tally));
                 start = end;
             }
             tally.add(message.key, message.offset, message.weight);
@@ -210,7 +241,7 @@ impl Ledger {
         }
         let end = offsets.end;
         let tally = Arc::new(tally);
-        self.spans.insert(start, Span { end, tally });
+        self.spans.insert(start, Span::new(end, tally));
     }
 
     fn join_small_spans(&mut self, span_weight: u64) {
@@ -223,6 +254,7 @@ impl Ledger {
             match joined.last_mut() {
                 Some((_, previous)) if can_take(previous) => {
                     previous.end = span.end;
+                    previous.stale += span.stale;
                     let tally = Arc::make_mut(&mut previous.tally);
                     tally.merge(&span.tally);
                     tally.shrink();
@@ -329,12 +361,21 @@ mod tests {
     fn spans_behind_a_changed_one_do_not_count_until_it_does() {
         let mut ledger = ledger();
         assert_eq!(ledger.counted_weight(), 20_000);
-        ledger.on_gap(Offset::new(10)..Offset::new(12));
+        ledger.on_gap(Offset::new(10)..Offset::new(12), 200);
         assert_eq!(ledger.counted().total(), 1_000);
         ledger.add_spans(Offset::new(10)..Offset::new(12), &[], 100);
         ledger.join_small_spans(100);
         assert_eq!(ledger.counted_weight(), 19_800);
         assert_eq!(ledger.spans.len(), 198);
+    }
+
+    #[test]
+    fn span_is_counted_again_only_once_its_gaps_add_up() {
+        let mut ledger = ledger();
+        for counted in [20_000, 1_000] {
+            ledger.on_gap(Offset::new(10)..Offset::new(11), 1);
+            assert_eq!(ledger.counted_weight(), counted);
+        }
     }
 
     #[test]

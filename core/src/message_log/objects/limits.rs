@@ -158,14 +158,17 @@ fn take_rows(
 /// age limit, or to its size limit if that is the only one.
 pub(super) fn is_alarming(object: &Object, command: &ObjectCommand) -> bool {
     let is_stream = object.spec.kind() == ObjectKind::Stream;
-    let is_expiry = matches!(
+    !is_stream || !is_expiry(command) && object.spec.max_age_ms.is_some()
+}
+
+pub(super) const fn is_expiry(command: &ObjectCommand) -> bool {
+    matches!(
         command,
         ObjectCommand::Remove {
             is_expiry: true,
             ..
         }
-    );
-    !is_stream || !is_expiry && object.spec.max_age_ms.is_some()
+    )
 }
 
 /// Refuses nobody, and leaves `is_dropping` as it is.

@@ -147,7 +147,8 @@ impl ObjectSnapshot {
         let subscription = subscription(self.tables.logged_for(id), start);
         let mut walk = self.walk(id, from);
         for extent in self.index.extents_after(start) {
-            let matches = extent.matches(&subscription);
+            let candidates = self.index.lists_for(extent, &subscription)?;
+            let matches = extent.matches(&candidates, &subscription);
             let held = walk.enter(extent.offsets.clone());
             if matches.is_empty() || held == Coverage::Nothing {
                 continue;
@@ -283,6 +284,10 @@ impl ObjectSnapshot {
         let runs = settled.chunk_by(|one, next| next.get() - one.get() <= MAX_RUN_DISTANCE);
         for run in runs.flat_map(|run| run.chunks(ObjectTables::ROWS_PER_COMMAND)) {
             let mut eviction = self.eviction(id, run)?;
+            // An earlier command may have made a failed message pending meanwhile.
+            eviction
+                .pending
+                .retain(|offset| !dead_letters.contains_key(offset));
             for (offset, row) in dead_letters.range(run[0]..=run[run.len() - 1]) {
                 eviction.dead_letters.push((*offset, row.clone()));
             }
@@ -346,7 +351,8 @@ impl ObjectSnapshot {
             .index
             .extents_after(self.tables.next_held(id, from.offset))
         {
-            let matches = extent.matches(&subscription);
+            let candidates = self.index.lists_for(extent, &subscription)?;
+            let matches = extent.matches(&candidates, &subscription);
             if matches.is_empty() || walk.enter(extent.offsets.clone()) == Coverage::Nothing {
                 continue;
             }

@@ -23,11 +23,14 @@ pub(super) async fn store_dead_letters(
     let core = log.peers.core();
     check_version(core)?;
     let spec = core.read_local(|state| Some(state.view().catalog().get(source)?.spec.clone()));
-    let Some(spec) = spec.filter(|spec| spec.kind() == ObjectKind::Source) else {
+    let Some(mut spec) = spec.filter(|spec| spec.kind() == ObjectKind::Source) else {
         return Err(FeedRefusal::unavailable("this core knows no such source"));
     };
     if core.read_local(|state| state.view().has_alarm(&LogAlarm::NoDiskForObjects)) {
         return Err(FeedRefusal::unavailable("the cores lack disk space"));
+    }
+    if let Some(disks) = core.read_local(|state| state.view().log_limits().budget) {
+        spec.max_bytes = spec.max_bytes.min(disks.objects / UNEVICTED_FACTOR);
     }
     catch_up(core, shard).await?;
     if is_full(&spec, shard.objects().stats(source).held) {

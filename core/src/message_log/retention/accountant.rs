@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use quorate_conf::{ByteSize, ConsumerPattern, SessionsConfig};
+use quorate_conf::{ConsumerPattern, SessionsConfig};
 use quorate_model::access::UserName;
+use quorate_model::cluster::log_limits::SessionLimits;
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     BacklogQuery, BacklogSize, BacklogSpan, Holder, HolderUsage, LargeBacklog, LogAlarm,
@@ -19,12 +20,12 @@ use quorate_model::message_log::{
 };
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use tokio::time::Instant;
 
-use crate::config::millis;
 use crate::leader_task::leader_task;
-use crate::message_log::retention::budget::{Budget, SETTLING_MS};
+use crate::message_log::retention::budget::{self, Budget, SETTLING_MS};
 use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::fair_share::{self, Cut};
@@ -68,21 +69,17 @@ pub(crate) async fn run(log: Arc<LogServer>) {
 /// `None` if the cluster state or a shard is unavailable.
 pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64> {
     let core = log.peers.core();
-    let old = core.config().sessions();
-    let before = Limits::of(&old);
-    let after = Limits::of(new);
+    let new = budget::configured_limits(new);
+    let old = core.read_local(|state| budget::limits(core.config(), state.view()));
+    let [before, after] =
+        core.read_local(|state| [&old, &new].map(|limits| Limits::of(limits, state.view())));
     let ends_protection = before
         .protected
         .iter()
         .any(|pattern| !after.protected.contains(pattern));
     let lowers_budget = ends_protection || after.budget.bytes < before.budget.bytes;
     let lowers_quota = ends_protection || before.quota.exceeds(after.quota);
-    let max_age_ms = |config: &SessionsConfig| {
-        config
-            .max_message_age
-            .map_or(u64::MAX, |age| millis(age.get()))
-    };
-    let lowers_age = max_age_ms(new) < max_age_ms(&old);
+    let lowers_age = new.message_age_ms < old.message_age_ms;
     let is_stricter = lowers_budget || lowers_quota || lowers_age;
     if !is_stricter || core.read_local(|state| state.view().log_layout().is_none()) {
         return Some(0);
@@ -102,7 +99,7 @@ pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64
         messages = round.enforce_quota(&sizes).await.ok()?.max(messages);
     }
     if lowers_age {
-        let cutoff = round.now.minus_millis(max_age_ms(new));
+        let cutoff = round.now.minus_millis(new.message_age_ms);
         messages = round.count_until(&sizes, cutoff).await.ok()?.max(messages);
     }
     Some(messages)
@@ -251,15 +248,14 @@ impl Accountant {
 }
 
 impl Limits {
-    fn of(config: &SessionsConfig) -> Self {
+    fn of(limits: &SessionLimits, view: &ClusterView) -> Self {
+        let patterns = limits.protected.iter();
         Self {
-            budget: Budget {
-                bytes: config.max_log_bytes.bytes(),
-            },
-            protected: config.refuse_when_full.clone(),
+            budget: Budget::within_disks(limits.log_bytes, view),
+            protected: patterns.filter_map(|text| text.parse().ok()).collect(),
             quota: BacklogSize {
-                messages: config.max_backlog_messages.map_or(u64::MAX, u64::from),
-                bytes: config.max_backlog_bytes.map_or(u64::MAX, ByteSize::bytes),
+                messages: limits.backlog_messages,
+                bytes: limits.backlog_bytes,
                 ..BacklogSize::UNLIMITED
             },
         }
@@ -308,7 +304,7 @@ impl<'a> Round<'a> {
         Some(Self {
             log,
             mode: Mode::Enforce,
-            limits: Limits::of(&core.config().sessions()),
+            limits: Limits::of(&budget::limits(core.config(), view), view),
             sessions: state.sessions_snapshot(),
             revision: state.revision(),
             shard_count: layout.session_shard_count(),

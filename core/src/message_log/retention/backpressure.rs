@@ -1,25 +1,30 @@
 //! Bounds the size of the message log when messages arrive faster than retention removes them.
 //!
-//! While the shards of a core exceed the budget by an eighth, appends to the larger ones wait. With
-//! one shard, the default, that is all appends. Those that the shard's append credit covers may
-//! take another eighth.
+//! Once the shards of a core exceed their budget by a sixteenth, the larger ones are *overfull*,
+//! and brokers hold back their heavy publishers. If that is not enough, all appends to them wait
+//! from an eighth on. Those that the shard's append credit covers may take another eighth.
 //!
 //! Retention ends the wait: it frees garbage, and makes the largest holders pay.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::message_log::ShardCommand;
+use quorate_model::cluster::log_limits::LogLimitsUpdate;
+use quorate_model::message_log::{LogAlarm, ShardCommand};
 use quorate_model::protocol::wire;
 
 use crate::message_log::Shard;
 use crate::message_log::append_credit::COPIED_BYTES_PER_CREDIT;
-use crate::message_log::retention::budget::{Budget, min_garbage_bytes};
-use crate::message_log::shards::Shards;
+use crate::message_log::retention::budget::{self, Budget, min_garbage_bytes};
+use crate::message_log::shards::{DiskLevel, Shards};
 use crate::raft::wire::message::PeerRequest;
 use crate::state::core::Core;
 
 /// How often a waiting append checks the shard again.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// What heavy publishers can append before they are held back again.
+const BURST_BYTES: u64 = 32 << 20;
 
 /// Which appends a shard has room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,29 +70,106 @@ pub(crate) fn must_refuse_relayed(core: &Core, shards: &Shards, shard: &Shard, r
     request.is_ok_and(|request| must_wait(core, shards, shard, &request.commands))
 }
 
+/// Tells the brokers whether `shard` is overfull, while this core leads it. Never returns.
+pub(crate) async fn announce(core: Core, shards: Arc<Shards>, shard: Shard) {
+    let mut applied = shard.replica.watch_applied();
+    loop {
+        let is_leader = shard.replica.leader_term().is_some();
+        if !is_leader || core.read_local(|state| state.view().cluster_version()) < 4 {
+            core.sleep_aligned(IDLE_INTERVAL).await;
+            continue;
+        }
+        applied.borrow_and_update();
+        let fill = Fill::of(&core, &shards, &shard);
+        let headroom = fill.map_or(u64::MAX, |fill| fill.headroom(fill.overfull_limit));
+        let has_room_for_burst =
+            fill.is_some_and(|fill| fill.headroom(fill.limit_with_credit) > BURST_BYTES);
+        let may_use_credit = has_room_for_burst && shard.append_credit().is_ample();
+        let is_overfull = headroom == 0 && !may_use_credit;
+        let was_overfull = core.read_local(|state| {
+            let overfull = &state.view().log_limits().overfull_shards;
+            overfull.contains(&shard.number)
+        });
+        if is_overfull != was_overfull {
+            let shard = shard.number;
+            let update = LogLimitsUpdate::Overfull { shard, is_overfull };
+            if let Err(error) = budget::commit(&core, update).await {
+                tracing::debug!(shard, %error, "failed to announce an overfull shard; will retry");
+            }
+        }
+        tokio::select! {
+            biased;
+            () = core.sleep_aligned(IDLE_INTERVAL) => {}
+            Ok(()) = applied.changed() => tokio::time::sleep(budget::time_to_fill(headroom)).await,
+        }
+    }
+}
+
 fn room(core: &Core, shards: &Shards, shard: &Shard) -> Room {
-    let config = core.config();
-    // This much of a shard can be garbage that is not collected yet.
-    let uncounted_bytes = min_garbage_bytes(config) + config.compaction.shard_purge_bytes;
-    let counted_bytes = |shard: &Shard| shard.retained_bytes().saturating_sub(uncounted_bytes);
-    let bytes = counted_bytes(shard);
-    if bytes == 0 || shard.stores_objects {
+    if shards.disk_level() >= DiskLevel::Critical && shard.replica.leader_term().is_some() {
+        return Room::None;
+    }
+    if counted_bytes(core, shard) == 0 {
         return Room::All;
     }
-    let shards = shards.of_sessions();
-    let total_bytes: u64 = shards.iter().map(counted_bytes).sum();
-    let shard_count = shards.len().max(1) as u64;
-    let exceeds = |limit: u64| total_bytes > limit && bytes > limit / shard_count;
+    match Fill::of(core, shards, shard) {
+        Some(fill) if fill.headroom(fill.limit_with_credit) == 0 => Room::None,
+        Some(fill) if fill.headroom(fill.limit) == 0 => Room::CoveredByCredit,
+        _ => Room::All,
+    }
+}
 
-    let is_refusing = core.read_local(|state| state.view().refuses_any_filter());
-    let budget = Budget::of_sessions(config);
-    let limit = budget.max_stored_bytes(is_refusing);
-    let limit_with_credit = limit.saturating_add(budget.bytes / COPIED_BYTES_PER_CREDIT as u64);
-    if exceeds(limit_with_credit) {
-        Room::None
-    } else if exceeds(limit) {
-        Room::CoveredByCredit
-    } else {
-        Room::All
+/// This much of a shard can be garbage that is not collected yet.
+fn uncounted_bytes(core: &Core) -> u64 {
+    min_garbage_bytes(core.config()) + core.config().compaction.shard_purge_bytes
+}
+
+fn counted_bytes(core: &Core, shard: &Shard) -> u64 {
+    shard.retained_bytes().saturating_sub(uncounted_bytes(core))
+}
+
+/// A shard's size, and the limits for all shards that share its budget, in ascending order.
+#[derive(Clone, Copy, Debug)]
+struct Fill {
+    bytes: u64,
+    total_bytes: u64,
+    shard_count: u64,
+    overfull_limit: u64,
+    limit: u64,
+    limit_with_credit: u64,
+}
+
+impl Fill {
+    /// `None` if the shard has no budget.
+    fn of(core: &Core, shards: &Shards, shard: &Shard) -> Option<Self> {
+        let (budget, is_refusing) = core.read_local(|state| {
+            let view = state.view();
+            if shard.stores_objects {
+                let is_refusing = view.has_alarm(&LogAlarm::NoDiskForObjects);
+                return Some((Budget::of_objects(view)?, is_refusing));
+            }
+            let budget = Budget::of_sessions(core.config(), view);
+            Some((budget, view.refuses_any_filter()))
+        })?;
+        let mut sharing = shards.all();
+        sharing.retain(|other| other.stores_objects == shard.stores_objects);
+        let limit = budget.max_stored_bytes(is_refusing);
+        // Takes the appends that are on their way until the brokers know.
+        let sixteenth = budget.bytes / 16;
+        let margin = uncounted_bytes(core).clamp(sixteenth, 3 * sixteenth);
+        Some(Self {
+            bytes: counted_bytes(core, shard),
+            total_bytes: sharing.iter().map(|shard| counted_bytes(core, shard)).sum(),
+            shard_count: sharing.len().max(1) as u64,
+            overfull_limit: limit - margin,
+            limit,
+            limit_with_credit: limit.saturating_add(budget.bytes / COPIED_BYTES_PER_CREDIT as u64),
+        })
+    }
+
+    /// How much the shard can grow until all have reached `limit`, and it has its part of that.
+    fn headroom(self, limit: u64) -> u64 {
+        let own = (limit / self.shard_count).saturating_sub(self.bytes);
+        own.max(limit.saturating_sub(self.total_bytes))
     }
 }

@@ -2,16 +2,25 @@
 //!
 //! ```text
 //! needed messages:  60% alarm    70% refuse    87.5% drop
-//! all on disk:                                 93.75% compact eagerly    112.5% appends wait
+//! all on disk:      93.75% compact eagerly    106.25% heavy publishers wait    112.5% all wait
 //! ```
 //!
 //! A budget knows nothing about sessions. Whatever owns a set of shards can have one.
 
+use std::time::Duration;
+
+use quorate_conf::{ByteSize, SessionsConfig};
+use quorate_model::cluster::log_limits::{LogLimitsUpdate, SessionLimits};
 use quorate_model::ids::Timestamp;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 
 use crate::config::{CoreConfig, millis};
 use crate::message_log::index::Expiry;
+use crate::raft::propose::proposer::ProposeError;
+use crate::state::core::Core;
 
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A message is kept this long beyond its Message Expiry Interval, because a broker's estimate of
 /// cluster time can be behind. Until then, it takes the space of messages that are still wanted.
 const MESSAGE_EXPIRY_GRACE_MS: u64 = 2_000;
@@ -20,7 +29,7 @@ const MESSAGE_EXPIRY_GRACE_MS: u64 = 2_000;
 pub(super) const SETTLING_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Budget {
+pub(in crate::message_log) struct Budget {
     pub(super) bytes: u64,
 }
 
@@ -32,9 +41,29 @@ pub(super) struct Threshold {
 }
 
 impl Budget {
-    pub(super) fn of_sessions(config: &CoreConfig) -> Self {
-        let bytes = config.storage.read().sessions.max_log_bytes.bytes();
+    pub(super) fn of_sessions(config: &CoreConfig, view: &ClusterView) -> Self {
+        let configured = config.storage.read().sessions.max_log_bytes.bytes();
+        let recorded = view.log_limits().sessions.as_ref();
+        let recorded = recorded.map_or(0, |limits| limits.log_bytes);
+        Self::within_disks(configured.max(recorded), view)
+    }
+
+    /// The sessions' budget for this value of `sessions.max_log_bytes`.
+    pub(super) fn within_disks(max_log_bytes: u64, view: &ClusterView) -> Self {
+        let disks = view.log_limits().budget;
+        let bytes = max_log_bytes.min(disks.map_or(u64::MAX, |disks| disks.sessions));
         Self { bytes }
+    }
+
+    /// `None` while the disks are unknown, as in cluster version 3.
+    pub(in crate::message_log) fn of_objects(view: &ClusterView) -> Option<Self> {
+        let bytes = view.log_limits().budget?.objects;
+        Some(Self { bytes })
+    }
+
+    /// The size of needed messages that retention maintains in a full log.
+    pub(in crate::message_log) const fn max_live_bytes(self) -> u64 {
+        self.eviction().end
     }
 
     const fn part(self, numerator: u64, denominator: u64) -> u64 {
@@ -89,7 +118,7 @@ impl Budget {
     /// Whether a shard that has grown by `growth` since it was last searched for garbage must be
     /// searched again at once. A large backlog can keep the log short of space for days.
     pub(super) const fn is_survey_urgent(self, stored_bytes: u64, growth: u64) -> bool {
-        let may_appends_wait = stored_bytes > self.max_stored_bytes(false);
+        let may_appends_wait = stored_bytes > self.part(17, 16);
         let max_growth = if self.is_short(stored_bytes) {
             self.part(1, 256)
         } else {
@@ -127,12 +156,54 @@ pub(super) const fn min_garbage_bytes(config: &CoreConfig) -> u64 {
 }
 
 /// The messages that may be removed at `now`, although they have not been consumed.
-pub(crate) fn expiry(config: &CoreConfig, now: Timestamp) -> Expiry {
-    let max_age = config.storage.read().sessions.max_message_age;
+pub(crate) fn expiry(config: &CoreConfig, view: &ClusterView, now: Timestamp) -> Expiry {
+    let configured = max_age_ms(&config.storage.read().sessions);
+    let recorded = view.log_limits().sessions.as_ref();
+    let recorded = recorded.map_or(0, |limits| limits.message_age_ms);
     Expiry {
-        appended_before: max_age.map_or_else(Timestamp::default, |age| {
-            now.minus_millis(millis(age.get()))
-        }),
+        appended_before: now.minus_millis(configured.max(recorded)),
         expires_before: now.minus_millis(MESSAGE_EXPIRY_GRACE_MS),
     }
+}
+
+fn max_age_ms(config: &SessionsConfig) -> u64 {
+    let max_age = config.max_message_age;
+    max_age.map_or(u64::MAX, |age| millis(age.get()))
+}
+
+pub(super) fn configured_limits(config: &SessionsConfig) -> SessionLimits {
+    let mut protected = Vec::from_iter(config.refuse_when_full.iter().map(ToString::to_string));
+    protected.sort();
+    protected.dedup();
+    SessionLimits {
+        log_bytes: config.max_log_bytes.bytes(),
+        message_age_ms: max_age_ms(config),
+        backlog_messages: config.max_backlog_messages.map_or(u64::MAX, u64::from),
+        backlog_bytes: config.max_backlog_bytes.map_or(u64::MAX, ByteSize::bytes),
+        protected,
+    }
+}
+
+/// The limits that this core enforces.
+pub(super) fn limits(config: &CoreConfig, view: &ClusterView) -> SessionLimits {
+    let configured = configured_limits(&config.storage.read().sessions);
+    match &view.log_limits().sessions {
+        Some(recorded) => configured.relaxed_by(recorded),
+        None => configured,
+    }
+}
+
+pub(in crate::message_log) async fn commit(
+    core: &Core,
+    update: LogLimitsUpdate,
+) -> Result<(), ProposeError> {
+    let command = Command::UpdateLogLimits(Box::new(update));
+    core.propose_with_timeout(command, COMMIT_TIMEOUT).await?;
+    Ok(())
+}
+
+/// How long a check can wait, if messages must take `bytes` more before its result changes.
+pub(super) fn time_to_fill(bytes: u64) -> Duration {
+    const MAX_BYTES_PER_MS: u64 = 1 << 20;
+    Duration::from_millis((bytes / MAX_BYTES_PER_MS).clamp(10, 1_000))
 }

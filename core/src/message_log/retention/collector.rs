@@ -33,6 +33,7 @@ use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::grace::{Grace, Sample};
 use crate::message_log::retention::liveness::{self, Liveness};
 use crate::message_log::server::LogServer;
+use crate::message_log::shards::DiskLevel;
 use crate::message_log::survey::Survey;
 use crate::message_log::{Shard, backlog};
 
@@ -83,27 +84,30 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
     }
 }
 
-fn stored_bytes(log: &LogServer) -> u64 {
-    log.shards
-        .of_sessions()
-        .iter()
-        .map(Shard::retained_bytes)
-        .sum()
+/// The budget that applies to `shard`, and the size of all shards that share it.
+fn budget_of(log: &LogServer, shard: &Shard) -> (Budget, u64) {
+    let core = log.peers.core();
+    if shard.stores_objects {
+        let budget = core.read_local(|state| Budget::of_objects(state.view()));
+        let unlimited = Budget { bytes: u64::MAX };
+        return (budget.unwrap_or(unlimited), shard.retained_bytes());
+    }
+    let budget = core.read_local(|state| Budget::of_sessions(core.config(), state.view()));
+    let shards = log.shards.of_sessions();
+    (budget, shards.iter().map(Shard::retained_bytes).sum())
 }
 
 fn is_short_of_space(log: &LogServer, shard: &Shard) -> bool {
-    if shard.stores_objects {
-        return log.shards.is_reserved_for_sessions();
-    }
-    Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes(log))
+    let (budget, stored_bytes) = budget_of(log, shard);
+    budget.is_short(stored_bytes) || log.shards.disk_level() >= DiskLevel::Short
 }
 
 /// Only its own limits remove the messages of an object.
-fn expiry_in(log: &LogServer, shard: &Shard, now: Timestamp) -> Expiry {
+fn expiry_in(log: &LogServer, shard: &Shard, cluster: &ClusterState, now: Timestamp) -> Expiry {
     if shard.stores_objects {
         return Expiry::default();
     }
-    budget::expiry(log.peers.core().config(), now)
+    budget::expiry(log.peers.core().config(), cluster.view(), now)
 }
 
 #[derive(Default)]
@@ -147,10 +151,13 @@ enum Outcome {
     Interrupted,
 }
 
+/// How many needed messages a run leaves out, and why.
+type RunDrops = [(DropCause, u64); 2];
+
 #[derive(Clone)]
 struct NeededMessage {
     posting: Posting,
-    filters: Arc<FilterSet>,
+    filters: FilterSet,
 }
 
 /// What one step knows about the shard and the cluster. `sessions` was read linearizably after
@@ -161,6 +168,8 @@ struct Step {
     index: IndexSnapshot,
     /// No message from this offset on may be removed, because some are in their grace period.
     kept_from: Offset,
+    /// The messages that are lost, and that a compaction may leave out.
+    discarded: Vec<Range<Offset>>,
     sessions: SessionsSnapshot,
     revision: Revision,
     members: BTreeSet<NodeId>,
@@ -175,8 +184,8 @@ impl Collector {
         let state = shard.state();
         let index = shard.index()?;
         let now = shard.replica.entry_time();
-        let expiry = expiry_in(log, shard, now);
-        let budget = Budget::of_sessions(core.config());
+        let expiry = core.read_local(|cluster| expiry_in(log, shard, cluster, now));
+        let (budget, _) = budget_of(log, shard);
         let shard_count = log.shards.of_sessions().len().max(1) as u64;
         let sample = Sample {
             taken_at: Instant::now(),
@@ -189,6 +198,11 @@ impl Collector {
         let inputs = Inputs::new(log, shard, &state, &index, expiry, kept_from);
         let oldest = self.oldest_needed.as_ref();
         let has_oldest_expired = oldest.is_some_and(|oldest| expiry.has_expired(&oldest.posting));
+        let discard = shard.pending_discard();
+        if let Some(discard) = &discard {
+            self.compacting_to = Some(discard.point);
+            self.completed = None;
+        }
         let is_unchanged = self.completed == Some(inputs) && !has_oldest_expired;
         if is_unchanged || core.read_local(|cluster| is_empty(&state, cluster)) {
             return Ok(Outcome::Done);
@@ -201,12 +215,13 @@ impl Collector {
                 state,
                 index,
                 kept_from,
+                discarded: discard.unwrap_or_default().offsets,
                 sessions: cluster.sessions_snapshot(),
                 revision: cluster.revision(),
                 members: view.members().map(|member| member.id).collect(),
                 now,
                 // The limits may have become current only now.
-                expiry: expiry_in(log, shard, now),
+                expiry: expiry_in(log, shard, cluster, now),
             })
         });
         let Some(step) = read.await?.value.map(Arc::new) else {
@@ -338,18 +353,22 @@ impl Collector {
             range.start = range.start.max(trim_offset);
             range.end = range.end.min(step.kept_from);
             while !range.is_empty() {
-                if step.shard.replica.leader_term().is_none() {
+                let has_room = log.shards.disk_level() < DiskLevel::Exhausted;
+                if !has_room || step.shard.replica.leader_term().is_none() {
                     return Ok(Outcome::RunAgain);
                 }
                 if Instant::now() >= deadline {
                     return Ok(Outcome::Interrupted);
                 }
                 let remaining = range.clone();
-                let (run, expired) = step.offload(|step| step.next_run(remaining)).await?;
+                let (run, drops) = step.offload(|step| step.next_run(remaining)).await?;
                 range.start = run.kept.next;
                 commit(log, step, ShardCommand::Compact(Box::new(run))).await?;
-                let dropped = Dropped::unattributed(expired);
-                log.shards.drops.record(DropCause::MessageExpired, &dropped);
+                for (cause, messages) in drops {
+                    log.shards
+                        .drops
+                        .record(cause, &Dropped::unattributed(messages));
+                }
             }
         }
         self.compacting_to = None;
@@ -357,10 +376,10 @@ impl Collector {
     }
 
     fn is_survey_due(&self, log: &LogServer, shard: &Shard) -> bool {
-        let budget = Budget::of_sessions(log.peers.core().config());
+        let (budget, stored_bytes) = budget_of(log, shard);
         let growth = shard.total_bytes().saturating_sub(self.surveyed_bytes);
         let is_pause_over = self.next_survey.is_none_or(|next| Instant::now() >= next);
-        is_pause_over || budget.is_survey_urgent(stored_bytes(log), growth)
+        is_pause_over || budget.is_survey_urgent(stored_bytes, growth)
     }
 }
 
@@ -423,19 +442,21 @@ impl Step {
     fn lost_backlogs(&self, after: Revision) -> Result<Dropped, IndexError> {
         let mut dropped = Dropped::default();
         let ended = self.sessions.ended_after(after);
-        let mut ended: Vec<(_, Subscriptions)> = ended
+        let ended: Vec<(_, Subscriptions)> = ended
             .map(|ended| (ended, ended.positions(self.shard.number).collect()))
             .collect();
-        // Consumers with nearby cursors need the same postings, of which only a few are cached.
-        ended.sort_by_key(|(_, subscriptions)| subscriptions.next());
-        for (ended, subscriptions) in ended {
+        let mut readers = Vec::with_capacity(ended.len());
+        for (ended, subscriptions) in &ended {
             // Nobody counts the expired messages once no consumer needs them, so they count here.
             let period = Period {
                 expiry: Expiry::default(),
                 until: ended.owed_until,
             };
-            let backlogs = backlog::measure(&self.index, &[subscriptions], period, 1)?;
-            let messages = backlogs.iter().flatten().map(|span| span.size.messages);
+            readers.push((subscriptions, period));
+        }
+        let backlogs = backlog::measure_each(&self.index, &readers, 1)?;
+        for ((ended, _), spans) in ended.iter().zip(backlogs) {
+            let messages = spans.iter().map(|span| span.size.messages);
             dropped.add(&ended.reader, None, messages.sum());
         }
         Ok(dropped)
@@ -456,10 +477,9 @@ impl Step {
         }
         let mut expired = 0;
         for extent in self.index.extents() {
-            for (posting, list) in liveness.needed_in(&self.index, extent)? {
+            for (posting, filters) in liveness.needed_in(&self.index, extent)? {
                 // An expired message is counted only in the step that removes it.
                 if !self.expiry.has_expired(&posting) || posting.offset >= self.kept_from {
-                    let filters = Arc::clone(&list.filters);
                     return Ok((Some(NeededMessage { posting, filters }), expired));
                 }
                 expired += 1;
@@ -492,7 +512,7 @@ impl Step {
         };
         let (live_bytes, has_newer_messages) = if self.shard.stores_objects {
             (
-                liveness::object_bytes_by_point(&self.index, self.state.objects()),
+                liveness::object_bytes_by_point(&self.index, self.state.objects())?,
                 false,
             )
         } else {
@@ -515,9 +535,16 @@ impl Step {
         Ok((point, outcome))
     }
 
-    fn next_run(&self, range: Range<Offset>) -> Result<(Compaction, u64), IndexError> {
+    fn next_run(&self, range: Range<Offset>) -> Result<(Compaction, RunDrops), IndexError> {
         let mut liveness = Liveness::new(&self.sessions, self.state.objects(), self.shard.number);
-        let plan = compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
+        let mut plan =
+            compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
+        let is_lost = |offset: &mut Offset| self.discarded.iter().any(|lost| lost.contains(offset));
+        let lost = plan.offsets.extract_if(.., is_lost).count() as u64;
+        let drops = [
+            (DropCause::MessageExpired, plan.expired),
+            (DropCause::Lost, lost),
+        ];
         let mut kept = MessageBatchWriter::default();
         let copy = |message: FetchedMessage<'_>| compaction::copy(message, &mut kept);
         self.shard.read_messages(&plan.offsets, copy)?;
@@ -525,6 +552,6 @@ impl Step {
             from: range.start,
             kept: kept.finish(plan.end),
         };
-        Ok((run, plan.expired))
+        Ok((run, drops))
     }
 }

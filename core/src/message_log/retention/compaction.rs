@@ -101,7 +101,7 @@ pub(super) fn plan_run(
             plan.end = extent.offsets.start;
             break;
         }
-        for (posting, list) in liveness.needed_in(index, extent)? {
+        for (posting, filters) in liveness.needed_in(index, extent)? {
             if posting.offset < range.start {
                 continue;
             }
@@ -112,7 +112,7 @@ pub(super) fn plan_run(
             if expiry.has_expired(&posting) {
                 plan.expired += 1;
             } else {
-                bytes += posting.size().bytes as usize + list.filters.encoded_len();
+                bytes += posting.size().bytes as usize + filters.encoded_len();
                 plan.offsets.push(posting.offset);
             }
         }

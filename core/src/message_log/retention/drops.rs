@@ -24,6 +24,8 @@ pub enum DropCause {
     BacklogQuota,
     /// The log ran short of space, and the consumer held the most.
     LogFull,
+    /// The message was damaged on every replica, and an operator has discarded it.
+    Lost,
 }
 
 /// Messages that were dropped together.
@@ -69,11 +71,12 @@ impl CauseState {
 }
 
 impl DropCause {
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::ConsumerEnded,
         Self::MessageExpired,
         Self::BacklogQuota,
         Self::LogFull,
+        Self::Lost,
     ];
 
     /// Whether the messages were dropped for lack of space.
@@ -92,6 +95,7 @@ impl DropCause {
                 "backlog quota reached (sessions.max_backlog_messages or \
                  sessions.max_backlog_bytes); dropping the oldest messages"
             }
+            Self::Lost => "messages are damaged on every replica; dropping them as confirmed",
             Self::LogFull => {
                 "message log is nearly full (sessions.max_log_bytes); dropping the oldest messages \
                  of the largest backlogs"

@@ -29,6 +29,7 @@ pub(super) struct Liveness<'a> {
 }
 
 /// The read positions of the subscribers of one filter, which are loaded on demand.
+#[derive(Default)]
 struct FilterSubscribers<'a> {
     /// The examined subscribers, as the next offset to read and the revision of the subscription.
     /// A subscriber is omitted if another one needs all the messages that it needs, so revisions
@@ -74,29 +75,39 @@ impl<'a> Liveness<'a> {
     ) -> bool {
         let (first, last) = offsets.into_inner();
         filters.iter().any(|filter| {
-            if let Some(id) = ObjectId::from_key(filter.as_str()) {
+            if let Some(id) = ObjectId::from_key(filter) {
                 let mut holders = [id].into_iter().chain(self.objects.sinks_of(id));
                 return holders.any(|holder| self.objects.holds_any(holder, first, last));
             }
-            let subscribers = self.filters.entry(filter.clone());
-            let subscribers = subscribers.or_insert_with(|| FilterSubscribers {
-                positions: BTreeMap::new(),
-                held: BTreeMap::new(),
-                unexamined: Some(Box::new(self.sessions.readers(filter, self.shard))),
-            });
+            if let Some(subscribers) = self.filters.get_mut(filter) {
+                return subscribers.need(first, last, revision);
+            }
+            let Ok(filter) = TopicFilter::new(filter) else {
+                return false;
+            };
+            let mut readers = self.sessions.readers(&filter, self.shard).peekable();
+            // No quota bounds the filters that have lost their subscribers, so they are not kept.
+            let Some((_, position)) = readers.next() else {
+                return false;
+            };
+            let subscribers = self.filters.entry(filter).or_default();
+            subscribers.add(position);
+            if readers.peek().is_some() {
+                subscribers.unexamined = Some(Box::new(readers));
+            }
             subscribers.need(first, last, revision)
         })
     }
 
     /// The extent's needed messages in offset order, including expired ones. May wait for the disk,
-    /// but not if the extent has been consumed.
-    pub(super) fn needed_in<'e>(
+    /// but loads no postings if the extent has been consumed.
+    pub(super) fn needed_in(
         &mut self,
         index: &IndexSnapshot,
-        extent: &'e Extent,
-    ) -> Result<Vec<(Posting, &'e PostingList)>, IndexError> {
+        extent: &Extent,
+    ) -> Result<Vec<(Posting, FilterSet)>, IndexError> {
         let mut needed = Vec::new();
-        for list in &extent.block.lists {
+        for list in index.lists(extent)?.all() {
             let last = list.totals.last;
             let is_removed = last < extent.offsets.start;
             let max_revision = extent.block.bounds.max_revision;
@@ -107,7 +118,7 @@ impl<'a> Liveness<'a> {
             let postings = index.postings(extent)?;
             for posting in extent.slice(list, &postings, Offset::default()) {
                 if self.is_needed(&list.filters, posting.offset, posting.view_revision) {
-                    needed.push((*posting, list));
+                    needed.push((*posting, list.filters.clone()));
                 }
             }
         }
@@ -116,7 +127,7 @@ impl<'a> Liveness<'a> {
     }
 
     /// The size of the messages in `period` that sessions and groups need. May wait for the disk,
-    /// but only for an extent that is partly consumed or partly in `period`.
+    /// but loads postings only for an extent that is partly consumed or partly in `period`.
     pub(super) fn needed_size(
         &mut self,
         index: &IndexSnapshot,
@@ -124,7 +135,7 @@ impl<'a> Liveness<'a> {
     ) -> Result<BacklogSize, IndexError> {
         let mut size = BacklogSize::default();
         for extent in index.extents() {
-            for list in &extent.block.lists {
+            for list in index.lists(extent)?.all() {
                 match self.coverage(extent, list, period) {
                     Coverage::Nothing => {}
                     Coverage::Everything => size += list.totals.size(),
@@ -179,20 +190,35 @@ impl<'a> Liveness<'a> {
 }
 
 /// An upper estimate of the stored size of the messages that objects hold, by the snapshot point
-/// that they hold back. Does no I/O.
+/// that they hold back. May wait for the disk.
 pub(super) fn object_bytes_by_point(
     index: &IndexSnapshot,
     objects: &ObjectTables,
-) -> BTreeMap<ShardIndex, u64> {
+) -> Result<BTreeMap<ShardIndex, u64>, IndexError> {
     let mut by_point = BTreeMap::new();
     for extent in index.extents() {
         if let Some(point) = extent.point() {
-            let lists = extent.block.lists.iter();
+            let lists = index.lists(extent)?;
+            let lists = lists.all().iter();
             let bytes: u64 = lists.map(|list| object_bytes(list, objects)).sum();
             *by_point.entry(point).or_default() += bytes;
         }
     }
-    by_point
+    Ok(by_point)
+}
+
+/// The same in total, including the messages since the newest point.
+pub(in crate::message_log) fn stored_object_bytes(
+    index: &IndexSnapshot,
+    objects: &ObjectTables,
+) -> Result<u64, IndexError> {
+    let mut bytes = 0;
+    for extent in index.extents() {
+        for list in index.lists(extent)?.all() {
+            bytes += object_bytes(list, objects);
+        }
+    }
+    Ok(bytes)
 }
 
 fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
@@ -200,11 +226,7 @@ fn object_bytes(list: &PostingList, objects: &ObjectTables) -> u64 {
     let last = list.totals.last;
     let overhead = size.stored_bytes.saturating_sub(size.bytes) / size.messages;
     let mut bytes = 0;
-    for id in list
-        .filters
-        .iter()
-        .filter_map(|key| ObjectId::from_key(key.as_str()))
-    {
+    for id in list.filters.iter().filter_map(ObjectId::from_key) {
         let held = objects.max_held_bytes_in(id, list.totals.first..last.next());
         if held >= size.bytes {
             return size.stored_bytes;
@@ -227,11 +249,7 @@ impl FilterSubscribers<'_> {
                 self.unexamined = None;
                 return false;
             };
-            if position.is_held() {
-                self.add_held(position.next, position.end);
-            } else {
-                self.add(position);
-            }
+            self.add(position);
         }
         true
     }
@@ -258,7 +276,15 @@ impl FilterSubscribers<'_> {
         self.held.insert(start, end);
     }
 
-    fn add(&mut self, ReadPosition { next, since, .. }: ReadPosition) {
+    fn add(&mut self, position: ReadPosition) {
+        if position.is_held() {
+            self.add_held(position.next, position.end);
+        } else {
+            self.add_cursor(position);
+        }
+    }
+
+    fn add_cursor(&mut self, ReadPosition { next, since, .. }: ReadPosition) {
         if self.covers(next, since) {
             return;
         }

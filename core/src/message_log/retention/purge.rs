@@ -1,6 +1,7 @@
 //! Reclaims disk space on each replica of a shard. Its Raft log holds the messages, so it may be
 //! purged only up to the *purge point*, before which no message is needed any more.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -12,12 +13,14 @@ use crate::raft::group::Group;
 /// Triggers a snapshot whenever the purge point advances, then purges the log up to that snapshot.
 ///
 /// Purging waits while `holds` has receivers, which are exports. An export that is so slow that the
-/// shard grows by a quarter of `sessions.max_log_bytes` is overridden, and may fail.
+/// shard grows by a quarter of `sessions.max_log_bytes`, or by more than `spare_disk_bytes`, is
+/// overridden, and may fail.
 pub(crate) async fn run(
     group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
     mut applied: watch::Receiver<u64>,
     holds: watch::Sender<()>,
+    spare_disk_bytes: Arc<AtomicU64>,
 ) {
     let stop = group.stop.clone();
     let mut metrics = group.raft.data_metrics();
@@ -31,9 +34,14 @@ pub(crate) async fn run(
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
         let total_bytes = machine::read(&machine).total_bytes();
-        let is_held = !holds.is_closed()
-            && total_bytes.saturating_sub(released_at_bytes)
-                < group.config.sessions().max_log_bytes.bytes() / 4;
+        let max_growth = || {
+            let max_log_bytes = group.config.sessions().max_log_bytes.bytes();
+            spare_disk_bytes
+                .load(Ordering::Relaxed)
+                .min(max_log_bytes / 4)
+        };
+        let is_held =
+            !holds.is_closed() && total_bytes.saturating_sub(released_at_bytes) < max_growth();
         if holds.is_closed() {
             released_at_bytes = total_bytes;
         }

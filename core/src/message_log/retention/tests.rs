@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use quorate_model::Target;
 use quorate_model::access::{TopicSet, UserName};
 use quorate_model::ids::{
-    Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
+    Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, ShardIndex, Timestamp,
 };
 use quorate_model::message_log::objects::ObjectTables;
 use quorate_model::message_log::{
@@ -27,6 +27,7 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::{Cursor, SessionCheckpoint, SessionRequest};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_raft_store::{Machine, PointRecord, StoreError};
@@ -35,9 +36,9 @@ use super::liveness::Liveness;
 use super::{budget, compaction, fair_share};
 use crate::config::CoreConfig;
 use crate::message_log::index::{
-    AttachmentId, Attachments, Expiry, IndexSnapshot, Period, Subscriptions,
+    AttachmentId, Attachments, Expiry, IndexSnapshot, Period, PointLists, Subscriptions,
 };
-use crate::message_log::machine::ShardMachine;
+use crate::message_log::machine::{ShardMachine, decode_lists};
 use crate::message_log::survey::Survey;
 use crate::message_log::{backlog, catch_up};
 use crate::raft::propose::batch_cache::BatchCache;
@@ -49,6 +50,7 @@ const ORIGIN: Origin = Origin {
 };
 /// Every fourth entry is a snapshot point.
 const POINT_INTERVAL_BYTES: u64 = 16_384;
+const AMPLE_INDEX_BYTES: usize = 1 << 30;
 
 /// What the Raft store keeps of the snapshot points.
 #[derive(Default)]
@@ -63,6 +65,14 @@ impl Attachments for Points {
         let records = self.records.lock();
         let record = records.get(&id.point.get());
         Ok(record.map(|record| record.attachments[id.number as usize].clone()))
+    }
+
+    fn read_lists(&self, point: ShardIndex) -> Result<Option<PointLists>, StoreError> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let records = self.records.lock();
+        let record = records.get(&point.get());
+        let lists = record.map(|record| decode_lists(point, &record.summary));
+        lists.transpose()
     }
 }
 
@@ -93,6 +103,7 @@ struct World {
     cluster: ClusterState,
     epochs: BTreeMap<ClientId, Epoch>,
     machine: ShardMachine,
+    index_bytes: usize,
     points: Arc<Points>,
     /// The entries of the shard, from index 1 on.
     entries: Vec<Vec<u8>>,
@@ -102,8 +113,12 @@ struct World {
     addressees: AddresseesBuf,
 }
 
-fn new_machine() -> ShardMachine {
-    ShardMachine::new(Arc::new(BatchCache::new(1)), POINT_INTERVAL_BYTES)
+fn new_machine(index_bytes: usize) -> ShardMachine {
+    ShardMachine::new(
+        Arc::new(BatchCache::new(1)),
+        POINT_INTERVAL_BYTES,
+        index_bytes,
+    )
 }
 
 fn client(name: &str) -> ClientId {
@@ -128,10 +143,15 @@ fn batch<C>(sequence: u64, time: Timestamp, command: C) -> Batch<C> {
 
 impl World {
     fn new() -> Self {
+        Self::with_index_bytes(AMPLE_INDEX_BYTES)
+    }
+
+    fn with_index_bytes(index_bytes: usize) -> Self {
         let mut world = Self {
             cluster: ClusterState::new(1),
             epochs: BTreeMap::new(),
-            machine: new_machine(),
+            machine: new_machine(index_bytes),
+            index_bytes,
             points: Arc::default(),
             entries: Vec::new(),
             messages: Vec::new(),
@@ -332,7 +352,7 @@ impl World {
     /// Purges the Raft log and starts a new machine. Returns how many entries that applied.
     fn restart(&mut self) -> usize {
         let purge_point = self.machine.purge_point().get();
-        let mut restarted = new_machine();
+        let mut restarted = new_machine(self.index_bytes);
         restarted.replace(self.machine.oldest_state().build());
         let mut records = self.points.records.lock();
         records.retain(|index, _| *index > purge_point);
@@ -395,7 +415,8 @@ impl World {
         let mut offsets = Vec::new();
         for reads in 1.. {
             let readers = [self.reader_at(name, next)];
-            let (read, progress) = catch_up::plan(&self.index(), &readers, ReadDepth::All).unwrap();
+            let (read, progress) =
+                catch_up::plan(&self.index(), &readers, ReadDepth::All, Vec::new()).unwrap();
             assert_eq!(read, progress[0].offsets);
             offsets.extend(read);
             if progress[0].oldest_unread.is_none() {
@@ -496,8 +517,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn index_agrees_with_a_list_of_all_messages(actions in prop::collection::vec(action(), 0..90)) {
-        let mut world = World::new();
+    fn index_agrees_with_a_list_of_all_messages(
+        actions in prop::collection::vec(action(), 0..90),
+        index_bytes in prop::sample::select(&[0, 200, AMPLE_INDEX_BYTES][..]),
+    ) {
+        let mut world = World::with_index_bytes(index_bytes);
         for action in actions {
             match action {
                 Action::Subscribe(name, filter) => world.subscribe(name, filter),
@@ -555,12 +579,55 @@ fn catch_up_reads_nothing_of_another_backlog() {
     assert_eq!(world.take_disk_reads(), 1);
 }
 
+/// Each of 200 devices has one message in each of 40 blocks. The lists take 700 kB.
+fn world_with_a_list_for_each_message(index_bytes: usize) -> World {
+    let mut world = World::with_index_bytes(index_bytes);
+    let devices: Vec<_> = (0..200).map(|number| format!("d{number}")).collect();
+    for device in &devices {
+        world.subscribe(device, device);
+    }
+    for _ in 0..40 {
+        for part in devices.chunks(50) {
+            world.publish(part.iter().map(String::as_str), None);
+        }
+    }
+    world
+}
+
+#[test]
+fn index_of_a_fleet_stays_within_its_memory() {
+    const INDEX_BYTES: usize = 100_000;
+    let mut world = world_with_a_list_for_each_message(INDEX_BYTES);
+    for _ in 0..2 {
+        assert!(world.machine.index_memory_size() <= INDEX_BYTES);
+        assert_eq!(world.survey().holders[0].usage.size.messages, 8_000);
+        assert_eq!(world.catch_up("d7").0, world.expected_backlog("d7"));
+        assert!(world.machine.index_memory_size() <= INDEX_BYTES);
+        world.compact(1);
+        world.restart();
+    }
+    for number in 0..200 {
+        world.consume(&format!("d{number}"), world.end());
+    }
+    world.trim();
+    assert_eq!(world.machine.index_memory_size(), 0);
+}
+
+#[test]
+fn bloom_filters_shrink_to_fit_and_miss_no_message() {
+    let world = world_with_a_list_for_each_message(4_000);
+    // The cache keeps one block of 18 kB. Unfolded, the Bloom filters would take another 20 kB.
+    assert!(world.machine.index_memory_size() <= 22_000);
+    assert_eq!(world.catch_up("d7").0, world.expected_backlog("d7"));
+}
+
 #[test]
 fn large_backlog_does_not_crowd_a_small_one_out_of_a_read() {
     let world = world_with_a_backlog();
     let names = ["idle", "archiver", "device"];
     let readers = names.map(|name| world.reader_at(name, Offset::default()));
-    let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    let (_, progress) =
+        catch_up::plan(&world.index(), &readers, ReadDepth::All, Vec::new()).unwrap();
     assert!(progress[1].oldest_unread.is_some());
     assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
     assert_eq!(progress[2].oldest_unread, None);
@@ -578,7 +645,8 @@ fn fleet_that_missed_the_same_broadcasts_loads_each_block_once() {
     }
     world.restart();
     let readers = ["device"; 10].map(|name| world.reader_at(name, Offset::default()));
-    let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    let (_, progress) =
+        catch_up::plan(&world.index(), &readers, ReadDepth::All, Vec::new()).unwrap();
     assert_eq!(progress[9].offsets.len(), BROADCASTS);
     assert_eq!(world.take_disk_reads(), BROADCASTS);
 }
@@ -588,7 +656,7 @@ fn fleet_that_missed_the_same_broadcasts_loads_each_block_once() {
 fn fleet_that_fills_a_read_from_one_block_loads_no_other() {
     let world = world_with_a_backlog();
     let readers = ["archiver"; 300].map(|name| world.reader_at(name, Offset::default()));
-    catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    catch_up::plan(&world.index(), &readers, ReadDepth::All, Vec::new()).unwrap();
     assert_eq!(world.take_disk_reads(), 1);
 }
 
@@ -666,7 +734,11 @@ fn expired_messages_soon_stop_counting_against_their_holder() {
     world.publish(["t"], None);
     let config = CoreConfig::new(ORIGIN.node, ORIGIN.incarnation);
     let period = Period {
-        expiry: budget::expiry(&config, world.now().plus_millis(4_000)),
+        expiry: budget::expiry(
+            &config,
+            &ClusterView::new(0),
+            world.now().plus_millis(4_000),
+        ),
         until: Timestamp::NEVER,
     };
     let sessions = world.cluster.sessions_snapshot();
@@ -709,7 +781,7 @@ fn messages_count_at_their_uncompressed_size() {
         messages: messages.into_bytes(),
     };
     let encoded = wire::encode_batch(&batch(1, Timestamp::default(), append));
-    let mut machine = new_machine();
+    let mut machine = new_machine(AMPLE_INDEX_BYTES);
     machine.apply(1, &wire::compress_batch(encoded)).unwrap();
     assert!(machine.retained_bytes() > BYTES);
     assert_eq!(machine.start_of_newest(BYTES), Offset::new(1));

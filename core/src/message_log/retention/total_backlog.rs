@@ -55,7 +55,7 @@ async fn measure_shard(
     }
     let index = shard.index().ok()?;
     let period = Period {
-        expiry: budget::expiry(core.config(), now),
+        expiry: core.read_local(|state| budget::expiry(core.config(), state.view(), now)),
         until: now.minus_millis(SETTLING_MS),
     };
     let is_settled = index

@@ -25,14 +25,12 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use super::consumers::{ConsumerId, Consumers, GroupId, GroupKey};
-use super::deferred::Refill;
 use super::progress::Progress;
-use super::schedule::CROWD;
+use super::schedule::{CROWD, Occupancy, Refill, Rescanned};
+use super::turns::Turns;
 
-/// The scan pauses for a group that has this many messages queued.
+/// The scan pauses for a logged group that has this many messages queued.
 pub(super) const MAX_QUEUED: usize = CROWD;
-/// It goes on while fewer than one in this many are ready, if it can defer the others' publishers.
-const QUEUED_PER_READY: usize = 128;
 /// No message costs more. Limits reported costs, so that their sum cannot overflow.
 const MAX_COST: u64 = delivery_cost_of_size(u32::MAX);
 
@@ -51,6 +49,8 @@ pub(super) struct GroupDeliveryState {
     registrations: Vec<Registration>,
     rotation: Rotation,
     queue: BTreeMap<Offset, Ready>,
+    /// Those of `queue` that need not wait for the older ones. Empty for a logged group.
+    turns: Turns,
     /// Disjoint from `queue`. Changed only by `hold` and `release`; each holder is registered.
     in_flight: BTreeMap<Offset, InFlight>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
@@ -146,6 +146,7 @@ impl GroupDeliveryState {
             registrations: Vec::new(),
             rotation: Rotation::default(),
             queue: BTreeMap::new(),
+            turns: Turns::default(),
             in_flight: BTreeMap::new(),
             acked: BTreeSet::new(),
             committed,
@@ -178,6 +179,21 @@ impl GroupDeliveryState {
             // have been removed from the object.
             Progress::Schedule(schedule) => schedule.len().saturating_sub(self.in_flight.len()),
         }
+    }
+
+    fn occupancy(&self, has_space: bool) -> Occupancy {
+        Occupancy {
+            queued: self.queued(),
+            ready: self.queue.len(),
+            overtaking: self.turns.len(),
+            has_space,
+        }
+    }
+
+    /// The oldest queued message from the stored cursor on.
+    pub(super) fn first_ready(&self) -> Option<Offset> {
+        let (offset, _) = self.queue.range(self.committed..).next()?;
+        Some(*offset)
     }
 
     pub(super) fn consumers(&self) -> impl Iterator<Item = ConsumerId> {
@@ -284,7 +300,7 @@ impl GroupDeliveryState {
                 && !self.acked.contains(&offset)
                 && !self.in_flight.contains_key(&offset);
             let is_scheduled =
-                self.progress.is_loaded(offset) && !self.in_flight.contains_key(&offset);
+                self.progress.is_scheduled(offset) && !self.in_flight.contains_key(&offset);
             // The previous leader assigned this message, or it was requeued although the consumer
             // still holds it.
             if self.queue.remove(&offset).is_some() || is_unscanned || is_scheduled {
@@ -356,6 +372,8 @@ impl GroupDeliveryState {
             // Otherwise the scan or the schedule queues it later, in its turn.
             if self.progress.is_ready(offset) {
                 self.queue.insert(offset, ready);
+                // A light publisher's message also returns to its lane.
+                self.queue_if_ready([offset]);
             }
         }
     }
@@ -439,7 +457,7 @@ impl GroupDeliveryState {
             let is_assigned =
                 may_pass && !self.progress.is_full() && self.assign(offset, ready, consumers);
             if !is_assigned {
-                if !self.can_queue(MAX_QUEUED, has_space) {
+                if !self.can_queue(has_space, 1) {
                     self.next = offset;
                     self.is_paused = true;
                     return false;
@@ -462,36 +480,46 @@ impl GroupDeliveryState {
         if offset < self.next {
             return true;
         }
-        if !self.can_queue(MAX_QUEUED, has_space) {
+        if !self.can_queue(has_space, 1) {
             self.next = offset;
             self.is_paused = true;
             return false;
         }
         self.next = offset.next();
-        let queued = self.queued();
+        let occupancy = self.occupancy(has_space);
         let Progress::Schedule(schedule) = &mut self.progress else {
             return true;
         };
         let held = tables.next_held(schedule.id, offset);
         if held > offset {
             self.advance(held);
-        } else if !self.acked.remove(&offset) && schedule.on_scanned(message, queued) {
+        } else if !self.acked.remove(&offset) && schedule.on_scanned(message, occupancy) {
             self.queue_if_ready([offset]);
             self.dispatch(consumers);
         }
         true
     }
 
-    pub(super) fn may_need_refill(&self) -> bool {
-        matches!(&self.progress, Progress::Schedule(schedule) if schedule.may_need_refill())
+    pub(super) fn may_need_refill(&self, has_space: bool) -> bool {
+        match &self.progress {
+            Progress::Cursor(_) => false,
+            Progress::Schedule(schedule) => schedule.may_need_refill(self.occupancy(has_space)),
+        }
     }
 
-    pub(super) fn start_refill(&mut self) -> Option<Refill> {
-        let queued = self.queued();
-        match &mut self.progress {
-            Progress::Cursor(_) => None,
-            Progress::Schedule(schedule) => schedule.start_refill(queued),
-        }
+    /// Also returns where to read from, which is beyond a gap at the refill's start.
+    pub(super) fn start_refill(
+        &mut self,
+        has_space: bool,
+        tables: &ObjectTables,
+    ) -> Option<(Refill, Offset)> {
+        let occupancy = self.occupancy(has_space);
+        let Progress::Schedule(schedule) = &mut self.progress else {
+            return None;
+        };
+        let refill = schedule.start_refill(occupancy)?;
+        let from = tables.next_held(schedule.id, refill.start);
+        Some((refill, from))
     }
 
     /// Takes any message of the shard. Returns `false` if the refill ends before it.
@@ -499,22 +527,25 @@ impl GroupDeliveryState {
         &mut self,
         refill: &mut Refill,
         message: &FetchedMessage<'_>,
+        has_space: bool,
         tables: &ObjectTables,
     ) -> bool {
-        let offset = message.offset;
-        if offset >= self.next {
+        if message.offset >= self.next {
             return false;
         }
-        let queued = self.queued();
+        refill.visited += 1;
+        let occupancy = self.occupancy(has_space);
         let mut keys = message.filters.object_keys();
         if keys.any(|key| key == self.filter.as_str())
             && let Progress::Schedule(schedule) = &mut self.progress
-            && !schedule.is_gone(tables, offset)
-            && schedule.on_rescanned(refill, message, queued)
         {
-            self.queue_if_ready([offset]);
+            match schedule.on_rescanned(refill, message, occupancy, tables) {
+                Rescanned::Loaded => self.queue_if_ready([message.offset]),
+                Rescanned::Skipped => {}
+                Rescanned::Refused => return false,
+            }
         }
-        !refill.refused.contains(&refill.key)
+        true
     }
 
     pub(super) fn finish_refill(&mut self, refill: &Refill, end: Offset) {
@@ -546,6 +577,9 @@ impl GroupDeliveryState {
             if let Some(row) = schedule.ready(offset)
                 && !self.in_flight.contains_key(&offset)
             {
+                if let Some(lane) = schedule.lane(row.key) {
+                    self.turns.insert(lane, offset);
+                }
                 self.queue.entry(offset).or_insert(Ready {
                     cost: delivery_cost_of_size(row.bytes),
                     is_redelivery: offset < self.inherited_end || row.last_failure.is_some(),
@@ -577,12 +611,19 @@ impl GroupDeliveryState {
         tables: &ObjectTables,
         now: Timestamp,
     ) {
-        let room = MAX_QUEUED.saturating_sub(self.queue.range(..self.committed).count());
         let Progress::Schedule(schedule) = &mut self.progress else {
             return;
         };
+        let in_gaps = self
+            .queue
+            .range(self.committed..)
+            .filter(|(offset, ready)| {
+                ready.is_redelivery && tables.pending(schedule.id, **offset).is_some()
+            });
+        let pending = self.queue.range(..self.committed).count() + in_gaps.count();
+        let room = MAX_QUEUED.saturating_sub(pending);
         if let Some(outcomes) = outcomes {
-            schedule.on_committed(outcomes);
+            schedule.on_committed(outcomes, tables);
         }
         let candidates = schedule.refresh(tables, now, room);
         if let Some(progress) = tables.progress(schedule.id) {
@@ -590,24 +631,25 @@ impl GroupDeliveryState {
         }
         self.queue
             .retain(|offset, _| schedule.get(*offset).is_some());
+        self.turns.retain(|lane, offset| {
+            schedule.lane(lane.publisher) == Some(lane) && self.queue.contains_key(&offset)
+        });
         self.advance(self.committed);
         self.queue_if_ready(candidates);
     }
 
-    fn can_queue(&self, limit: usize, has_space: bool) -> bool {
-        if self.progress.is_full() {
-            return false;
+    /// Whether the group is within `1 / divisor` of its limits.
+    fn can_queue(&self, has_space: bool, divisor: usize) -> bool {
+        if let Progress::Schedule(schedule) = &self.progress {
+            return schedule.can_scan(self.occupancy(has_space), divisor);
         }
-        if !has_space {
-            return self.queued() < self.progress.min_queued();
-        }
-        let needs_ready = self.progress.can_defer() && self.queue.len() < limit / QUEUED_PER_READY;
-        self.queued() < limit || needs_ready
+        let limit = if has_space { MAX_QUEUED / divisor } else { 1 };
+        self.queue.len() < limit && !self.progress.is_full()
     }
 
     /// Ends a pause if the queue has drained enough, and returns whether it did.
     pub(super) fn try_resume(&mut self, has_space: bool) -> bool {
-        let resumes = self.is_paused && self.can_queue(MAX_QUEUED / 2, has_space);
+        let resumes = self.is_paused && self.can_queue(has_space, 2);
         self.is_paused &= !resumes;
         resumes
     }
@@ -619,16 +661,27 @@ impl GroupDeliveryState {
         }
     }
 
-    /// Assigns queued messages, oldest first, while any consumer has room.
+    /// Assigns queued messages, oldest first apart from the `turns`, while any consumer has room.
     pub(super) fn dispatch(&mut self, consumers: &mut Consumers) {
         let id = self.id;
         let mut from = Offset::default();
         while !self.is_recovering
             && let Some((&offset, &ready)) = self.queue.range(from..).next()
         {
+            if let Some(overtaking) = self.turns.peek() {
+                if let Some(&ready) = self.queue.get(&overtaking)
+                    && !self.assign(overtaking, ready, consumers)
+                {
+                    break;
+                }
+                self.queue.remove(&overtaking);
+                self.turns.advance();
+                continue;
+            }
             from = offset.next();
             if self.assign(offset, ready, consumers) {
                 self.queue.remove(&offset);
+                self.turns.advance();
                 continue;
             }
             let mut entries = self.registrations.iter_mut();

@@ -31,7 +31,7 @@ use super::consumers::{Consumer, ConsumerId, Consumers, GroupId, GroupKey};
 use super::cursor::Cursor;
 use super::delivery_state::GroupDeliveryState;
 use super::progress::Progress;
-use super::schedule::Schedule;
+use super::schedule::{OutcomesAhead, Schedule};
 
 /// How long a new leader waits for a node with members that does not register its groups.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,8 +105,8 @@ pub(super) struct Checkpoint {
 #[derive(Default)]
 pub(crate) struct Outcomes {
     pub(crate) objects: Vec<ObjectOutcomes>,
-    /// The acknowledged messages that a queue's cursor cannot pass yet, in ascending order.
-    pub(crate) acked_ahead: Vec<(ObjectId, Vec<Offset>)>,
+    /// For some of `objects`.
+    pub(crate) ahead: Vec<OutcomesAhead>,
     /// The latest report with outcomes of each consumer that this covers.
     reports: Vec<(ConsumerId, u64)>,
 }
@@ -202,7 +202,10 @@ impl Dispatcher {
             }
         }
         let state = self.session(consumer, session)?;
-        state.last_seen = now;
+        // A consumer that reports, but no longer polls, must not keep its unsent messages.
+        if state.outbox.is_empty() {
+            state.last_seen = now;
+        }
         state.applied_report = state.applied_report.max(report.number);
         let log_end = source.end();
         for entry in &report.groups {
@@ -313,7 +316,7 @@ impl Dispatcher {
         let mut group =
             GroupDeliveryState::new(id, &object.key(), progress, next, next, self.start_offset);
         let first_held = tables.pending_from(object, Offset::default()).next();
-        let first_held = first_held.map_or(next, |(offset, _)| offset);
+        let first_held = first_held.map_or(next, |(offset, _)| offset.min(next));
         let stats = tables.stats(object);
         let is_inherited =
             stats.held.messages > stats.dead_letters && first_held < self.start_offset;
@@ -392,13 +395,14 @@ impl Dispatcher {
         group.dispatch(&mut self.consumers);
         group.assert_held_matches_in_flight();
         self.total_queued += group.queued();
-        if group.try_resume(self.total_queued < MAX_TOTAL_QUEUED) {
+        let has_space = self.total_queued < MAX_TOTAL_QUEUED;
+        if group.try_resume(has_space) {
             self.cohorts.entry(group.next).or_default().insert(id);
         }
         if group.has_uncommitted_acks() {
             self.to_checkpoint.insert(id);
         }
-        if group.may_need_refill() {
+        if group.may_need_refill(has_space) {
             self.to_refill.insert(id);
         }
     }
@@ -538,6 +542,8 @@ impl Dispatcher {
             };
             self.review(source, id);
         }
+        // Deferred messages are older, so they get free room before the scan does.
+        let has_refilled = self.refill_next(source);
         // The last cohort gets new messages, and the one before it is the quickest to rejoin it.
         // The first one absorbs all others in time.
         let positions = self.cohorts.keys().rev().take(2);
@@ -547,8 +553,7 @@ impl Dispatcher {
         for position in positions {
             has_progressed |= self.scan(source, position)?;
         }
-        has_progressed |= self.refill_next(source)?;
-        Ok(has_progressed || !self.to_review.is_empty())
+        Ok(has_refilled? || has_progressed || !self.to_review.is_empty())
     }
 
     /// Loads some deferred messages of one queue. Returns whether to call again at once.
@@ -560,7 +565,8 @@ impl Dispatcher {
         self.to_refill.remove(&id);
         self.next_refill = id + 1;
         let mut result = Ok(true);
-        self.update(id, |group| result = refill(source, group));
+        let has_space = self.total_queued < MAX_TOTAL_QUEUED;
+        self.update(id, |group| result = refill(source, group, has_space));
         result
     }
 
@@ -728,14 +734,13 @@ impl Dispatcher {
         let tables = source.objects();
         let mut outcomes = Outcomes::default();
         for group in self.groups.values_mut() {
-            if let Progress::Schedule(schedule) = &mut group.progress {
-                outcomes
-                    .objects
-                    .extend(schedule.outcomes(&tables, group.next));
-                let acked = schedule.acked_ahead(group.next);
-                if !acked.is_empty() {
-                    outcomes.acked_ahead.push((schedule.id, acked));
-                }
+            let first_ready = group.first_ready();
+            if let Progress::Schedule(schedule) = &mut group.progress
+                && let Some(object) = schedule.outcomes(&tables, group.next, first_ready)
+            {
+                let ahead = schedule.outcomes_ahead(&tables, object.cursor, group.next);
+                outcomes.ahead.extend(ahead);
+                outcomes.objects.push(object);
             }
         }
         for (id, consumer) in &self.consumers {
@@ -813,19 +818,31 @@ fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool
 }
 
 /// Returns `false` if the shard could not be read any further for now.
-fn refill(source: &impl Source, group: &mut GroupDeliveryState) -> Result<bool, StoreError> {
-    let Some(mut refill) = group.start_refill() else {
+fn refill(
+    source: &impl Source,
+    group: &mut GroupDeliveryState,
+    has_space: bool,
+) -> Result<bool, StoreError> {
+    let tables = source.objects();
+    let Some((mut refill, from)) = group.start_refill(has_space, &tables) else {
         return Ok(true);
     };
-    let tables = source.objects();
     let scanned_to = group.next;
-    let mut end = source.skip(refill.start, slice::from_ref(&group.filter));
+    let mut end = source.skip(from, slice::from_ref(&group.filter));
+    let mut result = Ok(());
     if end < scanned_to {
-        let visit: Visitor<'_> =
-            &mut |_, message| group.offer_again(&mut refill, &message, &tables);
-        (end, _) = source.scan(end..scanned_to, visit)?;
+        let scanned = source.scan(end..scanned_to, &mut |_, message| {
+            let continues = group.offer_again(&mut refill, &message, has_space, &tables);
+            if continues {
+                end = message.offset.next();
+            }
+            continues
+        });
+        result = scanned.map(|(reached, _)| end = reached);
     }
+    // Also after an error, or the next refill would load the same messages again.
     group.finish_refill(&refill, end);
+    result?;
     Ok(end > refill.start || end >= scanned_to)
 }
 

@@ -47,6 +47,11 @@ pub(crate) struct SharedDispatcher {
 }
 
 impl SharedDispatcher {
+    /// Resumes a scan that has stopped at a damaged entry.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_one();
+    }
+
     /// Passes on a panic in a request's task to the shard's supervised tasks, which stop the core.
     /// Tokio's mutex alone would leave a half-changed dispatcher in use.
     async fn lock(&self) -> MutexGuard<'_, Option<Dispatcher>> {

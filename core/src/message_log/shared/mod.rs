@@ -7,16 +7,18 @@
 //! - `progress`: how a group records its acks, which is one of the next two.
 //! - `cursor`: counts the acks of a logged group, and finds the messages that hold it back.
 //! - `schedule`: adds retries, dead letters, order and delays to the group of an object.
-//! - `deferred`: the publishers whose backlog in a queue is passed over for now.
+//! - `publishers`: each publisher's backlog in a queue, and how much of it is passed over for now.
+//! - `turns`: lets the messages of light publishers overtake those backlogs.
 //! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
 mod consumers;
 mod cursor;
-mod deferred;
 mod delivery_state;
 mod dispatcher;
 pub(crate) mod fetch;
 mod progress;
+mod publishers;
 mod schedule;
 #[cfg(test)]
 mod tests;
+mod turns;

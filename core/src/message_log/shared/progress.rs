@@ -5,10 +5,6 @@ use quorate_model::ids::Offset;
 use super::cursor::Cursor;
 use super::schedule::Schedule;
 
-/// An object may queue this many even if all groups together have too many, so that the backlogs of
-/// others do not stall it.
-const MIN_QUEUED_FOR_OBJECT: usize = 256;
-
 pub(super) enum Progress {
     /// For a logged group: every message is ready at once, and a checkpoint stops at the oldest one
     /// that is unacknowledged.
@@ -37,11 +33,13 @@ impl Progress {
         }
     }
 
-    /// Whether the message is kept here, ready or not.
-    pub(super) fn is_loaded(&self, offset: Offset) -> bool {
+    /// Whether the message is kept here, ready or not, or may be later.
+    pub(super) fn is_scheduled(&self, offset: Offset) -> bool {
         match self {
             Self::Cursor(_) => false,
-            Self::Schedule(schedule) => schedule.get(offset).is_some(),
+            Self::Schedule(schedule) => {
+                schedule.get(offset).is_some() || schedule.may_be_deferred(offset)
+            }
         }
     }
 
@@ -57,19 +55,6 @@ impl Progress {
         match self {
             Self::Cursor(cursor) => cursor.has_too_many_acks(),
             Self::Schedule(schedule) => schedule.is_full(),
-        }
-    }
-
-    /// Whether the scan can pass over the messages of some publishers.
-    pub(super) fn can_defer(&self) -> bool {
-        matches!(self, Self::Schedule(schedule) if schedule.can_defer())
-    }
-
-    /// How many messages the group may queue while all groups together have too many.
-    pub(super) const fn min_queued(&self) -> usize {
-        match self {
-            Self::Cursor(_) => 1,
-            Self::Schedule(_) => MIN_QUEUED_FOR_OBJECT,
         }
     }
 }

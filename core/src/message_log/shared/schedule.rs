@@ -11,27 +11,39 @@
 //! attempts depends on this leader. An ordered queue also keeps it loaded, where it holds back its
 //! publisher's later messages.
 //!
-//! While too many messages wait for their predecessors or for a retry, the queue is *crowded*. A
-//! publisher that has its share of them is then *deferred*: the scan passes over its messages, and a
-//! *refill* loads them later. The cursor stops at the first of those. Beyond it, an ack is committed
-//! as a gap, and a failed message stays loaded until the cursor can pass it.
+//! While too many messages wait for a consumer, their predecessors or a retry, the queue is
+//! *crowded*. A publisher that has its share of them is then *deferred*: the scan passes over its
+//! messages, and a *refill* loads them later. The cursor stops at the first of those. Beyond it, an
+//! ack is committed as a gap, and a failure as a pending message in a gap.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::objects::{
     Failure, ObjectOutcomes, ObjectTables, Pending, message_size,
 };
-use quorate_model::message_log::{FailedAttempt, FetchedMessage, Record};
+use quorate_model::message_log::{Author, FailedAttempt, FetchedMessage, Record};
 use quorate_model::object::DeliveryPolicy;
 
-use super::deferred::{Deferred, Refill};
+use super::publishers::Publishers;
+use super::turns::LaneKey;
 
 /// A queue is crowded with this many loaded messages that no consumer holds, or this many retries.
 pub(super) const CROWD: usize = 8_192;
 pub(super) const CROWD_OF_RETRIES: u64 = ObjectTables::MAX_PENDING / 2;
-/// The bounds of a publisher's share of `CROWD`.
+/// Replaces `CROWD` while all groups together have too many messages queued.
+const SMALL_CROWD: usize = 256;
+/// The scan looks beyond a crowd if that has this many messages per publisher. One of thousands of
+/// publishers is an even load.
+const CROWD_PER_PUBLISHER: usize = 4;
+/// With fewer ready messages, consumers may soon be idle.
+const MIN_READY: usize = 64;
+/// While consumers are busy, the refills for single publishers may visit this many messages between
+/// two refreshes, and a few for each that ends. Each refill counts as some more.
+const REFILL_CREDIT: usize = 65_536;
+const REFILL_CREDIT_PER_MESSAGE: usize = 2;
+const REFILL_BASE_COST: usize = 256;
+/// The bounds of what a publisher may have loaded in a crowded queue.
 const MIN_SHARE: usize = 2;
 const MAX_SHARE: usize = 1_024;
 /// While a publisher is deferred, the scan pauses at this many uncommitted acks, or this many gaps.
@@ -41,22 +53,76 @@ const MAX_GAPS: u64 = ObjectTables::MAX_GAPS / 2;
 /// deferred publisher counts as one. That bounds the size of a checkpoint.
 const MAX_UNCOMMITTED: usize = 32_768;
 
+/// What has become of the loaded messages.
+#[derive(Clone, Copy)]
+pub(super) struct Occupancy {
+    /// Those that no consumer holds.
+    pub(super) queued: usize,
+    pub(super) ready: usize,
+    /// The ready messages of light publishers. An upper bound.
+    pub(super) overtaking: usize,
+    /// False if all groups together have too many messages queued.
+    pub(super) has_space: bool,
+}
+
+/// A second scan, which loads deferred messages.
+pub(super) struct Refill {
+    kind: RefillKind,
+    pub(super) start: Offset,
+    /// The publishers that have had no room for a message.
+    refused: BTreeSet<u64>,
+    pub(super) visited: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RefillKind {
+    /// Loads the messages of all publishers, until the queue is crowded.
+    Oldest,
+    /// Loads this publisher's share. It also serves the others that it passes.
+    Publisher(u64),
+}
+
+/// What a refill has done with a message.
+pub(super) enum Rescanned {
+    Loaded,
+    Skipped,
+    /// The refill ends before it.
+    Refused,
+}
+
+/// The outcomes that a queue's cursor cannot pass yet.
+pub(crate) struct OutcomesAhead {
+    pub(crate) id: ObjectId,
+    /// Ascending, and including the failed messages.
+    pub(crate) settled: Vec<Offset>,
+    pub(crate) failed: BTreeMap<Offset, Pending>,
+}
+
+impl Occupancy {
+    const fn crowd(self) -> usize {
+        if self.has_space { CROWD } else { SMALL_CROWD }
+    }
+
+    const fn needs_ready(self) -> bool {
+        self.ready < MIN_READY
+    }
+}
+
 pub(super) struct Schedule {
     pub(super) id: ObjectId,
     pub(super) policy: DeliveryPolicy,
     pub(super) cluster_version: u16,
     /// Has every scanned message from the object's cursor on, unless that is acked, removed,
-    /// deferred or in `failed`.
+    /// deferred, pending or in `failed`.
     loaded: BTreeMap<Offset, Pending>,
-    /// The number of each publisher's messages in `loaded`. None is zero.
-    loaded_counts: BTreeMap<u64, usize>,
-    deferred: Deferred,
+    publishers: Publishers,
+    refill_credit: usize,
     /// For an ordered queue, `loaded` by publisher. Only the first of each can be ready.
     by_publisher: BTreeSet<(u64, Offset)>,
     /// The outcomes that have not been committed.
     failed: BTreeMap<Offset, Pending>,
     acked: BTreeSet<Offset>,
-    /// The attempts under the previous leader whose messages the scan has yet to reach.
+    /// The attempts under the previous leader whose messages have yet to be loaded.
     unscanned_failures: BTreeMap<Offset, FailedAttempt>,
     /// The offset after the last message that has had an outcome.
     settled_end: Offset,
@@ -76,8 +142,8 @@ impl Schedule {
             policy,
             cluster_version,
             loaded: BTreeMap::new(),
-            loaded_counts: BTreeMap::new(),
-            deferred: Deferred::default(),
+            publishers: Publishers::default(),
+            refill_credit: REFILL_CREDIT,
             by_publisher: BTreeSet::new(),
             failed: BTreeMap::new(),
             unscanned_failures: BTreeMap::new(),
@@ -95,7 +161,7 @@ impl Schedule {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.loaded.is_empty() && self.pending_count == 0 && self.deferred.is_empty()
+        self.publishers.len() == 0 && self.pending_count == 0
     }
 
     pub(super) fn get(&self, offset: Offset) -> Option<&Pending> {
@@ -105,140 +171,224 @@ impl Schedule {
     /// Whether the scan must pause.
     pub(super) fn is_full(&self) -> bool {
         let is_far_ahead = self.acked.len() >= MAX_ACKS_AHEAD || self.gap_count >= MAX_GAPS;
-        self.has_too_many_rows() || is_far_ahead && !self.deferred.is_empty()
+        self.has_too_many_rows() || is_far_ahead && self.publishers.deferred_count() > 0
+    }
+
+    /// Whether the scan is within `1 / divisor` of its limits.
+    pub(super) fn can_scan(&self, occupancy: Occupancy, divisor: usize) -> bool {
+        let crowd = occupancy.crowd() / divisor;
+        let needs_ready = occupancy.has_space && occupancy.ready < MIN_READY / divisor;
+        let has_few_publishers = self.publishers.len() < crowd / CROWD_PER_PUBLISHER;
+        let looks_ahead = self.can_defer() && (needs_ready || has_few_publishers);
+        !self.is_full() && (occupancy.queued < crowd || looks_ahead)
+    }
+
+    fn rows(&self) -> usize {
+        self.loaded.len() + self.failed.len() + self.publishers.deferred_count()
     }
 
     fn has_too_many_rows(&self) -> bool {
-        self.pending_count >= ObjectTables::MAX_PENDING
-            || self.loaded.len() + self.failed.len() + self.deferred.len() >= MAX_UNCOMMITTED
+        self.pending_count >= ObjectTables::MAX_PENDING || self.rows() >= MAX_UNCOMMITTED
     }
 
     /// Deferring needs gaps.
-    pub(super) const fn can_defer(&self) -> bool {
+    const fn can_defer(&self) -> bool {
         self.cluster_version >= 4
     }
 
     /// Whether the object no longer has the message to deliver. `tables` may be older than it.
     pub(super) fn is_gone(&self, tables: &ObjectTables, offset: Offset) -> bool {
+        self.is_passed(tables, offset)
+            && tables
+                .pending(self.id, offset)
+                .is_none_or(Pending::is_dead_letter)
+    }
+
+    /// Whether the message is before the stored cursor, or in a gap.
+    fn is_passed(&self, tables: &ObjectTables, offset: Offset) -> bool {
         let progress = tables.progress(self.id);
-        if progress.is_some_and(|progress| offset < progress.cursor.offset) {
-            let row = tables.pending(self.id, offset);
-            return row.is_none_or(Pending::is_dead_letter);
-        }
-        tables.is_removed(self.id, offset)
+        progress.is_some_and(|progress| offset < progress.cursor.offset)
+            || tables.gap_count(self.id) > 0 && tables.next_held(self.id, offset) > offset
+    }
+
+    /// Whether a refill may yet load the message, unless it is loaded.
+    pub(super) fn may_be_deferred(&self, offset: Offset) -> bool {
+        let first = self.publishers.first_deferred();
+        first.is_some_and(|first| first <= offset) && !self.acked.contains(&offset)
+    }
+
+    /// `None` unless the publisher is light.
+    pub(super) fn lane(&self, key: u64) -> Option<LaneKey> {
+        self.publishers.lane(key)
     }
 
     /// The publisher's messages that are loaded or await a retry.
     fn outstanding(&self, key: u64) -> usize {
-        let counts = [&self.loaded_counts, &self.retry_counts];
-        counts.into_iter().filter_map(|map| map.get(&key)).sum()
+        self.publishers.loaded(key) + self.retry_counts.get(&key).copied().unwrap_or(0)
     }
 
+    /// Shrinks with the free rows, so that bursts under a thousand client IDs do not use them up.
     fn share(&self) -> usize {
-        let publishers = self.loaded_counts.len().max(self.retry_counts.len());
-        (CROWD / publishers.max(1)).clamp(MIN_SHARE, MAX_SHARE)
+        let publishers = self.publishers.len().max(self.retry_counts.len());
+        let shared = CROWD.min(MAX_UNCOMMITTED.saturating_sub(self.rows()) / 3);
+        (shared / publishers.max(1)).clamp(MIN_SHARE, MAX_SHARE)
     }
 
-    /// Whether the queue or the publisher is within `1 / divisor` of its limit. `queued` is the
-    /// number of loaded messages that no consumer holds.
-    fn has_room(&self, key: u64, queued: usize, divisor: usize) -> bool {
-        let is_crowded = queued >= CROWD / divisor || self.pending_count >= CROWD_OF_RETRIES;
-        !is_crowded || self.outstanding(key) < self.share() / divisor
+    /// Whether the queue or the publisher is within `1 / divisor` of its limit.
+    fn has_room(&self, key: u64, occupancy: Occupancy, divisor: usize) -> bool {
+        if occupancy.queued < occupancy.crowd() / divisor && self.pending_count < CROWD_OF_RETRIES {
+            return true;
+        }
+        let share = if occupancy.has_space {
+            self.share()
+        } else {
+            MIN_SHARE
+        };
+        self.outstanding(key) < share / divisor
     }
 
-    /// Only refills let the cursor free the rows beyond it, so each publisher may always load one.
-    fn can_refill(&self, key: u64, queued: usize, divisor: usize) -> bool {
-        let has_room = !self.has_too_many_rows() && self.has_room(key, queued, divisor);
+    /// Each publisher may always load one, so that the rows of others cannot stop it.
+    fn can_refill(&self, key: u64, occupancy: Occupancy, divisor: usize) -> bool {
+        let has_room = !self.has_too_many_rows() && self.has_room(key, occupancy, divisor);
         has_room || self.outstanding(key) == 0
+    }
+
+    /// Leaves out the overtaking messages, which could otherwise starve the oldest.
+    fn can_refill_oldest(&self, occupancy: Occupancy, divisor: usize) -> bool {
+        let limit = occupancy.crowd() / divisor + occupancy.overtaking.min(occupancy.crowd());
+        occupancy.queued < limit
+            && self.pending_count < CROWD_OF_RETRIES
+            && !self.has_too_many_rows()
     }
 
     /// Loads or defers the message, and returns whether it has loaded it. The scan must call this
     /// in offset order.
-    pub(super) fn on_scanned(&mut self, message: &FetchedMessage<'_>, queued: usize) -> bool {
-        let row = new_row(message);
-        if self.deferred.get(row.key).is_some() {
+    pub(super) fn on_scanned(
+        &mut self,
+        message: &FetchedMessage<'_>,
+        occupancy: Occupancy,
+    ) -> bool {
+        let (row, author) = new_row(message);
+        let is_deferred = self.publishers.deferred_from(row.key).is_some();
+        if is_deferred || self.can_defer() && !self.has_room(row.key, occupancy, 1) {
+            self.publishers.defer(row.key, author, message.offset);
             return false;
         }
-        if self.can_defer() && !self.has_room(row.key, queued, 1) {
-            self.deferred.set(row.key, message.offset);
-            return false;
-        }
-        self.load_new(message.offset, row);
+        self.load_new(message.offset, row, author);
         true
     }
 
     /// Whether [`Self::start_refill`] may have something to do.
-    pub(super) fn may_need_refill(&self) -> bool {
-        self.deferred.has_marked()
+    pub(super) fn may_need_refill(&self, occupancy: Occupancy) -> bool {
+        self.publishers.deferred_count() > 0 && self.can_refill_oldest(occupancy, 2)
+            || self.publishers.has_marked(occupancy.needs_ready())
     }
 
     /// Waits until half of the room is free, so that one refill loads many messages.
-    pub(super) fn start_refill(&mut self, queued: usize) -> Option<Refill> {
+    pub(super) fn start_refill(&mut self, occupancy: Occupancy) -> Option<Refill> {
+        let (kind, start) = if self.can_refill_oldest(occupancy, 2) {
+            (RefillKind::Oldest, self.publishers.first_deferred()?)
+        } else {
+            let key = self.next_to_refill(occupancy)?;
+            (
+                RefillKind::Publisher(key),
+                self.publishers.deferred_from(key)?,
+            )
+        };
+        Some(Refill {
+            kind,
+            start,
+            refused: BTreeSet::new(),
+            visited: 0,
+        })
+    }
+
+    /// Heavy publishers wait for the crowd to drain, so that one refill serves them all.
+    fn next_to_refill(&mut self, occupancy: Occupancy) -> Option<u64> {
+        let may_stay_crowded = self.policy.is_ordered || self.pending_count >= CROWD_OF_RETRIES;
         loop {
-            let refill = self.deferred.take_marked()?;
-            if self.can_refill(refill.key, queued, 2) {
-                return Some(refill);
+            let key = self.publishers.take_marked(occupancy.needs_ready())?;
+            if !self.can_refill(key, occupancy, 2) {
+                continue;
             }
+            let may_starve = may_stay_crowded && self.outstanding(key) == 0;
+            let is_urgent = may_starve || self.lane(key).is_some();
+            if occupancy.needs_ready() || is_urgent && self.refill_credit > 0 {
+                return Some(key);
+            }
+            self.publishers.postpone(key);
         }
     }
 
-    /// Takes the next of the object's messages from the refill's start on. Returns whether it has
-    /// loaded it.
+    /// Takes the next of the object's messages from the refill's start on.
     pub(super) fn on_rescanned(
         &mut self,
         refill: &mut Refill,
         message: &FetchedMessage<'_>,
-        queued: usize,
-    ) -> bool {
+        occupancy: Occupancy,
+        tables: &ObjectTables,
+    ) -> Rescanned {
         let offset = message.offset;
-        let row = new_row(message);
+        let (row, author) = new_row(message);
         let key = row.key;
-        let from = self.deferred.get(key);
+        let from = self.publishers.deferred_from(key);
         let is_next = from.is_some_and(|from| (refill.start..=offset).contains(&from));
+        if !is_next || refill.refused.contains(&key) {
+            return Rescanned::Skipped;
+        }
         // A consumer may have got the message from the previous leader.
-        if !is_next || refill.refused.contains(&key) || self.acked.contains(&offset) {
-            return false;
+        if self.acked.contains(&offset) || self.is_passed(tables, offset) {
+            return Rescanned::Skipped;
         }
-        if !self.can_refill(key, queued, 1) {
-            self.deferred.set(key, offset);
-            refill.refused.insert(key);
-            return false;
+        match refill.kind {
+            RefillKind::Oldest if !self.can_refill_oldest(occupancy, 1) => Rescanned::Refused,
+            RefillKind::Publisher(own) if !self.can_refill(key, occupancy, 1) => {
+                if key == own {
+                    return Rescanned::Refused;
+                }
+                self.publishers.advance(key, offset);
+                refill.refused.insert(key);
+                Rescanned::Skipped
+            }
+            _ => {
+                self.load_new(offset, row, author);
+                self.publishers.on_refilled(key, offset);
+                Rescanned::Loaded
+            }
         }
-        self.deferred.set(key, offset.next());
-        self.load_new(offset, row);
-        true
     }
 
     /// The refill has offered every message before `end`, and the scan every one before `scanned_to`.
     pub(super) fn finish_refill(&mut self, refill: &Refill, end: Offset, scanned_to: Offset) {
         let end = end.max(refill.start);
-        for key in self.deferred.keys_in(refill.start..=end) {
-            if refill.refused.contains(&key) {
-                continue;
-            }
-            if end >= scanned_to {
-                self.deferred.remove(key);
-            } else {
-                self.deferred.set(key, end);
-            }
+        if refill.kind == RefillKind::Oldest && end < scanned_to {
+            return self.publishers.advance_all(end);
         }
-        self.deferred.mark(refill.key);
+        let passed = self.publishers.deferred_in(refill.start..=end);
+        for key in passed.iter().filter(|key| !refill.refused.contains(key)) {
+            self.publishers.advance(*key, end);
+        }
+        if let RefillKind::Publisher(key) = refill.kind {
+            let cost = REFILL_BASE_COST + refill.visited + passed.len();
+            self.refill_credit = self.refill_credit.saturating_sub(cost);
+            self.publishers.mark(key);
+        }
     }
 
-    fn load_new(&mut self, offset: Offset, row: Pending) {
-        self.load(offset, row);
+    fn load_new(&mut self, offset: Offset, row: Pending, author: Author<'_>) {
+        self.load(offset, row, Some(author));
         if let Some(attempt) = self.unscanned_failures.remove(&offset) {
             self.on_failed(attempt, offset.next(), self.now);
         }
     }
 
-    fn load(&mut self, offset: Offset, row: Pending) {
+    fn load(&mut self, offset: Offset, row: Pending, author: Option<Author<'_>>) {
         if self.policy.is_ordered {
             self.by_publisher.insert((row.key, offset));
         }
         let key = row.key;
         if self.loaded.insert(offset, row).is_none() {
-            *self.loaded_counts.entry(key).or_default() += 1;
+            self.publishers.on_loaded(key, author);
         }
     }
 
@@ -246,14 +396,8 @@ impl Schedule {
     pub(super) fn unload(&mut self, offset: Offset) -> Option<Offset> {
         let row = self.loaded.remove(&offset)?;
         self.by_publisher.remove(&(row.key, offset));
-        let Entry::Occupied(mut count) = self.loaded_counts.entry(row.key) else {
-            panic!("message {offset} was not counted for its publisher");
-        };
-        *count.get_mut() -= 1;
-        if *count.get() == 0 {
-            count.remove();
-        }
-        self.deferred.mark(row.key);
+        self.publishers.on_unloaded(row.key, self.share() / 2);
+        self.refill_credit += REFILL_CREDIT_PER_MESSAGE;
         self.first_of(row.key)
     }
 
@@ -287,7 +431,8 @@ impl Schedule {
         now: Timestamp,
     ) -> bool {
         let FailedAttempt { offset, number, .. } = attempt;
-        if offset >= scanned_to {
+        let is_unscanned = offset >= scanned_to || self.may_be_deferred(offset);
+        if is_unscanned && !self.loaded.contains_key(&offset) {
             self.unscanned_failures.insert(offset, attempt.clone());
         }
         let row = self.loaded.get_mut(&offset);
@@ -303,10 +448,6 @@ impl Schedule {
             Timestamp::NEVER
         };
         self.settled_end = self.settled_end.max(offset.next());
-        if self.deferred.first().is_some_and(|first| first <= offset) {
-            // Only a message before the cursor can be pending.
-            return true;
-        }
         self.failed.insert(offset, row.clone());
         // In an ordered queue, even a dead letter holds the others back until it is committed. The
         // next leader could otherwise deliver it after them.
@@ -317,25 +458,33 @@ impl Schedule {
     }
 
     /// Returns what to commit, if anything. The scan has offered every message before `scanned_to`.
+    /// `first_ready` is the oldest message after the stored cursor that awaits a consumer.
     pub(super) fn outcomes(
         &mut self,
         tables: &ObjectTables,
         scanned_to: Offset,
+        first_ready: Option<Offset>,
     ) -> Option<ObjectOutcomes> {
         let id = self.id;
         let stored = tables.progress(id)?.cursor.offset;
+        let has_gaps = tables.gap_count(id) > 0;
+        // The cursor or a gap stands for the acks of the messages that are not pending.
+        let mut acked = Vec::new();
         self.acked.retain(|offset| {
-            if *offset < stored {
-                tables.pending(id, *offset).is_some()
-            } else {
-                !tables.is_removed(id, *offset)
+            let is_passed = *offset < stored || has_gaps && tables.next_held(id, *offset) > *offset;
+            let is_pending = is_passed && tables.pending(id, *offset).is_some();
+            if is_pending {
+                acked.push(*offset);
             }
+            is_pending || !is_passed
         });
-        // The cursor or a gap stands for the other acks.
-        let acked: Vec<Offset> = self.acked.range(..stored).copied().collect();
-        let loaded_to = self.deferred.first().unwrap_or(scanned_to).min(scanned_to);
+        // A gap for a message that has overtaken a backlog costs less than a row for each of that.
+        let first_ready = first_ready.filter(|_| self.can_defer() && !self.policy.is_ordered);
+        let stops = [first_ready, self.publishers.first_deferred()];
+        let loaded_to = stops.into_iter().flatten().fold(scanned_to, Offset::min);
         let cursor = self.settled_end.min(loaded_to).max(stored);
-        if cursor == stored && self.failed.is_empty() && acked.is_empty() {
+        let has_acks = self.acked.range(..scanned_to).next().is_some() || !acked.is_empty();
+        if cursor == stored && self.failed.is_empty() && !has_acks {
             return None;
         }
         let mut unacked = self.failed.clone();
@@ -350,18 +499,39 @@ impl Schedule {
         })
     }
 
-    /// The acknowledged messages that the cursor cannot pass. Must follow [`Self::outcomes`].
-    pub(super) fn acked_ahead(&self, scanned_to: Offset) -> Vec<Offset> {
-        let Some(first) = self.deferred.first().filter(|first| *first < scanned_to) else {
-            return Vec::new();
-        };
-        self.acked.range(first..scanned_to).copied().collect()
+    /// What a checkpoint with `cursor` leaves to commit. Must follow [`Self::outcomes`].
+    pub(super) fn outcomes_ahead(
+        &self,
+        tables: &ObjectTables,
+        cursor: Offset,
+        scanned_to: Offset,
+    ) -> Option<OutcomesAhead> {
+        let id = self.id;
+        let ahead = cursor..scanned_to.max(cursor);
+        let rows = self.failed.range(ahead.clone());
+        let failed: BTreeMap<_, _> = rows.map(|(offset, row)| (*offset, row.clone())).collect();
+        let mut settled: Vec<Offset> = self
+            .acked
+            .range(ahead)
+            .chain(failed.keys())
+            .copied()
+            .collect();
+        settled.retain(|offset| tables.pending(id, *offset).is_none());
+        if settled.is_empty() {
+            return None;
+        }
+        settled.sort_unstable();
+        Some(OutcomesAhead {
+            id,
+            settled,
+            failed,
+        })
     }
 
     /// Must be followed by `refresh`.
-    pub(super) fn on_committed(&mut self, outcomes: &ObjectOutcomes) {
+    pub(super) fn on_committed(&mut self, outcomes: &ObjectOutcomes, tables: &ObjectTables) {
         for (offset, row) in &outcomes.unacked {
-            if self.failed.get(offset) == Some(row) {
+            if self.failed.get(offset) == Some(row) && self.is_passed(tables, *offset) {
                 self.failed.remove(offset);
                 // `refresh` loads it again, as the shard now has it.
                 self.unload(*offset);
@@ -390,7 +560,8 @@ impl Schedule {
             self.load_pending(tables, room);
         }
         self.count_retries(tables);
-        self.deferred.mark_all();
+        self.publishers.review(tables.waiting(id).messages);
+        self.refill_credit = REFILL_CREDIT;
         let loaded = self.loaded.iter();
         let due = loaded.filter(|(_, row)| row.due <= now);
         due.map(|(offset, _)| *offset).collect()
@@ -410,7 +581,7 @@ impl Schedule {
         };
         for offset in &new {
             if let Some(row) = tables.pending(id, *offset) {
-                self.load(*offset, row.clone());
+                self.load(*offset, row.clone(), None);
             }
         }
     }
@@ -431,9 +602,7 @@ impl Schedule {
     fn forget_removed(&mut self, tables: &ObjectTables) {
         let progress = tables.progress(self.id);
         let cursor = progress.map_or_else(Offset::default, |progress| progress.cursor.offset);
-        for key in self.deferred.keys_in(Offset::default()..=cursor) {
-            self.deferred.set(key, cursor);
-        }
+        self.publishers.advance_all(cursor);
         self.unscanned_failures = self.unscanned_failures.split_off(&cursor);
         let end = if self.gap_count > 0 {
             Offset::MAX
@@ -450,9 +619,11 @@ impl Schedule {
     }
 }
 
-fn new_row(message: &FetchedMessage<'_>) -> Pending {
-    let publisher = Record::decode(message.body).and_then(|record| record.publisher);
+fn new_row<'a>(message: &FetchedMessage<'a>) -> (Pending, Author<'a>) {
+    let record = Record::decode(message.body);
+    let publisher = record.and_then(|record| record.publisher);
     let key = publisher.map_or(0, |hash| hash.0);
     let bytes = message_size(message.topic, message.body);
-    Pending::new(message.time, bytes, key, Timestamp::default())
+    let row = Pending::new(message.time, bytes, key, Timestamp::default());
+    (row, record.map(|record| record.author).unwrap_or_default())
 }

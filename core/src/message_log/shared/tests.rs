@@ -1,12 +1,15 @@
 //! Tests of the dispatcher against a shard in memory.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use quorate_model::ids::{Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp};
-use quorate_model::message_log::objects::{Failure, ObjectRow, ObjectTables, Pending, Progress};
+use quorate_model::message_log::objects::{
+    Amount, Eviction, Failure, Gap, ObjectCheckpoint, ObjectCommand, ObjectCursor, ObjectRow,
+    ObjectTables, Pending, Place, Progress,
+};
 use quorate_model::message_log::{
     Addressees, Assignment, Author, ConsumerReport, FailedAttempt, FetchedMessage, GroupReport,
     LoggedFor, Placement, Record,
@@ -49,7 +52,7 @@ struct Log {
     time: Timestamp,
 }
 
-/// Each topic has a publisher of its own.
+/// Each topic has a publisher of its own. The first of several levels is its login.
 fn publisher(topic: &str) -> u64 {
     stable_hash(0, topic.as_bytes())
 }
@@ -60,7 +63,10 @@ fn record(topic: &str) -> Vec<u8> {
         retain: false,
         publisher: Some(ClientHash(publisher(topic))),
         expires: None,
-        author: Author::default(),
+        author: Author {
+            client_id: Some(topic),
+            principal: topic.split_once('/').map(|(login, _)| login),
+        },
         delay: None,
         properties: &[],
         payload: &[],
@@ -237,6 +243,70 @@ impl Fixture {
         self.log
             .objects
             .apply_rows((0..count).map(to_row).collect());
+    }
+
+    /// Commits the outcomes of `QUEUE` as the shard's leader does. Its messages have no size.
+    fn commit_outcomes(&mut self) {
+        let place = |offset: Offset| Place {
+            offset,
+            passed: Amount {
+                messages: offset.get(),
+                bytes: 0,
+            },
+        };
+        let outcomes = self.dispatcher.outcomes(&self.log);
+        let time = self.log.time;
+        for object in &outcomes.objects {
+            let Place { offset, passed } = place(object.cursor);
+            let command = ObjectCommand::Checkpoint(ObjectCheckpoint {
+                cursor: ObjectCursor {
+                    offset,
+                    passed,
+                    time,
+                },
+                unacked: object.unacked.clone(),
+                acked: object.acked.clone(),
+            });
+            self.log.objects.execute(object.id, &command, time);
+        }
+        for ahead in &outcomes.ahead {
+            let gap = |offset: &Offset| Gap {
+                start: place(*offset),
+                end: place(offset.next()),
+            };
+            let command = ObjectCommand::Evict(Box::new(Eviction {
+                gaps: ahead.settled.iter().map(gap).collect(),
+                dead_letters: ahead.failed.clone().into_iter().collect(),
+                ..Eviction::default()
+            }));
+            self.log.objects.execute(ahead.id, &command, time);
+        }
+        self.dispatcher
+            .on_outcomes_committed(&self.log, self.now, &outcomes);
+    }
+
+    /// Starts a new term, in which node 1 has no room yet, and holds `held`.
+    fn lead_queue(&mut self, held: &[u64]) {
+        self.dispatcher = Dispatcher::new(2, SINCE, Offset::default(), self.now);
+        self.report(2, vec![registration(QUEUE, 0, &[], &[])]);
+        assert!(self.receive(2).is_empty());
+        self.report(1, vec![registration(QUEUE, 0, &[], held)]);
+    }
+
+    /// Returns the next jobs, which node 1 then holds.
+    fn take_jobs(&mut self, max_messages: u32) -> Vec<u64> {
+        let report = GroupReport {
+            max_messages,
+            ..progress(QUEUE, UNLIMITED, &[], &[])
+        };
+        self.report(1, vec![report]);
+        self.receive_offsets(1)
+    }
+
+    fn finish_jobs(&mut self, count: u32) -> Vec<u64> {
+        let jobs = self.take_jobs(count);
+        self.report(1, vec![progress(QUEUE, 0, &jobs, &[])]);
+        jobs
     }
 
     fn refresh_objects(&mut self) {
@@ -603,9 +673,8 @@ fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
     fixture.report(1, vec![registration(QUEUE, UNLIMITED, &[], &[])]);
     assert_eq!(fixture.receive_offsets(1), [0, FLOOD]);
 
-    // Beyond the cursor, a retry waits in memory.
     fixture.report(1, vec![failure(FLOOD, 1)]);
-    fixture.refresh_objects();
+    fixture.commit_outcomes();
     assert!(fixture.receive(1).is_empty());
     fixture.log.time = Timestamp::new(3_600_000);
     fixture.refresh_objects();
@@ -616,8 +685,7 @@ fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
     let outcomes = fixture.dispatcher.outcomes(&fixture.log);
     let checkpoint = &outcomes.objects[0];
     assert!(checkpoint.cursor.get() < FLOOD);
-    assert_eq!(checkpoint.unacked.len() as u64, checkpoint.cursor.get());
-    assert_eq!(outcomes.acked_ahead[0].1, offsets(&[FLOOD]));
+    assert_eq!(checkpoint.acked, offsets(&[FLOOD]));
 
     let mut previous = 0;
     for next in (1..FLOOD).chain([FLOOD + 2]) {
@@ -627,7 +695,160 @@ fn backlog_of_one_publisher_holds_back_no_other_in_an_ordered_queue() {
     }
     let outcomes = fixture.dispatcher.outcomes(&fixture.log);
     assert_eq!(outcomes.objects[0].cursor.get(), FLOOD + 1);
-    assert!(outcomes.acked_ahead.is_empty());
+    assert!(outcomes.ahead.is_empty());
+}
+
+/// More than the leader loads.
+const BURST: u64 = MAX_QUEUED as u64 + 500;
+
+fn queue_with_a_burst(is_ordered: bool, other_jobs: usize) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.log.policy.is_ordered = is_ordered;
+    fixture.append("flood", BURST as usize);
+    fixture.append("other", other_jobs);
+    fixture.store_queue(0);
+    fixture.lead_queue(&[]);
+    fixture
+}
+
+#[test]
+fn jobs_of_other_publishers_take_turns_with_a_burst() {
+    for is_ordered in [false, true] {
+        // More than a publisher's share, so that some are deferred too.
+        let mut fixture = queue_with_a_burst(is_ordered, 1_100);
+        for number in 0..1_100 {
+            assert_eq!(fixture.finish_jobs(1), [BURST + number]);
+            assert_eq!(fixture.finish_jobs(1), [number]);
+        }
+    }
+}
+
+#[test]
+fn burst_under_many_client_ids_delays_no_other_login() {
+    let mut fixture = Fixture::new();
+    for client in 0..1_000 {
+        fixture.append(&format!("flood/{client}"), 10);
+    }
+    fixture.append("other/1", 1);
+    fixture.store_queue(0);
+    fixture.lead_queue(&[]);
+    assert_eq!(fixture.finish_jobs(2), [0, 10_000]);
+    fixture.commit_outcomes();
+    assert_eq!(fixture.log.objects.pending_rows(), 0);
+}
+
+#[test]
+fn even_backlog_is_delivered_oldest_first_without_gaps_or_repeated_scans() {
+    const JOBS: u64 = 16_000;
+    for publishers in [8, 500, 4_000] {
+        let mut fixture = Fixture::new();
+        (0..JOBS).for_each(|number| fixture.append(&(number % publishers).to_string(), 1));
+        fixture.store_queue(0);
+        fixture.lead_queue(&[]);
+        for first in (0..JOBS).step_by(4_000) {
+            let jobs = fixture.finish_jobs(4_000);
+            assert!(jobs.into_iter().eq(first..first + 4_000), "{publishers}");
+            fixture.commit_outcomes();
+            assert_eq!(fixture.log.objects.gap_count(ObjectId::new(1)), 0);
+        }
+        assert!(fixture.log.visited.get() as u64 <= 3 * JOBS);
+    }
+}
+
+#[test]
+fn failures_behind_a_deferred_backlog_are_committed_and_outlast_the_leader() {
+    let queue = ObjectId::new(1);
+    for is_ordered in [false, true] {
+        let mut fixture = queue_with_a_burst(is_ordered, 2);
+        let last_attempt = fixture.log.policy.max_attempts;
+        for attempt in [1, last_attempt] {
+            assert_eq!(fixture.take_jobs(1), [BURST]);
+            let report = GroupReport {
+                limit: 0,
+                ..failure(BURST, attempt)
+            };
+            fixture.report(1, vec![report]);
+            fixture.commit_outcomes();
+            let row = fixture.log.objects.pending(queue, Offset::new(BURST));
+            assert_eq!(row.unwrap().failed_attempts, attempt);
+            fixture.log.time = fixture.log.time.plus_millis(3_600_000);
+            fixture.lead_queue(&[]);
+        }
+        assert_eq!(fixture.log.objects.dead_letters(queue).messages, 1);
+        assert_eq!(fixture.finish_jobs(2), [0, BURST + 1]);
+    }
+}
+
+#[test]
+fn new_leader_leaves_a_deferred_job_with_its_holder() {
+    let mut fixture = queue_with_a_burst(false, 0);
+    fixture.lead_queue(&[BURST - 1]);
+    assert!(fixture.take_jobs(u32::MAX).into_iter().eq(0..BURST - 1));
+}
+
+#[test]
+fn uneven_backlogs_are_delivered_once_and_in_order_despite_failures_and_new_leaders() {
+    for seed in 2..4_u64 {
+        let random = |number: u64| stable_hash(seed, &number.to_le_bytes());
+        let mut fixture = Fixture::new();
+        fixture.log.policy.is_ordered = seed % 2 == 1;
+        let total = 30_000;
+        for number in 0..total {
+            let value = random(number / 7);
+            let client = (value >> 8) % [8, 8, 40, 600][value as usize % 4];
+            fixture.append(&format!("{}/{client}", client % 3), 1);
+        }
+        fixture.store_queue(0);
+        fixture.lead_queue(&[]);
+        let mut latest = BTreeMap::new();
+        let mut failed = BTreeSet::new();
+        let mut done = BTreeSet::new();
+        for round in 1_u64.. {
+            let mut report = progress(QUEUE, 0, &[], &[]);
+            for job in fixture.take_jobs(100) {
+                let topic = fixture.log.messages[job as usize].0.clone();
+                assert!(
+                    failed.contains(&job) || latest.insert(topic, job) < Some(job),
+                    "{seed} {job}"
+                );
+                if random(!job).is_multiple_of(97) && failed.insert(job) {
+                    report.failed.extend(failure(job, 1).failed);
+                } else {
+                    assert!(done.insert(job), "{seed}: {job} is repeated");
+                    report.acked.push(Offset::new(job));
+                }
+            }
+            fixture.report(1, vec![report]);
+            if round % 20 == 0 {
+                fixture.log.time = fixture.log.time.plus_millis(3_600_000);
+                fixture.commit_outcomes();
+            }
+            if round % 140 == 0 {
+                fixture.lead_queue(&[]);
+            }
+            if fixture.log.objects.waiting(ObjectId::new(1)).messages == 0 {
+                break;
+            }
+            assert!(round < total, "{seed}: the queue has stalled");
+        }
+        assert_eq!(done.len() as u64, total);
+    }
+}
+
+#[test]
+fn node_that_reports_but_does_not_poll_loses_its_assignments() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, UNLIMITED);
+    fixture.register(2, UNLIMITED);
+    fixture.append("t", 4);
+    let mut received = fixture.receive(1);
+    for _ in 0..2 {
+        fixture.now += Duration::from_secs(1);
+        fixture.report(2, vec![progress(GROUP, UNLIMITED, &[], &[])]);
+        fixture.dispatcher.tick(&fixture.log, fixture.now);
+        received.extend(fixture.receive(1));
+    }
+    assert_eq!(received.len(), 4);
 }
 
 #[test]

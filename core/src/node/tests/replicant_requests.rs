@@ -457,6 +457,10 @@ async fn replicant_has_limited_access_to_the_message_log() {
         propose_to_log(REPLICANT, 1, append_command.clone()).await,
         LogResponse::Proposed { .. }
     ) {}
+    // The shard's readers would wait for this revision.
+    let from_the_future = append(Revision::new(1 << 40), &["wanted/3"]);
+    let response = propose_to_log(REPLICANT, 2, from_the_future).await;
+    assert!(matches!(response, LogResponse::Refused(_)), "{response:?}");
     // Neither an append in the core's name nor a trim is allowed.
     let trim = ShardCommand::Trim {
         before: Offset::new(9),

@@ -332,7 +332,8 @@ impl TestMachine {
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
             shards: 2,
-            shard_replicas: 3,
+            shard_replicas: Some(3),
+            zone: None,
             timing: Timing::FAST,
             transport: TransportConfig {
                 protocols: *self.protocols.lock(),
@@ -471,8 +472,9 @@ impl Platform for TestPlatform {
         }))
     }
 
-    fn free_disk_bytes(&self) -> Option<u64> {
-        self.0.disk.lock().free_bytes
+    fn disk_space(&self) -> Option<crate::DiskSpace> {
+        let free = self.0.disk.lock().free_bytes?;
+        Some(crate::DiskSpace { size: 1_000, free })
     }
 
     fn random(&self) -> u128 {

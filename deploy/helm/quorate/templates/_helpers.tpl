@@ -27,6 +27,11 @@ addresses, including loopback, which `kubectl port-forward` connects to.
 {{- toJson $settings }}
 {{- end }}
 
+{{- define "quorate.zoneVariable" -}}
+- name: QUORATE_NODE__ZONE
+  valueFrom: { fieldRef: { fieldPath: {{ quote .Values.zones.fieldPath }} } }
+{{- end }}
+
 {{- define "quorate.adminScheme" -}}
 {{- if .Values.admin.tls.existingSecret }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}

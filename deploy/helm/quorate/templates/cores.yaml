@@ -132,6 +132,17 @@ spec:
                     app.kubernetes.io/name: quorate
                     app.kubernetes.io/instance: {{ .Release.Name }}
                     app.kubernetes.io/component: core
+      {{- if .Values.zones.enabled }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: {{ .Values.zones.topologyKey }}
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: quorate
+              app.kubernetes.io/instance: {{ .Release.Name }}
+              app.kubernetes.io/component: core
+      {{- end }}
       containers:
         - name: quorate
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
@@ -143,6 +154,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- if .Values.zones.enabled }}
+            {{- include "quorate.zoneVariable" . | nindent 12 }}
+            {{- end }}
             {{- $common := include "quorate.commonSettings" . | fromJson }}
             {{- $defaults := dict
               "auth.file" "/etc/quorate/access/access.toml"
@@ -154,6 +168,9 @@ spec:
               "node.name" (printf "$(POD_NAME)@$(POD_NAME).%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
               "node.roles" "core"
             }}
+            {{- if .Values.backup.enabled }}
+            {{- $_ := set $defaults "cluster.max_backup_age" .Values.backup.maxAge }}
+            {{- end }}
             {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $defaults $common) | trim | nindent 12 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
@@ -173,6 +190,16 @@ spec:
             httpGet: { path: /readyz, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 5
             timeoutSeconds: 5
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /usr/local/bin/quorate
+                  - node
+                  - health
+                  - --safe-to-stop
+                  - --only-catch-up
+                  - --wait={{ .Values.cores.catchUpTimeout }}
           resources: {{- toYaml .Values.cores.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

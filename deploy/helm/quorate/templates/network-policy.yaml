@@ -29,6 +29,15 @@ spec:
         {{- end }}
       from: {{- toYaml .Values.networkPolicy.mqtt.from | nindent 8 }}
     {{- end }}
+    {{- if .Values.backup.enabled }}
+    - ports:
+        - { port: admin, protocol: TCP }
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: quorate-backup
+              app.kubernetes.io/instance: {{ .Release.Name }}
+    {{- end }}
     {{- with .Values.networkPolicy.admin.from }}
     - ports:
         - { port: admin, protocol: TCP }

@@ -84,6 +84,16 @@ spec:
               app.kubernetes.io/name: quorate
               app.kubernetes.io/instance: {{ .Release.Name }}
               app.kubernetes.io/component: replicant
+      {{- if .Values.zones.enabled }}
+        - maxSkew: 1
+          topologyKey: {{ .Values.zones.topologyKey }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: quorate
+              app.kubernetes.io/instance: {{ .Release.Name }}
+              app.kubernetes.io/component: replicant
+      {{- end }}
       containers:
         - name: quorate
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
@@ -95,6 +105,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- if .Values.zones.enabled }}
+            {{- include "quorate.zoneVariable" . | nindent 12 }}
+            {{- end }}
             {{- $common := include "quorate.commonSettings" . | fromJson }}
             {{- $defaults := dict
               "auth.allow_anonymous" (toString .Values.auth.allowAnonymous)

@@ -27,7 +27,7 @@ pub struct RaftMembership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReconcileStep {
     AddLearner(NodeId),
-    /// Adds one voter. `voters` is the complete new set.
+    /// `voters` is the complete new set. [`next_step`] adds one voter at a time.
     Promote {
         voters: BTreeSet<NodeId>,
     },

@@ -1,18 +1,31 @@
 //! What each client's delayed messages count towards the quota.
 //!
-//! A row names only the principal, so a replica knows the clients only of the messages whose append
-//! it has applied, and not of those in its snapshot. Replicas can thus differ: only the leader's
-//! statuses may depend on this, and `apply` never does.
+//! A pending row names only the principal, so from cluster version 4 on, a message of a principal
+//! has a second row that names its client.
 
 use imbl::{OrdMap, OrdSet};
+use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::digest::RowHasher;
 use crate::ids::Offset;
+use crate::table::{Schema, Table};
+
+/// The keys of a delayed message's author, and what the message counts towards the quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DelayedCharge {
+    pub(super) principal: u64,
+    pub(super) client: u64,
+    pub(super) bytes: u64,
+}
+
+pub(super) struct DelayedCharges;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct DelayedClients {
-    /// The key of each message's client.
-    by_offset: OrdMap<Offset, u64>,
-    usage: OrdMap<u64, u64>,
+    /// The other fields are derived from these rows.
+    pub(super) rows: Table<DelayedCharges>,
+    /// By the keys of the principal and the client.
+    usage: OrdMap<(u64, u64), u64>,
     /// The principal's key, the usage and the client's key.
     by_principal: OrdSet<(u64, u64, u64)>,
 }
@@ -28,15 +41,13 @@ pub struct DelayedHolder {
 }
 
 impl DelayedClients {
-    pub(super) fn add(&mut self, offset: Offset, principal: u64, client: u64, charge: u64) {
-        self.by_offset.insert(offset, client);
-        self.update(principal, client, |usage| usage + charge);
-    }
-
-    pub(super) fn remove(&mut self, offset: Offset, principal: u64, charge: u64) {
-        if let Some(client) = self.by_offset.remove(&offset) {
-            // A checkpoint can replace a row, and with it the size that was added.
-            self.update(principal, client, |usage| usage.saturating_sub(charge));
+    pub(super) fn set(&mut self, offset: Offset, new: Option<DelayedCharge>) {
+        if let Some(old) = self.rows.remove(&offset) {
+            self.update(old.principal, old.client, |usage| usage - old.bytes);
+        }
+        if let Some(new) = new {
+            self.rows.insert(offset, new);
+            self.update(new.principal, new.client, |usage| usage + new.bytes);
         }
     }
 
@@ -49,19 +60,36 @@ impl DelayedClients {
 
     /// May visit all messages.
     pub(super) fn first_offset(&self, client: u64) -> Option<Offset> {
-        let mut messages = self.by_offset.iter();
-        let (offset, _) = messages.find(|(_, key)| **key == client)?;
+        let mut messages = self.rows.iter();
+        let (offset, _) = messages.find(|(_, row)| row.client == client)?;
         Some(*offset)
     }
 
     fn update(&mut self, principal: u64, client: u64, update: impl FnOnce(u64) -> u64) {
-        let old = self.usage.remove(&client).unwrap_or(0);
+        let old = self.usage.remove(&(principal, client)).unwrap_or(0);
         self.by_principal.remove(&(principal, old, client));
         let new = update(old);
         if new > 0 {
-            self.usage.insert(client, new);
+            self.usage.insert((principal, client), new);
             self.by_principal.insert((principal, new, client));
         }
+    }
+}
+
+impl Schema for DelayedCharges {
+    const TAG: u8 = 173;
+    type Key = Offset;
+    type Value = DelayedCharge;
+
+    fn hash(offset: &Offset, charge: &DelayedCharge, hasher: &mut RowHasher) {
+        hasher.write_u64(offset.get());
+        hasher.write_u64(charge.principal);
+        hasher.write_u64(charge.client);
+        hasher.write_u64(charge.bytes);
+    }
+
+    fn row_bytes(_: &Offset, _: &DelayedCharge) -> usize {
+        128
     }
 }
 
@@ -73,12 +101,17 @@ mod tests {
     fn clients_are_ranked_within_their_principal_and_unknown_messages_are_ignored() {
         let mut clients = DelayedClients::default();
         let messages = [(1, 10, 5), (1, 11, 7), (2, 20, 9), (1, 10, 5)];
-        for (offset, (principal, client, charge)) in (0..).zip(messages) {
-            clients.add(Offset::new(offset), principal, client, charge);
+        for (offset, (principal, client, bytes)) in (0..).zip(messages) {
+            let charge = DelayedCharge {
+                principal,
+                client,
+                bytes,
+            };
+            clients.set(Offset::new(offset), Some(charge));
         }
         assert!(clients.of(1).eq([(10, 10), (7, 11)]));
-        for (offset, charge) in [(0, 5), (1, 7), (9, 1)] {
-            clients.remove(Offset::new(offset), 1, charge);
+        for offset in [0, 1, 9] {
+            clients.set(Offset::new(offset), None);
         }
         assert!(clients.of(1).eq([(5, 10)]));
         assert_eq!(clients.first_offset(10), Some(Offset::new(3)));

@@ -29,7 +29,7 @@ mod tables;
 mod tests;
 
 pub use dead_letter::DeadLetter;
-pub use delayed_clients::DelayedHolder;
+pub use delayed_clients::{DelayedCharge, DelayedHolder};
 pub use gaps::{Gap, Place};
 pub use requests::{
     BulkAction, ListRequest, Listing, MessageFilter, ObjectOutcomes, ObjectRequest, ObjectResponse,

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::delayed_clients::{DelayedClients, DelayedHolder};
+use super::delayed_clients::{DelayedCharge, DelayedClients, DelayedHolder};
 use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
-    Amount, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
+    Amount, Failure, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
 };
 use super::stream_sinks::{Attachment, Rewind, StreamSinks};
 use crate::ids::{Digest, ObjectId, Offset, StreamOffset, Timestamp};
@@ -31,6 +31,10 @@ const DELAYED_OVERHEAD_BYTES: u64 = 512;
 const MAX_MESSAGES_PER_MS: u64 = 1_000;
 /// The least that a restore adds to a stream's offsets, in case the clock is behind.
 const MIN_RESTORE_JUMP: u64 = 1_000_000_000;
+/// The most held-back delayed messages that are checked again at a time. No other waits for more.
+const MAX_DUE_HELD_BACK: usize = 1_024;
+/// How a node reports a delayed message that it holds back: as "Not authorized".
+const HELD_BACK: Failure = Failure::Rejected(0x87);
 
 type DueIndex = OrdSet<(ObjectId, Timestamp, Offset)>;
 
@@ -45,9 +49,10 @@ pub struct ObjectTables {
     /// Each is before its object's cursor, or in a gap. The remaining fields are derived from these
     /// rows.
     pending: Table<PendingRows>,
-    /// Each row is in one of these two. The second has the delayed messages that await a retry.
+    /// Each row is in one of these three. The last two have the delayed messages that await a retry.
     by_due: DueIndex,
     delayed_retries: DueIndex,
+    held_back: DueIndex,
     /// A queue's pending messages, except for the dead letters.
     retriable: OrdSet<(ObjectId, Offset)>,
     totals: OrdMap<ObjectId, PendingTotals>,
@@ -70,6 +75,7 @@ pub enum ObjectRow {
     Pending(ObjectId, Offset, Option<Pending>),
     Gaps(ObjectId, Offset, Option<Vec<u8>>),
     Attachment(ObjectId, Option<Attachment>),
+    DelayedCharge(Offset, Option<DelayedCharge>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -220,13 +226,16 @@ impl ObjectTables {
     }
 
     /// The pending messages that may be attempted at `now`, the longest due first. The retries of
-    /// delayed messages come last, because one principal can have any number held back.
+    /// delayed messages follow, and then some held-back ones, of which there can be any number.
     pub fn due(&self, id: ObjectId, now: Timestamp) -> impl Iterator<Item = Offset> {
         let first = (id, Timestamp::default(), Offset::default());
         let last = (id, now, Offset::MAX);
         let keys = self.by_due.range(first..=last);
         let retries = self.delayed_retries.range(first..=last);
-        keys.chain(retries).map(|(_, _, offset)| *offset)
+        let held_back = self.held_back.range(first..=last).take(MAX_DUE_HELD_BACK);
+        keys.chain(retries)
+            .chain(held_back)
+            .map(|(_, _, offset)| *offset)
     }
 
     /// The pending messages of all objects.
@@ -373,7 +382,7 @@ impl ObjectTables {
         self.principals_by_usage.iter().rev().copied()
     }
 
-    /// The same for the clients of one principal, as far as this replica knows them.
+    /// The same for the clients of one principal.
     pub fn delayed_usage_within(&self, principal: u64) -> impl Iterator<Item = (u64, u64)> {
         self.delayed_clients.of(principal)
     }
@@ -429,11 +438,14 @@ impl ObjectTables {
                 let principal = record.author.principal_key();
                 let pending = Pending::new(time, bytes, principal, delay.due);
                 self.set_pending(id, offset, Some(pending));
-                // An anonymous client has its principal's whole share.
-                if record.author.principal.is_some() {
-                    let client = record.author.client_key();
-                    let charge = Self::delayed_charge(Amount::one(bytes));
-                    self.delayed_clients.add(offset, principal, client, charge);
+                // An anonymous client has its principal's whole share. A stamp implies version 4.
+                if record.author.principal.is_some() && delay.stamp.is_some() {
+                    let charge = DelayedCharge {
+                        principal,
+                        client: record.author.client_key(),
+                        bytes: Self::delayed_charge(Amount::one(bytes)),
+                    };
+                    self.delayed_clients.set(offset, Some(charge));
                 }
             }
         }
@@ -734,7 +746,7 @@ impl ObjectTables {
                 let charge = Self::delayed_charge(amount);
                 self.update_usage(old.key, |usage| usage - charge);
                 if new.is_none() {
-                    self.delayed_clients.remove(offset, old.key, charge);
+                    self.delayed_clients.set(offset, None);
                 }
             } else {
                 self.retriable.remove(&(id, offset));
@@ -762,10 +774,12 @@ impl ObjectTables {
     }
 
     fn due_index(&mut self, id: ObjectId, row: &Pending) -> &mut DueIndex {
-        if id == ObjectId::DELAYED && row.failed_attempts > 0 && !row.is_dead_letter() {
-            &mut self.delayed_retries
-        } else {
+        if id != ObjectId::DELAYED || row.failed_attempts == 0 || row.is_dead_letter() {
             &mut self.by_due
+        } else if row.last_failure == Some(HELD_BACK) {
+            &mut self.held_back
+        } else {
+            &mut self.delayed_retries
         }
     }
 
@@ -794,7 +808,14 @@ impl ObjectTables {
         let to_attachment = |(id, row)| ObjectRow::Attachment(id, Some(row));
         let sinks = row_batches(&self.stream_sinks.rows);
         let sinks = sinks.map(move |rows| rows.into_iter().map(to_attachment).collect());
-        progress.chain(pending).chain(gaps).chain(sinks)
+        let to_charge = |(offset, row)| ObjectRow::DelayedCharge(offset, Some(row));
+        let charges = row_batches(&self.delayed_clients.rows);
+        let charges = charges.map(move |rows| rows.into_iter().map(to_charge).collect());
+        progress
+            .chain(pending)
+            .chain(gaps)
+            .chain(sinks)
+            .chain(charges)
     }
 
     pub(in crate::message_log) fn changes_to(&self, later: &Self) -> Vec<ObjectRow> {
@@ -811,6 +832,10 @@ impl ObjectTables {
         for (id, row) in self.stream_sinks.rows.changes_to(&later.stream_sinks.rows) {
             rows.push(ObjectRow::Attachment(id, row));
         }
+        let charges = &self.delayed_clients.rows;
+        for (offset, row) in charges.changes_to(&later.delayed_clients.rows) {
+            rows.push(ObjectRow::DelayedCharge(offset, row));
+        }
         rows
     }
 
@@ -823,6 +848,7 @@ impl ObjectTables {
                     _ = self.set_pending(id, offset, pending);
                 }
                 ObjectRow::Attachment(id, row) => self.stream_sinks.set(id, row),
+                ObjectRow::DelayedCharge(offset, row) => self.delayed_clients.set(offset, row),
                 ObjectRow::Gaps(id, key, page) => self.gaps.set_page(id, key, page.map(Arc::from)),
             }
         }
@@ -864,6 +890,7 @@ impl ObjectTables {
         let rows = self.progress.digest().with(self.pending.digest());
         rows.with(self.gaps.pages.digest())
             .with(self.stream_sinks.rows.digest())
+            .with(self.delayed_clients.rows.digest())
     }
 
     pub(in crate::message_log) fn validate(&self) {
@@ -871,6 +898,7 @@ impl ObjectTables {
         self.pending.validate();
         self.gaps.pages.validate();
         self.stream_sinks.rows.validate();
+        self.delayed_clients.rows.validate();
         for (id, progress) in self.progress.iter() {
             let mut previous = progress.cursor.place();
             for gap in self.gaps.after(*id, Offset::default()) {
@@ -878,7 +906,7 @@ impl ObjectTables {
                 previous = gap.end;
             }
         }
-        let indexed = self.by_due.len() + self.delayed_retries.len();
+        let indexed = self.by_due.len() + self.delayed_retries.len() + self.held_back.len();
         assert_eq!(indexed, self.pending.len());
         for ((id, offset), _) in self.pending.iter() {
             let is_passed = |progress| self.is_passed(*id, progress, *offset);

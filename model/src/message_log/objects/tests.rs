@@ -257,6 +257,23 @@ fn delayed_message_is_attempted_before_the_retries_that_were_due_earlier() {
     assert_eq!(due(&tables), [1]);
 }
 
+#[test]
+fn held_back_messages_are_checked_last_and_few_at_a_time() {
+    let row = |offset, reason| {
+        let row = Pending {
+            failed_attempts: 1,
+            last_failure: Some(Failure::Rejected(reason)),
+            ..UNTRIED
+        };
+        ObjectRow::Pending(ObjectId::DELAYED, Offset::new(offset), Some(row))
+    };
+    let mut tables = ObjectTables::default();
+    tables.apply_rows((0..2_000).map(|offset| row(offset, 0x87)).collect());
+    tables.apply_rows(vec![row(2_000, 0x97)]);
+    let due = tables.due(ObjectId::DELAYED, NOW).map(Offset::get);
+    assert!(due.eq([2_000].into_iter().chain(0..1_024)));
+}
+
 const SINK: ObjectId = ObjectId::new(2);
 
 fn cursor_at(ordinal: u64) -> ObjectCursor {

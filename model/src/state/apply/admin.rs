@@ -95,6 +95,9 @@ pub(super) fn execute(
             add_key(tx, *id, key)?;
             trim_logins(tx, name, MAX_LOGINS_PER_OPERATOR);
         }
+        AdminCommand::RecordBackup => {
+            tx.core.rows.last_backup.insert((), tx.time);
+        }
     }
     Ok(Reply::Done)
 }

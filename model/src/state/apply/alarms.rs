@@ -1,7 +1,8 @@
-//! Command handlers for the message log's alarms, and for the history of all alarms.
+//! Command handlers for the message log's alarms and limits, and for the history of all alarms.
 
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::alarm_history::{AlarmPeriod, MAX_ALARM_PERIODS};
+use crate::cluster::log_limits::LogLimitsUpdate;
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::change::Change;
 use crate::state::reply::Reply;
@@ -16,6 +17,18 @@ pub(super) fn raise(tx: &mut Transaction<'_>, alarm: &LogAlarm) -> CommandResult
 pub(super) fn clear(tx: &mut Transaction<'_>, alarm: &LogAlarm) -> CommandResult {
     if tx.view.has_alarm(alarm) {
         tx.emit(Change::AlarmCleared(alarm.clone()));
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn update_limits(tx: &mut Transaction<'_>, update: &LogLimitsUpdate) -> CommandResult {
+    let mut limits = tx.view.log_limits().clone();
+    limits.update(update.clone());
+    limits
+        .disks
+        .retain(|(core, _)| tx.view.member(*core).is_some());
+    if limits != *tx.view.log_limits() {
+        tx.emit(Change::LogLimitsSet(Box::new(limits)));
     }
     Ok(Reply::Done)
 }

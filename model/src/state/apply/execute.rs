@@ -115,6 +115,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             tx.emit(Change::QuotasSet(*quotas));
             Ok(Reply::Done)
         }
+        Command::UpdateLogLimits(update) => alarms::update_limits(tx, update),
         Command::StartRebalance { rate } => rebalance::start(tx, *rate),
         Command::ReportRebalance { started, progress } => {
             rebalance::report(tx, *started, *progress)
@@ -181,6 +182,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             sessions::commit_reactor_cursor(tx, *reactor, offsets)
         }
         Command::UpdatePlacement { shard, event } => placement::update(tx, *shard, *event),
+        Command::SetProfile(profile) => placement::set_profile(tx, profile),
+        Command::AdjustPlacement(adjustment) => placement::adjust(tx, **adjustment),
         Command::ExpireSessions => sessions::expire_sessions(tx),
         Command::DropSessions { user } => {
             session_drops::drop_sessions(tx, user);

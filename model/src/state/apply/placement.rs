@@ -1,6 +1,7 @@
 //! Keeps the placement of the message log's shards in step with the cores.
 
-use crate::cluster::log_layout::{LogLayout, PlacementEvent};
+use crate::cluster::log_layout::{Adjustment, LogLayout, PlacementEvent};
+use crate::cluster::profile::Profile;
 use crate::limits::{CommandLimit, MAX_SHARDS};
 use crate::state::apply::transaction::{CommandResult, Transaction, check_size};
 use crate::state::change::Change;
@@ -23,11 +24,29 @@ pub(super) fn update(tx: &mut Transaction<'_>, shard: u8, event: PlacementEvent)
     Ok(Reply::Done)
 }
 
+pub(super) fn set_profile(tx: &mut Transaction<'_>, profile: &Profile) -> CommandResult {
+    tx.emit(Change::ProfileSet {
+        node: tx.origin.node,
+        profile: Box::new(profile.clone()),
+    });
+    Ok(Reply::Done)
+}
+
+pub(super) fn adjust(tx: &mut Transaction<'_>, adjustment: Adjustment) -> CommandResult {
+    let layout = tx.view.log_layout();
+    let due = layout.map_or_else(Vec::new, |layout| layout.adjustments(&tx.view.cores()));
+    if let Some((_, layout)) = due.into_iter().find(|(due, _)| *due == adjustment) {
+        tx.emit(Change::LogLayoutSet(layout));
+    }
+    Ok(Reply::Done)
+}
+
 /// Plans the placement again after a command that may have changed the set of cores.
 pub(super) fn review(tx: &mut Transaction<'_>, command: &Command) {
     if matches!(
         command,
         Command::MemberUp { .. }
+            | Command::SetProfile(_)
             | Command::RetireMember { .. }
             | Command::RemoveMember { .. }
             | Command::ReplaceMember { .. }
@@ -41,7 +60,7 @@ fn replan(tx: &mut Transaction<'_>, change: impl FnOnce(&mut LogLayout)) {
         return;
     };
     change(&mut layout);
-    layout.plan(tx.view.members());
+    layout.plan(&tx.view.cores());
     if tx.view.log_layout() != Some(&layout) {
         tx.emit(Change::LogLayoutSet(layout));
     }

@@ -21,7 +21,9 @@ use crate::cluster::config::ConfigOverrides;
 use crate::cluster::event::Event;
 use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
+use crate::cluster::log_limits::LogLimits;
 use crate::cluster::member::Member;
+use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::Rebalance;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
@@ -117,6 +119,9 @@ pub(in crate::state) enum Chunk {
     },
     ObjectUsages(Vec<(ObjectId, ObjectUsage)>),
     Relocations(Vec<(ObjectId, Relocation)>),
+    Profiles(Vec<(NodeId, Profile)>),
+    LastBackup(Vec<((), Timestamp)>),
+    LogLimits(Box<LogLimits>),
 }
 
 /// The parts of the state that are not tables.

@@ -145,6 +145,7 @@ impl Restorer {
             Chunk::Alarms(rows) => self.view.alarms.extend(rows),
             Chunk::Quotas(quotas) => self.view.quotas.set(Some(quotas)),
             Chunk::ClockOffset(offset) => self.view.clock_offset.set(Some(offset)),
+            Chunk::LogLimits(limits) => self.view.log_limits.set(Some(*limits)),
             Chunk::Rebalance(rebalance) => self.view.rebalance.set(Some(rebalance)),
             Chunk::Settings(rows) => self.view.settings.extend(rows),
             Chunk::Tombstones(rows) => self.core.tombstones.extend(rows),
@@ -183,6 +184,7 @@ impl Restorer {
                 let policy = self.view.access.policy_mut(is_draft);
                 policy.password_resets.extend(rows);
             }
+            Chunk::Profiles(rows) => self.view.profiles.extend(rows),
             Chunk::Hints(rows) => self.view.hints.extend(rows),
             Chunk::Objects(rows) => self.view.catalog.restore(rows),
             Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),
@@ -193,6 +195,7 @@ impl Restorer {
             Chunk::ReactorCursors(rows) => self.core.reactor_cursors.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
+            Chunk::LastBackup(rows) => self.core.last_backup.extend(rows),
             Chunk::ConfigSecrets(rows) => self.core.config_secrets.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),

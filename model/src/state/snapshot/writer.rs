@@ -117,12 +117,20 @@ fn chunks(
         boxed(view.log_layout.get().cloned().map(Chunk::LogLayout)),
         boxed(row_batches(&view.alarms).map(Chunk::Alarms)),
         boxed(view.quotas.get().copied().map(Chunk::Quotas)),
+        boxed(
+            view.log_limits
+                .get()
+                .cloned()
+                .map(Box::new)
+                .map(Chunk::LogLimits),
+        ),
         boxed(view.rebalance.get().copied().map(Chunk::Rebalance)),
         boxed(view.clock_offset.get().copied().map(Chunk::ClockOffset)),
         boxed(row_batches(&view.settings).map(Chunk::Settings)),
         boxed(view.access.header().map(Chunk::Access)),
         boxed(policy_chunks(&view.access.policy, false)),
         boxed(draft.into_iter().flatten()),
+        boxed(row_batches(&view.profiles).map(Chunk::Profiles)),
         boxed(row_batches(&view.hints).map(Chunk::Hints)),
         boxed(row_batches(&view.api_keys).map(Chunk::ApiKeys)),
         boxed(row_batches(&view.catalog.objects).map(Chunk::Objects)),
@@ -146,6 +154,7 @@ fn chunks(
         boxed(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog)),
         boxed(row_batches(&core.config_secrets).map(Chunk::ConfigSecrets)),
         boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
+        boxed(row_batches(&core.last_backup).map(Chunk::LastBackup)),
         boxed(alarm_history),
     ];
     append_end(contents.into_iter().flatten(), digest)

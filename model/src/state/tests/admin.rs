@@ -183,3 +183,15 @@ fn replicant_may_not_propose_the_changes_of_operators() {
         assert!(!is_allowed, "{command:?}");
     }
 }
+
+#[test]
+fn last_backup_survives_a_snapshot() {
+    let mut cluster = TestCluster::formed();
+    let record = admin(AdminCommand::RecordBackup);
+    assert_eq!(record.required_version(), Some(4));
+    assert_eq!(cluster.state.last_backup(), None);
+    cluster.accepts(record);
+    let mut snapshot = cluster.state.snapshot();
+    let restored = ClusterState::restore(0, std::iter::from_fn(|| snapshot.next_chunk())).unwrap();
+    assert_eq!(restored.last_backup(), Some(cluster.state.time()));
+}

@@ -3,6 +3,7 @@
 use super::*;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::alarm_history::{AlarmId, AlarmPeriod, MAX_ALARM_PERIODS};
+use crate::cluster::log_limits::{CoreDisk, LogLimitsUpdate};
 
 fn create_log(shards: u8) -> Command {
     Command::CreateLog {
@@ -96,4 +97,19 @@ fn full_history_drops_its_oldest_cleared_alarm() {
     let kept: Vec<_> = restored.alarm_history().cloned().collect();
     assert_eq!(kept.len(), MAX_ALARM_PERIODS);
     assert_eq!(kept[..2], [period(0), period(2)]);
+}
+
+#[test]
+fn only_the_disks_of_members_are_recorded() {
+    let mut cluster = TestCluster::formed();
+    let disk = CoreDisk {
+        capacity: 2,
+        available: 1,
+    };
+    for node in [1, 9, 1] {
+        let update = LogLimitsUpdate::Disk(NodeId::new(node), disk);
+        cluster.accepts(Command::UpdateLogLimits(Box::new(update)));
+    }
+    let restored = cluster.snapshot_round_trip();
+    assert_eq!(restored.view().log_limits().disks, [(NodeId::new(1), disk)]);
 }

@@ -16,6 +16,9 @@ pub struct ClusterStatus {
     pub term: u64,
     /// Availability of the voting cores.
     pub quorum: Quorum,
+    /// What the cluster can survive now; null until an upgrade from 0.3 has been finalized.
+    #[serde(default)]
+    pub survives: Option<FaultTolerance>,
     /// True if no leader or no quorum is reachable, so the status may be out of date.
     pub stale: bool,
     /// All members, sorted by name.
@@ -35,6 +38,19 @@ pub struct Quorum {
     pub needed: u32,
 }
 
+/// The further failures after which every Raft group still has a majority that is in sync.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FaultTolerance {
+    /// False if some group has no leader or no such majority now.
+    pub has_majorities: bool,
+    /// Number of cores that can fail, whichever they are.
+    pub cores: u32,
+    /// Whether any one zone can fail instead. False unless all cores have a zone.
+    pub any_zone: bool,
+    /// The zones whose loss would stop a group.
+    pub critical_zones: Vec<String>,
+}
+
 /// The status of one cluster member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeStatus {
@@ -44,6 +60,9 @@ pub struct NodeStatus {
     pub id: String,
     /// Roles of the node: `core`, `replicant` or both.
     pub roles: Vec<String>,
+    /// Zone of the node (`node.zone`); null if it has none.
+    #[serde(default)]
+    pub zone: Option<String>,
     /// Raft role of a core, or readiness of a replicant.
     pub state: NodeState,
     /// Last revision (Raft log index) that the node has applied; null if it did not respond.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::DrainStatus;
-use super::{DiskAlarm, NodeState, Quorum};
+use super::{DiskAlarm, FaultTolerance, NodeState, Quorum};
 
 /// The state of consensus and replication, as the nodes report it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +21,9 @@ pub struct Topology {
     pub term: u64,
     /// Availability of the voting cores.
     pub quorum: Quorum,
+    /// What the cluster can survive now; null until an upgrade from 0.3 has been finalized.
+    #[serde(default)]
+    pub survives: Option<FaultTolerance>,
     /// True if no leader or no quorum is reachable, so the member list may be out of date.
     pub stale: bool,
     /// All members, sorted by name.
@@ -38,6 +41,9 @@ pub struct TopologyNode {
     pub id: String,
     /// Roles of the node: `core`, `replicant` or both.
     pub roles: Vec<String>,
+    /// Zone of the node (`node.zone`); null if it has none.
+    #[serde(default)]
+    pub zone: Option<String>,
     /// Raft role of a core, or readiness of a replicant; `down` if it did not respond.
     pub state: NodeState,
     /// Whether the cluster regards the node as up. It marks a node that serves clients down when

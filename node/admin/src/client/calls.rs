@@ -166,6 +166,22 @@ impl AdminClient {
         self.get("/api/v1/cluster/upgrade").await
     }
 
+    pub async fn scrub_report(&self) -> Result<ScrubReport, ClientError> {
+        self.get("/api/v1/cluster/scrub").await
+    }
+
+    /// Returns the report from before the start.
+    pub async fn start_scrub(&self) -> Result<ScrubReport, ClientError> {
+        self.post("/api/v1/cluster/scrub", &NoParameters {}).await
+    }
+
+    pub async fn discard_lost(
+        &self,
+        request: &DiscardLostRequest,
+    ) -> Result<LostMessages, ClientError> {
+        self.post("/api/v1/cluster/scrub/discard", request).await
+    }
+
     pub async fn finalize_upgrade(&self) -> Result<UpgradeStatus, ClientError> {
         self.post("/api/v1/cluster/upgrade/finalize", &NoParameters {})
             .await
@@ -176,6 +192,14 @@ impl AdminClient {
     pub async fn backup(&self, sink: Sink<'_>) -> Result<(), ClientError> {
         self.post_long("/api/v1/backup", &NoParameters {}, Some(sink))
             .await
+    }
+
+    pub async fn backup_status(&self) -> Result<BackupStatus, ClientError> {
+        self.get(LAST_BACKUP_PATH).await
+    }
+
+    pub async fn record_backup(&self) -> Result<BackupStatus, ClientError> {
+        self.post(LAST_BACKUP_PATH, &NoParameters {}).await
     }
 
     pub async fn recovery_status(&self) -> Result<RecoveryStatus, ClientError> {
@@ -198,6 +222,11 @@ impl AdminClient {
 
     pub async fn drain_status(&self, node: Option<&str>) -> Result<DrainStatus, ClientError> {
         self.get(&drain_path(node)).await
+    }
+
+    pub async fn stop_safety(&self, node: Option<&str>) -> Result<StopSafety, ClientError> {
+        let path = String::from("/api/v1/node/safe-to-stop");
+        self.get(&with_parameters(path, &[("node", node)])).await
     }
 
     pub async fn undrain(&self, node: Option<&str>) -> Result<DrainStatus, ClientError> {
@@ -770,6 +799,14 @@ impl AdminClient {
     ) -> Result<StoredMessagePage, ClientError> {
         let path = paged("/api/v1/delayed", page);
         self.get(&with_selector(path, selector)).await
+    }
+
+    pub async fn cancel_matching_delayed(
+        &self,
+        query: &BulkQuery,
+    ) -> Result<BulkResult, ClientError> {
+        let path = String::from("/api/v1/delayed/matching");
+        self.delete(&with_bulk_query(path, query)).await
     }
 
     /// Cancels the delayed message `id`, or else all.

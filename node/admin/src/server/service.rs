@@ -262,6 +262,7 @@ fn is_read(head: &Parts) -> bool {
 /// secrets nor anything about operators.
 pub fn is_open_to_members(head: &Parts) -> bool {
     let open_paths = [
+        "/api/v1/backup/last",
         "/api/v1/cluster/alarms/history",
         "/api/v1/cluster/history",
         "/api/v1/tokens",

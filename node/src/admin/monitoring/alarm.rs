@@ -1,6 +1,7 @@
 //! Builds alarms.
 
 use quorate_admin::api::{Alarm, Severity};
+use quorate_model::cluster::log_limits::LogLimits;
 use quorate_model::message_log::LogAlarm;
 
 /// The alarm concerns the whole cluster until a node is set.
@@ -43,6 +44,44 @@ pub(super) fn locked_users_alarm(count: usize) -> Option<Alarm> {
     })
 }
 
+pub(super) fn limit_alarms(limits: &LogLimits) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    if limits.awaits_confirmation {
+        alarms.push(alarm(
+            "limits_unconfirmed",
+            Severity::Warning,
+            "The leader's `sessions.*` limits would discard messages, and are not in force",
+            "Raise them again, or run `quorate config reload` on the leader, which counts the \
+             messages and asks.",
+        ));
+    }
+    let Some(budget) = limits.budget else {
+        return alarms;
+    };
+    if budget.is_overcommitted {
+        alarms.push(alarm(
+            "disk_too_small",
+            Severity::Warning,
+            "The stored messages need more space than the cores' disks can safely give them",
+            "Free or add space on the core with the lowest `quorate_disk_room_bytes`, or lower \
+             `sessions.max_log_bytes` or the limits of the largest streams, queues and sinks.",
+        ));
+    }
+    if limits.caps_objects {
+        let megabytes = budget.objects >> 20;
+        alarms.push(alarm(
+            "objects_exceed_disk",
+            Severity::Warning,
+            format!(
+                "Streams, queues and sinks share {megabytes} MB of disk, so the largest drop or \
+                 refuse messages before their own limits"
+            ),
+            "Add disk space on the cores, or lower the objects' `--max-bytes` until they fit.",
+        ));
+    }
+    alarms
+}
+
 /// `None` for the other alarms of the message log, which the nodes' reports show.
 pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
     let LogAlarm::LargeBacklog(backlog) = raised else {
@@ -58,7 +97,8 @@ pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
         holder = format!("{holder} of user {:?}", user.as_str());
     }
     let remedy = "Bring it online or speed it up, remove it with `quorate session drop`, or raise \
-                  `sessions.max_log_bytes`. `quorate session list --by-backlog` shows all backlogs.";
+                  `sessions.max_log_bytes` if the disks have room. \
+                  `quorate session list --by-backlog` shows all backlogs.";
     if backlog.is_refusing {
         return Some(
             alarm(

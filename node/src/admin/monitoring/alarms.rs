@@ -134,6 +134,8 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     }
     let core = reports.values().find_map(|report| report.core.as_ref());
     alarms.extend(core.iter().flat_map(|core| core.backlog_alarms.clone()));
+    let mut cores = reports.values().filter_map(|report| report.core.as_ref());
+    alarms.extend(cores.find_map(|core| core.backup_alarm.clone()));
     // Only the replicas of the object shard report the quota on delayed messages.
     let cores = reports.values().filter_map(|report| report.core.as_ref());
     let quotas: BTreeMap<_, _> = cores.flat_map(|core| &core.quotas).collect();

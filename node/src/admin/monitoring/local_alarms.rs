@@ -10,6 +10,8 @@ use quorate_wiring::ClusterHandle;
 
 use super::alarm::alarm;
 
+pub(super) const STREAM_SCANNED: &str = "stream_scanned";
+
 /// Exceeds the error of a node's estimate of cluster time.
 const MAX_SKEW_MS: u64 = 5_000;
 /// How long a step of the cores' clocks is reported.
@@ -60,6 +62,25 @@ pub(super) fn clock(cluster: &ClusterHandle, is_leader: bool) -> Option<Alarm> {
         ),
         "Check that they are right now. Messages and sessions expire on time.",
     ))
+}
+
+pub(super) fn scans(broker: &BrokerAdmin) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    for scanner in broker.scanners() {
+        let mut reader = format!("Client {:?}", scanner.client_id);
+        if let Some(user) = &scanner.user {
+            reader = format!("{reader} of user {user:?}");
+        }
+        let raised = alarm(
+            STREAM_SCANNED,
+            Warning,
+            format!("{reader} reads far more of a stream than it receives, and is being slowed"),
+            "`quorate client show ID` lists its filters. Give those topics a stream of their own, \
+             or run `quorate ban add client:ID`.",
+        );
+        alarms.push(raised.about(scanner.user.unwrap_or(scanner.client_id)));
+    }
+    alarms
 }
 
 pub(super) fn latency(cluster: &ClusterHandle) -> Option<Alarm> {

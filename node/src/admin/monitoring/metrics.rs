@@ -15,7 +15,9 @@ use prometheus_client::registry::Registry;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
+use quorate_model::cluster::log_limits::LogLimits;
 use quorate_model::cluster::member::Roles;
+use quorate_model::ids::NodeId;
 use quorate_model::limits::Resource;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::message_log::objects::ObjectTables;
@@ -30,7 +32,7 @@ use utoipa_axum::routes;
 
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
-use super::{connectors, expiry, local_alarms, objects};
+use super::{backups, connectors, expiry, local_alarms, objects, placement};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::process::{ResourceUsage, open_file_count};
@@ -40,7 +42,9 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let registry = scrape::registry(move |scrape| {
         node_metrics(scrape, &node);
         expiry::metrics(scrape, &node);
+        backups::metrics(scrape, &node);
         objects::metrics(scrape, &node);
+        placement::metrics(scrape, &node);
         connectors::metrics(scrape, &node);
         if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
             scrape.family(
@@ -141,6 +145,11 @@ fn process_metrics(scrape: &mut Scrape<'_>, started_at: SystemTime) {
             limit,
         );
     }
+    scrape.counter(
+        "quorate_log_lines_dropped_total",
+        "Log lines that were dropped because stderr did not accept them in time.",
+        crate::terminal::stderr::dropped_lines(),
+    );
     if let Some(count) = open_file_count() {
         scrape.gauge(
             "process_open_fds",
@@ -168,6 +177,42 @@ fn process_metrics(scrape: &mut Scrape<'_>, started_at: SystemTime) {
     }
 }
 
+fn scrub_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
+    let status = node.scrub_status();
+    let mut completed_at = None;
+    node.view(|view| {
+        completed_at = status
+            .completed_at
+            .map(|time| view.clock_offset().to_wall(time));
+    });
+    scrape.gauge(
+        "quorate_scrub_completed_timestamp_seconds",
+        "When this core last finished verifying all its data, or 0 if not since it started.",
+        completed_at.map_or(0, |time| time.get() / 1_000),
+    );
+    scrape.counter(
+        "quorate_scrub_verified_bytes_total",
+        "Approximate amount of stored data that this core has verified, in bytes.",
+        status.verified_bytes,
+    );
+    scrape.counter(
+        "quorate_scrub_repairs_total",
+        "Damaged records and files that this core has written again.",
+        status.repairs,
+    );
+    scrape.counter(
+        "quorate_scrub_fetched_bytes_total",
+        "Data that this core has received from others to repair damaged entries, in bytes.",
+        status.fetched_bytes,
+    );
+    let entries = status.unrepaired.values().map(|found| found.entries.len());
+    scrape.gauge(
+        "quorate_scrub_unrepaired",
+        "Damaged entries and files that this core has not been able to repair.",
+        entries.sum::<usize>() + status.damaged_files.len(),
+    );
+}
+
 fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     let Some(core) = node.core() else {
         return;
@@ -185,6 +230,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
         "Time to sync the Raft log to this core's disk.",
         groups.map(|(group, latencies)| ([("group", group)], latencies.fsync)),
     );
+    scrub_metrics(scrape, node);
     let disk = node.disk_state();
     scrape.gauge(
         "quorate_disk_low",
@@ -201,6 +247,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
+        budget_metrics(scrape, state.view().log_limits(), core.node());
         if state.is_complete() {
             quota_metrics(scrape, state, objects.as_ref());
         }
@@ -219,6 +266,11 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
             shard.bytes,
         );
     }
+    scrape.gauge(
+        "quorate_message_log_index_bytes",
+        "Memory that this core uses to find stored messages by filter, with its cache, in bytes.",
+        shards.iter().map(|shard| shard.index_bytes).sum::<u64>(),
+    );
     shards.retain(|shard| !shard.stores_objects);
     scrape.family(
         "quorate_message_log_messages",
@@ -359,6 +411,35 @@ fn replicant_metrics(scrape: &mut Scrape<'_>, node: &Replicant) {
         );
         cluster_metrics(scrape, view);
     });
+}
+
+fn budget_metrics(scrape: &mut Scrape<'_>, limits: &LogLimits, core: NodeId) {
+    scrape.gauge(
+        "quorate_disk_room_bytes",
+        "Disk space that all shards may take on this core, as last reported, or 0 if unknown.",
+        limits.disk_of(core).map_or(0, |disk| disk.available),
+    );
+    let max_log_bytes = limits
+        .sessions
+        .as_ref()
+        .map_or(0, |limits| limits.log_bytes);
+    scrape.gauge(
+        "quorate_message_log_budget_bytes",
+        "The sessions' share of the disks, at most sessions.max_log_bytes, or 0 if unknown.",
+        limits
+            .budget
+            .map_or(0, |budget| budget.sessions.min(max_log_bytes)),
+    );
+    scrape.gauge(
+        "quorate_object_shard_budget_bytes",
+        "Share of the disks for streams, queues, sinks and delayed messages, or 0 if unknown.",
+        limits.budget.map_or(0, |budget| budget.objects),
+    );
+    scrape.gauge(
+        "quorate_message_log_overfull_shards",
+        "Number of shards whose heavy publishers wait until space has been freed.",
+        limits.overfull_shards.len(),
+    );
 }
 
 fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {

@@ -4,19 +4,22 @@
 //! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
 //! every node's `report`. `expiry` adds the metrics and alarms for certificates, `objects` those
 //! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
-//! `alarm_history` records when each alarm was active.
+//! `alarm_history` records when each alarm was active. `backups` watches the last backup's age. `placement` covers zones and replication.
 
 mod alarm;
 mod alarm_history;
 mod alarms;
+pub(super) mod backups;
 mod connectors;
 mod expiry;
 mod local_alarms;
 mod metrics;
 mod objects;
+mod placement;
 mod probes;
 pub(super) mod report;
 mod scrape;
+pub(super) mod scrub;
 pub(super) mod stats;
 mod topology;
 
@@ -29,6 +32,7 @@ pub(super) fn router(node: &Arc<LocalNode>) -> Router {
         .merge(metrics::router(Arc::clone(node)))
         .merge(alarm_history::router())
         .merge(probes::router())
+        .merge(scrub::router())
         .merge(stats::router())
         .merge(topology::router(Arc::clone(node)))
 }

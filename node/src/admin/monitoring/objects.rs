@@ -178,8 +178,8 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
             "no_disk_for_objects",
             Critical,
             "Streams, queues and delayed publishes refuse messages for lack of disk space",
-            "They need twice `sessions.min_free_disk` free on the cores. Add disk space, or lower \
-             the limits of the largest in `quorate stream list` and `quorate queue list`.",
+            "Add disk space on the cores, or drain the largest in `quorate stream list`, \
+             `quorate queue list` and `quorate sink list`.",
         ));
     }
     alarms.extend(delayed_alarm(

@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::{HealthCheck, QueryParams};
 use quorate_core::{CoreNode, DiskState, Phase, Role};
+use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
 use serde::Deserialize;
@@ -70,8 +71,10 @@ async fn readyz(
     checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
     checks.extend(node.broker.health_checks());
     let (status, text) = report(&checks, query.verbose.is_some());
-    let warning = node.broker.warning().filter(|_| query.verbose.is_some());
-    (status, warning.unwrap_or_default() + &text)
+    match query.verbose {
+        Some(_) => (status, node.broker.warnings() + &text),
+        None => (status, text),
+    }
 }
 
 fn report(checks: &[HealthCheck], is_verbose: bool) -> (StatusCode, String) {
@@ -126,7 +129,9 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
     {
         checks.push(check("state", false, Some(error.to_string())));
     }
-    if core.disk_state() == Some(DiskState::Low) {
+    // If the log is full everywhere, the clients that would drain it have no better node.
+    let is_log_full = || node.view(ClusterView::is_log_full).unwrap_or(false);
+    if core.disk_state() == Some(DiskState::Low) && !is_log_full() {
         let detail = "less than sessions.min_free_disk is free".to_owned();
         checks.push(check("disk", false, Some(detail)));
     }

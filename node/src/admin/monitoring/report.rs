@@ -18,10 +18,11 @@ use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
-use super::alarm::{backlog_alarm, locked_users_alarm, refused_file_alarm};
-use super::{connectors, expiry, local_alarms};
+use super::alarm::{backlog_alarm, limit_alarms, locked_users_alarm, refused_file_alarm};
+use super::{backups, connectors, expiry, local_alarms, scrub};
 use crate::admin::access::local_policy;
 use crate::admin::cluster::{disk_alarm, node_state};
+use crate::admin::fault_tolerance::{LedGroup, led_groups};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
 use crate::admin::stats_history::Findings;
@@ -82,7 +83,11 @@ pub(super) struct CoreReport {
     pub(super) quotas: BTreeMap<String, u64>,
     /// The alarms that name the largest backlogs, and that for users locked because of theirs.
     pub(super) backlog_alarms: Vec<Alarm>,
+    #[serde(default)]
+    pub(super) backup_alarm: Option<Alarm>,
     pub(super) findings: Findings,
+    #[serde(default)]
+    pub(super) led_groups: Vec<LedGroup>,
     /// By the number of each shard that this core leads.
     pub(super) backlogs: BTreeMap<u8, Backlog>,
 }
@@ -124,10 +129,12 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     let mut alarms = expiry::local_alarms(node);
     let is_leader = status.leader == Some(status.node);
     alarms.extend(local_alarms::clock(&node.cluster, is_leader));
+    alarms.extend(scrub::local_alarms(node));
     alarms.extend(connectors::local_alarms(node));
     alarms.extend(node.files.refusals().into_iter().map(refused_file_alarm));
     alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
+    alarms.extend(broker.into_iter().flat_map(local_alarms::scans));
     let mut report = Report {
         state: node_state(status.role),
         has_listeners: node.broker.has_listeners(),
@@ -236,8 +243,10 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         } = measured.size;
         backlogs.insert(measured.shard, Backlog { messages, bytes });
     }
+    let led_groups = led_groups(core);
     let objects = core.object_tables();
     let locked_users = local_policy(node).map_or(0, |policy| node.files.locked_users(&policy));
+    let backup_alarm = backups::overdue_alarm(node);
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
             let ceiling = state.view().quotas().ceiling(resource).max(1);
@@ -260,9 +269,12 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
                 .view()
                 .alarms()
                 .filter_map(backlog_alarm)
+                .chain(limit_alarms(state.view().log_limits()))
                 .chain(locked_users_alarm(locked_users))
                 .collect(),
+            backup_alarm,
             findings,
+            led_groups,
             backlogs,
         }
     });

@@ -107,6 +107,7 @@ async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>)
             .await;
         if let Ok(survey) = Survey::new(node, &all_members, &responses.received) {
             let topology = survey.topology;
+            *node.stats.fault_tolerance.lock() = topology.survives;
             let _ = observations.try_send(Observation {
                 time: node.cluster.clock().now(),
                 alarms: survey.alarms,

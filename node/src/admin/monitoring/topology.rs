@@ -19,9 +19,13 @@ use utoipa_axum::routes;
 
 use super::alarms;
 use super::connectors::unsupported_alarms;
+use super::local_alarms::STREAM_SCANNED;
 use super::objects::{self, Publishers};
+use super::placement;
 use super::report::Report;
+use super::scrub;
 use crate::admin::cluster::role_names;
+use crate::admin::fault_tolerance;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::admin::members::Query;
 
@@ -110,15 +114,29 @@ impl Survey {
             node.config.node.name.to_string(),
         );
         let by_id = reports.iter().map(|(member, report)| (member.id, report));
-        let topology = assemble(names, members, &by_id.collect());
+        let mut topology = assemble(names, members, &by_id.collect());
+        let led_groups = reports
+            .iter()
+            .filter_map(|(core, report)| Some((core.id, report.core.as_ref()?.led_groups.clone())))
+            .collect();
+        topology.survives = node.view(|view| fault_tolerance::assess(view, &led_groups))?;
+        let mut zones = node.zones();
+        for member in &mut topology.nodes {
+            member.zone = zones.remove(&member.name);
+        }
         let by_name = reports
             .iter()
             .map(|(member, report)| (member.name.to_string(), report));
-        let node_alarms = alarms::evaluate(&topology, &by_name.collect());
+        let mut node_alarms = alarms::evaluate(&topology, &by_name.collect());
+        node_alarms.extend(node.view(|view| placement::alarms(view, topology.survives.as_ref()))?);
         let all_alarms = |publishers| {
             let mut alarms = node_alarms.clone();
             alarms.extend(objects::alarms(node, publishers));
             alarms.extend(unsupported_alarms(node));
+            if publishers == Publishers::Withheld {
+                alarms.retain(|alarm| alarm.name != STREAM_SCANNED);
+                alarms.iter_mut().for_each(scrub::withhold_names);
+            }
             alarms.sort_by_key(|alarm| alarm.severity);
             alarms
         };
@@ -171,6 +189,7 @@ fn assemble(
             name: member.name.to_string(),
             id: member.id.to_string(),
             roles: role_names(member.roles),
+            zone: None,
             state: report.map_or(NodeState::Down, |report| report.state),
             marked_up: member.is_up(),
             version: member.version.clone(),
@@ -206,6 +225,7 @@ fn assemble(
             voters,
             needed,
         },
+        survives: None,
         stale: leader.is_none(),
         shards: shards(
             members

@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_admin::api::{BulkQuery, BulkResult, MessageSelector, Problem};
-use quorate_model::ids::Offset;
+use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
-use quorate_model::object::{Object, ObjectKind};
+use quorate_model::object::ObjectKind;
 
 use super::catalog;
 use super::messages::Scan;
@@ -30,11 +30,56 @@ pub(super) enum Operation {
     PurgeMessages,
 }
 
+/// The object of an operation.
+struct Subject<'a> {
+    id: ObjectId,
+    name: &'a str,
+    /// Says where the messages are, in the confirmation of a purge.
+    place: String,
+    audit_action: &'static str,
+}
+
 pub(super) async fn run(
     node: &LocalNode,
     caller: &Caller,
     kind: ObjectKind,
     name: &str,
+    operation: Operation,
+    query: BulkQuery,
+) -> Result<BulkResult, Problem> {
+    let object = catalog::find(&catalog::current(node).await?, kind, name)?;
+    let place = if operation == Operation::PurgeMessages {
+        format!("of {kind} `{name}`")
+    } else {
+        String::from("from the dead letters")
+    };
+    let subject = Subject {
+        id: object.id,
+        name,
+        place,
+        audit_action: operation.audit_action(kind),
+    };
+    run_on(node, caller, subject, operation, query).await
+}
+
+pub(super) async fn cancel_delayed(
+    node: &LocalNode,
+    caller: &Caller,
+    query: BulkQuery,
+) -> Result<BulkResult, Problem> {
+    let subject = Subject {
+        id: ObjectId::DELAYED,
+        name: "$delayed",
+        place: String::from("scheduled for later"),
+        audit_action: "delayed.cancel",
+    };
+    run_on(node, caller, subject, Operation::PurgeMessages, query).await
+}
+
+async fn run_on(
+    node: &LocalNode,
+    caller: &Caller,
+    subject: Subject<'_>,
     operation: Operation,
     query: BulkQuery,
 ) -> Result<BulkResult, Problem> {
@@ -46,17 +91,16 @@ pub(super) async fn run(
     };
     check_filter(&filter)?;
     let range = query.from.as_deref().map(parse_range).transpose()?;
-    let object = catalog::find(&catalog::current(node).await?, kind, name)?;
-    let target = format!("{name}: {}", operation.describe(&filter));
-    let mut scan = Scan::new(node, object.id, operation.selection(), filter, range).await?;
+    let target = format!("{}: {}", subject.name, operation.describe(&filter));
+    let mut scan = Scan::new(node, subject.id, operation.selection(), filter, range).await?;
     if operation.action() == BulkAction::Purge {
-        discard::check(caller, count(node, &object, operation, scan.clone())).await?;
+        discard::check(caller, count(node, &subject.place, scan.clone())).await?;
     }
 
     let result = scan
         .run_for(node, operation.action(), CHANGE_TIME_LIMIT)
         .await;
-    let audit_action = operation.audit_action(kind);
+    let audit_action = subject.audit_action;
     if let Err(problem) = result {
         node.audit(caller, audit_action, format!("{target}, unconfirmed"))
             .await;
@@ -100,12 +144,7 @@ fn check_filter(filter: &MessageFilter) -> Result<(), Problem> {
 }
 
 /// What a purge would discard.
-async fn count(
-    node: &LocalNode,
-    object: &Object,
-    operation: Operation,
-    mut scan: Scan,
-) -> Result<Loss, Problem> {
+async fn count(node: &LocalNode, place: &str, mut scan: Scan) -> Result<Loss, Problem> {
     let result = scan
         .run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
         .await;
@@ -114,11 +153,6 @@ async fn count(
         return Err(uncounted());
     }
     let bound = if is_complete { "" } else { "at least " };
-    let place = if operation == Operation::PurgeMessages {
-        format!("of {} `{}`", object.spec.kind(), object.name)
-    } else {
-        String::from("from the dead letters")
-    };
     Ok(Loss::new(scan.count, |messages| {
         format!("this discards {bound}{messages} {place}")
     }))

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    Code, DelayedCount, DelayedReleased, DiscardOptions, MessageCount, MessageSelector, Problem,
-    ReleaseRequest, StoredMessagePage,
+    BulkQuery, BulkResult, Code, DelayedCount, DelayedReleased, DiscardOptions, MessageCount,
+    MessageSelector, Problem, ReleaseRequest, StoredMessagePage,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::access::UserName;
@@ -13,7 +13,7 @@ use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::{PendingAction, Selection};
 use utoipa_axum::routes;
 
-use super::{held_back, loss, messages};
+use super::{bulk, held_back, loss, messages};
 use crate::admin::access::{apply, current_policy, local_policy, require_finalized};
 use crate::admin::caller::Caller;
 use crate::admin::discard;
@@ -22,6 +22,7 @@ use crate::admin::local_node::{HandlerState, LocalNode, Router};
 pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_delayed, cancel_all_delayed))
+        .routes(routes!(cancel_matching_delayed))
         .routes(routes!(cancel_delayed))
         .routes(routes!(release_delayed))
 }
@@ -57,8 +58,27 @@ async fn list_delayed(
 async fn cancel_all_delayed(
     State(node): HandlerState,
     caller: Caller,
+    QueryParams(selector): QueryParams<MessageSelector>,
 ) -> Result<Json<MessageCount>, Problem> {
+    if !selector.is_empty() {
+        return Err(Problem::usage("this request cancels all delayed messages")
+            .with_hint("to select some, use the path `delayed/matching`"));
+    }
     cancel(&node, &caller, None).await.map(Json)
+}
+
+/// Cancel one publisher's delayed messages.
+#[utoipa::path(
+    delete, path = "/api/v1/delayed/matching", tag = "streams and queues",
+    params(BulkQuery, DiscardOptions),
+    responses((status = OK, body = BulkResult), Problem)
+)]
+async fn cancel_matching_delayed(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<BulkQuery>,
+) -> Result<Json<BulkResult>, Problem> {
+    bulk::cancel_delayed(&node, &caller, query).await.map(Json)
 }
 
 /// Cancel a delayed message that is not due yet.

@@ -27,8 +27,11 @@ pub(in crate::admin) fn message_share(object: &Object, holding: &Holding) -> Pub
 
 /// A share of the delayed messages.
 pub(in crate::admin) fn delayed_share(holding: &Holding) -> PublisherShare {
-    let remedy = stop_remedy(&holding.publisher, "quorate delayed cancel ID");
-    share(holding, Some(remedy).filter(|remedy| !remedy.is_empty()))
+    let remedy = selecting_options(&holding.publisher).map(|options| {
+        let cancel = format!("quorate delayed cancel {options}");
+        stop_remedy(&holding.publisher, &cancel)
+    });
+    share(holding, remedy)
 }
 
 /// A share of the object's dead letters.

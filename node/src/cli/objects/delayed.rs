@@ -2,8 +2,9 @@
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
-use quorate_admin::api::{MessageSelector, ReleaseRequest};
+use quorate_admin::api::{BulkQuery, MessageSelector, ReleaseRequest};
 
+use super::messages::repeat_to_end;
 use crate::cli::access::{count, delayed_count, note_held_back, note_unconfirmed};
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
@@ -25,11 +26,19 @@ pub(in crate::cli) enum DelayedCommand {
     /// Cancel delayed messages that are not due yet, or are held back
     Cancel {
         /// Message ID, as shown by `quorate delayed list`
-        #[arg(required_unless_present = "all")]
+        #[arg(required_unless_present_any = ["all", "user", "client"])]
         id: Option<u64>,
         /// Cancel all of them
         #[arg(long, conflicts_with = "id")]
         all: bool,
+        /// Cancel those that this user has published
+        #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+        #[arg(conflicts_with_all = ["id", "all"])]
+        user: Option<String>,
+        /// Cancel those that this client ID has published
+        #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+        #[arg(conflicts_with_all = ["id", "all"])]
+        client: Option<String>,
         #[command(flatten)]
         consent: Consent,
         /// Print JSON
@@ -89,10 +98,24 @@ pub(in crate::cli) async fn run(
             consent,
             json,
             all,
+            user,
+            client: client_id,
         } => {
-            assert_eq!(all, id.is_none(), "clap requires either an ID or --all");
-            let send = async |client: &AdminClient| client.cancel_delayed(id).await;
-            let cancelled = consent.request(&client, output, send).await?;
+            let cancelled = if all || id.is_some() {
+                let send = async |client: &AdminClient| client.cancel_delayed(id).await;
+                consent.request(&client, output, send).await?
+            } else {
+                let send = async |client: &AdminClient, from| {
+                    let query = BulkQuery {
+                        user: user.clone(),
+                        client: client_id.clone(),
+                        reason: None,
+                        from,
+                    };
+                    client.cancel_matching_delayed(&query).await
+                };
+                repeat_to_end(&client, output, consent, send).await?
+            };
             let text = format!("cancelled {}", count(cancelled.count, "delayed message"));
             output.outcome(json, &cancelled, &text)
         }

@@ -10,7 +10,7 @@ use super::catalog::{Catalog, NameArgs};
 use crate::cli::access::count;
 use crate::cli::page::PageArgs;
 use crate::cli::prompt::Consent;
-use crate::terminal::{Cell, Failure, Table, preview};
+use crate::terminal::{Cell, Failure, Output, Table, preview};
 
 #[derive(Debug, Args)]
 struct SelectorArgs {
@@ -242,24 +242,14 @@ impl Messages<'_> {
         }
     }
 
-    /// Repeats the request until the node has been through all messages.
     async fn resolve(
         &self,
         operation: Operation,
         consent: Consent,
     ) -> Result<MessageCount, Failure> {
         let Catalog { client, output, .. } = *self.catalog;
-        let send = async |client: &AdminClient| self.send(client, operation, None).await;
-        let mut result = consent.request(client, output, send).await?;
-        let mut total = result.count;
-        // The first request has either been confirmed, or found that nothing would be discarded.
-        let forced = client.forced();
-        while result.next.is_some() {
-            output.note(&format!("{} so far", count(total, "message")));
-            result = self.send(&forced, operation, result.next).await?;
-            total += result.count;
-        }
-        Ok(MessageCount { count: total })
+        let send = async |client: &AdminClient, from| self.send(client, operation, from).await;
+        repeat_to_end(client, output, consent, send).await
     }
 
     async fn send(
@@ -286,6 +276,26 @@ impl Messages<'_> {
             Operation::PurgeMessages => client.purge_messages(kind, name, &query).await,
         }
     }
+}
+
+/// Repeats a request until the node has been through all messages.
+pub(super) async fn repeat_to_end(
+    client: &AdminClient,
+    output: &Output,
+    consent: Consent,
+    send: impl AsyncFn(&AdminClient, Option<String>) -> Result<BulkResult, ClientError>,
+) -> Result<MessageCount, Failure> {
+    let send_first = async |client: &AdminClient| send(client, None).await;
+    let mut result = consent.request(client, output, send_first).await?;
+    let mut total = result.count;
+    // The first request has either been confirmed, or found that nothing would be discarded.
+    let forced = client.forced();
+    while result.next.is_some() {
+        output.note(&format!("{} so far", count(total, "message")));
+        result = send(&forced, result.next).await?;
+        total += result.count;
+    }
+    Ok(MessageCount { count: total })
 }
 
 fn table(list: List, messages: &[StoredMessageInfo]) -> Table<'_, StoredMessageInfo> {

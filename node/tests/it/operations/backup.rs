@@ -144,6 +144,31 @@ fn expect_releases_then_messages(client: &mut Client, count: usize) {
 }
 
 #[test]
+fn stopped_core_is_backed_up_also_after_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::start_serving(directory.path(), "one", Vec::new());
+    offline_session(node.mqtt_address(), "device");
+    publish_numbers(node.mqtt_address(), "device", 0..10);
+    // The restored stores have snapshots, and their messages are compacted.
+    for name in ["first", "second"] {
+        let file = directory.path().join(name);
+        let create = format!(
+            "backup create {} --from {}",
+            file.display(),
+            node.dir.display()
+        );
+        assert!(node.cli(&create).expect_failure(75).contains("is running"));
+        node.terminate();
+        node.cli(&create).expect_success();
+        fs::remove_dir_all(&node.dir).unwrap();
+        restore(&node, &file).expect_success();
+        node.start();
+        wait_serving(&node);
+    }
+    expect_numbers(&mut resume(node.mqtt_address(), "device"), 10);
+}
+
+#[test]
 fn damaged_backups_and_used_directories_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let base_dir = directory.path();

@@ -223,6 +223,6 @@ fn default_quotas_follow_the_smallest_node_that_holds_the_data() {
     let mut cluster = Cluster::start(directory.path(), 1, 0);
     let replicant = cluster.new_replicant(directory.path(), "small");
     cluster.add_replicant(replicant.with(["node.max_memory=400MB"]));
-    let route_quota = format!("route_bytes\"}} {}", 200 << 20);
+    let route_quota = format!("route_bytes\"}} {}", 160 << 20);
     cluster.cores[0].wait_for_http("/metrics", &[&route_quota]);
 }

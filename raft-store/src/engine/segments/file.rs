@@ -2,15 +2,18 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 
 use crate::StoreError;
-use crate::engine::disk::{io_error, remove_file};
+use crate::engine::descriptors;
+use crate::engine::disk::{self, io_error, remove_file};
 use crate::engine::segments::frame::BLOCK_BYTES;
 use crate::engine::segments::readers::ReaderCache;
 
@@ -42,8 +45,40 @@ impl SegmentFile {
     pub(crate) fn read(&self, offset: usize, length: usize) -> Result<Vec<u8>, StoreError> {
         let mut bytes = vec![0; length];
         let result = self.reader()?.read_exact_at(&mut bytes, offset as u64);
-        result.map_err(|error| io_error("read", &self.path, &error))?;
+        result.map_err(|error| {
+            // A bad sector reads as `EIO`, and so does a bad block on a file system with checksums.
+            let is_bad_block = Errno::from_io_error(&error) == Some(Errno::IO);
+            if is_bad_block || error.kind() == io::ErrorKind::UnexpectedEof {
+                let detail = format!("{length} bytes at offset {offset} are unreadable: {error}");
+                return StoreError::corrupt(self.path.display(), detail);
+            }
+            io_error("read", &self.path, &error)
+        })?;
         Ok(bytes)
+    }
+
+    /// Drops `range`, which must have been written, from the page cache, and reads ahead its start.
+    pub(crate) fn reload(&self, range: Range<usize>) {
+        let Ok(file) = self.reader() else {
+            return;
+        };
+        disk::drop_cached(&file, range.clone());
+        #[cfg(target_os = "linux")]
+        {
+            let end = range.end.min(range.start + crate::engine::SCRUB_STEP_BYTES);
+            disk::advise(&file, range.start..end, rustix::fs::Advice::WillNeed);
+        }
+    }
+
+    pub(crate) fn check_size(&self) -> Result<(), StoreError> {
+        let is_missing = matches!(fs::exists(&self.path), Ok(false));
+        if is_missing || usable_size(&self.path)? != self.size {
+            return Err(StoreError::corrupt(
+                self.path.display(),
+                "it is missing or truncated",
+            ));
+        }
+        Ok(())
     }
 
     /// Deletes the file, which remains readable until `self` is dropped.
@@ -87,7 +122,8 @@ impl SegmentWriter {
         Ok(Self {
             path: path.to_owned(),
             size: usable_size(path)?,
-            file: open_writer(path).map_err(|error| io_error("open", path, &error))?,
+            file: descriptors::open(|| open_writer(path))
+                .map_err(|error| io_error("open", path, &error))?,
         })
     }
 

@@ -1,8 +1,8 @@
 //! *Index files*, which let startup rebuild the in-memory index without reading old segments.
 //!
 //! A segment is *sealed* once a newer one exists. Its index file lists its writes in order, with
-//! the positions of the values in place of the values. The file is only a cache: it is never
-//! synced, and a segment whose index file is missing or invalid is replayed instead.
+//! the positions of the values in place of the values. A segment whose index file is missing or
+//! invalid is replayed instead, so the file is synced only when it is scrubbed.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use quorate_model::protocol::frame::{self, Format};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::engine::disk::{io_error, list_directory, remove_file};
+use crate::engine::disk::{drop_cached, io_error, list_directory, remove_file};
 use crate::engine::segments::index::{Key, ValueLocation};
 use crate::{StoreError, Tree};
 
@@ -73,6 +73,21 @@ impl IndexFile {
     /// disk, only makes the next startup slower, and is ignored.
     pub(crate) fn store(&self, segment: &Path) {
         let _ = fs::write(index_path(segment), frame::encode(FORMAT, self));
+    }
+}
+
+/// Makes the index file of `segment` durable and uncached, and returns its size.
+pub(crate) fn flush(segment: &Path) -> Result<usize, StoreError> {
+    let path = index_path(segment);
+    let flushed = fs::File::open(&path).and_then(|file| {
+        file.sync_all()?;
+        let bytes = file.metadata()?.len() as usize;
+        drop_cached(&file, 0..bytes);
+        Ok(bytes)
+    });
+    match flushed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        result => result.map_err(|error| io_error("fsync", &path, &error)),
     }
 }
 

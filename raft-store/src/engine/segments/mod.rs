@@ -7,7 +7,7 @@
 //! removed, the values that it still holds, such as the vote, are copied to the newest segment and
 //! its file is reused or deleted.
 //!
-//! Startup verifies only the newest segments, and reads verify nothing, so every value must carry
+//! Startup verifies only the newest segment, and reads verify nothing, so every value must carry
 //! its own checksum. Reclamation copies values unchanged, which keeps any damage detectable.
 //!
 //! - `state`: the write path and segment reclamation.
@@ -17,6 +17,8 @@
 //! - `index`: the in-memory map from keys to value locations.
 //! - `index_file`: the keys of each full segment, saved for the next startup.
 //! - `replay`: rebuilding the index at startup.
+//! - `salvage`: the keys of a damaged frame.
+//! - `verify`: scrubbing what startup depends on.
 //! - `spares`: preallocating and recycling segment files.
 
 mod file;
@@ -25,9 +27,11 @@ pub(crate) mod index;
 pub(crate) mod index_file;
 mod readers;
 mod replay;
+mod salvage;
 mod spares;
 mod state;
 mod values;
+mod verify;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -38,7 +42,7 @@ use parking_lot::Mutex;
 use crate::engine::disk;
 use crate::engine::segments::index::Key;
 use crate::engine::segments::state::State;
-use crate::{Engine, KeyValue, StoreError, Tree, Write};
+use crate::{Engine, FilePosition, KeyValue, ScrubStep, StoreError, Tree, Write};
 
 /// Extension of an engine's directory while it is being created or deleted, so that one rename
 /// makes either take effect.
@@ -51,9 +55,6 @@ pub struct SegmentOptions {
     pub initial_segment_bytes: u32,
     /// Size at which segments stop growing.
     pub max_segment_bytes: u32,
-    /// Startup reads and verifies the newest segment, and older ones while their total size stays
-    /// within this limit. Of the others it reads only the index files.
-    pub verified_bytes: usize,
 }
 
 impl Default for SegmentOptions {
@@ -61,7 +62,6 @@ impl Default for SegmentOptions {
         Self {
             initial_segment_bytes: 1 << 20,
             max_segment_bytes: 64 << 20,
-            verified_bytes: 32 << 20,
         }
     }
 }
@@ -184,6 +184,18 @@ impl Engine for SegmentEngine {
     fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
         let key = self.state.lock().last(tree);
         Ok(self.read_values(tree, key.into_iter().collect())?.pop())
+    }
+
+    fn reload(&self, tree: Tree, from: &[u8], to: &[u8]) {
+        let state = self.state.lock();
+        let keys = state.keys(tree, from, to, usize::MAX).into_iter();
+        let located = keys.filter_map(|key| state.locate(tree, key)).collect();
+        drop(state);
+        values::reload(located);
+    }
+
+    fn verify_files(&self, from: FilePosition) -> Result<ScrubStep<FilePosition>, StoreError> {
+        verify::step(self, from)
     }
 
     fn keys(

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::engine::descriptors;
+
 const CAPACITY: usize = 4;
 
 /// An evicted file stays open until the reads that use it have finished.
@@ -29,7 +31,7 @@ impl ReaderCache {
     pub(crate) fn get_or_open(&self, path: &Path) -> io::Result<Arc<File>> {
         let cached = match self.take(path) {
             Some(cached) => cached,
-            None => CachedFile::open(path)?,
+            None => descriptors::open(|| self.open(path))?,
         };
         let file = Arc::clone(&cached.file);
         let mut files = self.files.lock();
@@ -40,6 +42,15 @@ impl ReaderCache {
 
     pub(crate) fn evict(&self, path: &Path) {
         self.take(path);
+    }
+
+    /// Closes the cached files if descriptors are short.
+    fn open(&self, path: &Path) -> io::Result<CachedFile> {
+        CachedFile::open(path).inspect_err(|error| {
+            if descriptors::are_exhausted(error) {
+                self.files.lock().clear();
+            }
+        })
     }
 
     fn take(&self, path: &Path) -> Option<CachedFile> {

@@ -1,9 +1,9 @@
 //! Startup recovery of the segment engine: rebuilds the index, segment by segment. The newest
-//! segments are replayed, which verifies every frame. Older ones are loaded from their index files,
+//! segment is replayed, which verifies every frame. Older ones are loaded from their index files,
 //! so that startup does not read the whole log.
 //!
 //! Frames are numbered consecutively across all segments. A torn (partly written) final frame is
-//! dropped. A gap in the numbers, or the loss of an acknowledged frame, is corruption.
+//! dropped. A gap in the numbers, or an acknowledged frame whose keys are lost, is corruption.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use crate::engine::segments::frame::{
     BLOCK_BYTES, DecodedWrite, FRAME_HEADER_BYTES, FrameHeader, HeaderError, SegmentHeader,
     VERSION, decode_writes, round_up_to_block,
 };
-use crate::engine::segments::index::ValueLocation;
+use crate::engine::segments::index::{Index, ValueLocation};
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite};
 use crate::engine::segments::readers::ReaderCache;
+use crate::engine::segments::salvage;
 use crate::engine::segments::spares::{SpareSegments, list_segments};
 use crate::engine::segments::state::{Segment, State};
 use crate::engine::watermark::Watermark;
@@ -44,7 +45,6 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     let mut state = State::new(spares, watermark, readers);
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
-    let first_verified = first_verified(&files, options.verified_bytes);
     let mut rebuilt_indexes = Vec::new();
     let mut files = files.into_iter().enumerate().peekable();
     while let Some((position, segment)) = files.next() {
@@ -68,8 +68,8 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         let index = IndexFile::load(path, seal);
         let has_index = index.is_some();
         let following_frame = match index {
-            Some(index) if position < first_verified => load_segment(&mut state, segment, index),
-            _ => replay_segment(&mut state, segment)?,
+            Some(index) => load_segment(&mut state, segment, index),
+            None => replay_segment(&mut state, segment)?,
         };
         let writes = state.take_newest_writes();
         if !has_index {
@@ -87,18 +87,6 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     index_file::remove_orphans(directory, &paths)?;
     state.prepare_for_writes()?;
     Ok(state)
-}
-
-/// Returns the position from which the remaining `segments` total at most `max_bytes`.
-fn first_verified(segments: &[Segment], max_bytes: usize) -> usize {
-    let mut total_bytes = 0;
-    for (position, segment) in segments.iter().enumerate().rev() {
-        total_bytes += segment.file.size;
-        if total_bytes > max_bytes {
-            return position + 1;
-        }
-    }
-    0
 }
 
 fn open_segment(path: &Path, readers: &Arc<ReaderCache>) -> Result<Segment, StoreError> {
@@ -145,17 +133,16 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     let corrupt = |detail: String| StoreError::corrupt(file.path.display(), detail);
     // Replay until the first invalid frame. A segment may reuse the file of an obsolete one, but
     // the old frames in it are invalid, because checksums depend on each segment's random `salt`.
-    while let Some(frame) = reader.frame_header(offset)?
-        && frame.number == next_frame
-        && let Some(body) = reader.verified_body(offset, frame)?
-    {
-        let Some(decoded) = decode_writes(body) else {
-            return Err(corrupt(format!("frame {next_frame} is malformed")));
+    loop {
+        let mut found = reader.intact_frame(offset)?;
+        if found.is_none() && next_frame < state.acknowledged_frames() {
+            found = reader.salvaged_frame(offset, state.index())?;
+        }
+        let Some((frame, decoded)) = found.filter(|(frame, _)| frame.number == next_frame) else {
+            break;
         };
-        for DecodedWrite { tree, key, value } in decoded {
-            let location = value
-                .map(|value| ValueLocation::new(header.number, offset + value.start, value.len()));
-            state.index_write(IndexedWrite::new(tree, key, location));
+        for write in indexed_writes(header.number, offset, decoded) {
+            state.index_write(write);
         }
         offset += round_up_to_block(frame.length);
         next_frame += 1;
@@ -175,39 +162,88 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     Ok(next_frame)
 }
 
+/// Locates the writes of the frame at `offset`.
+pub(super) fn indexed_writes(
+    segment: u64,
+    offset: usize,
+    writes: Vec<DecodedWrite>,
+) -> impl Iterator<Item = IndexedWrite> {
+    writes
+        .into_iter()
+        .map(move |DecodedWrite { tree, key, value }| {
+            let location = value.map(|at| ValueLocation::new(segment, offset + at.start, at.len()));
+            IndexedWrite::new(tree, key, location)
+        })
+}
+
+type DecodedFrame = (FrameHeader, Vec<DecodedWrite>);
+
 /// Reads the frames of a segment through a buffer of about `READ_BYTES`.
-struct SegmentReader<'a> {
+pub(super) struct SegmentReader<'a> {
     file: &'a SegmentFile,
     salt: u64,
     buffer: Vec<u8>,
     /// The offset in the file at which `buffer` starts.
     buffer_offset: usize,
+    /// Nothing beyond this offset is read ahead.
+    buffer_limit: usize,
 }
 
 impl<'a> SegmentReader<'a> {
-    fn new(file: &'a SegmentFile, salt: u64) -> Self {
+    pub(super) fn new(file: &'a SegmentFile, salt: u64) -> Self {
         Self {
             file,
             salt,
             buffer: Vec::new(),
             buffer_offset: 0,
+            buffer_limit: file.size,
         }
     }
 
-    fn frame_header(&mut self, offset: usize) -> Result<Option<FrameHeader>, StoreError> {
+    /// Reading blocks while they are being written could leave stale copies in the page cache.
+    pub(super) fn buffering_to(mut self, limit: usize) -> Self {
+        self.buffer_limit = limit;
+        self
+    }
+
+    pub(super) fn frame_header(
+        &mut self,
+        offset: usize,
+    ) -> Result<Option<FrameHeader>, StoreError> {
         let salt = self.salt;
         let bytes = self.read(offset, FRAME_HEADER_BYTES)?;
         Ok(FrameHeader::decode(bytes, salt))
     }
 
-    fn verified_body(
+    pub(super) fn intact_frame(
         &mut self,
         offset: usize,
-        frame: FrameHeader,
-    ) -> Result<Option<&[u8]>, StoreError> {
+    ) -> Result<Option<DecodedFrame>, StoreError> {
         let salt = self.salt;
-        let bytes = self.read(offset, frame.length)?;
-        Ok(frame.verified_body(bytes, salt))
+        let Some(header) = self.frame_header(offset)? else {
+            return Ok(None);
+        };
+        let Some(body) = header.verified_body(self.read(offset, header.length)?, salt) else {
+            return Ok(None);
+        };
+        let Some(writes) = decode_writes(body) else {
+            let detail = format!("frame {} is malformed", header.number);
+            return Err(StoreError::corrupt(self.file.path.display(), detail));
+        };
+        Ok(Some((header, writes)))
+    }
+
+    fn salvaged_frame(
+        &mut self,
+        offset: usize,
+        index: &Index,
+    ) -> Result<Option<DecodedFrame>, StoreError> {
+        let salt = self.salt;
+        let Some(header) = salvage::header(self.read(offset, FRAME_HEADER_BYTES)?, salt) else {
+            return Ok(None);
+        };
+        let writes = salvage::writes(self.read(offset, header.length)?, header, salt, index);
+        Ok(writes.map(|writes| (header, writes)))
     }
 
     /// Returns `length` bytes at `offset`, or fewer if the file ends before.
@@ -216,7 +252,7 @@ impl<'a> SegmentReader<'a> {
         let length = length.min(remaining);
         let buffer_end = self.buffer_offset + self.buffer.len();
         if offset < self.buffer_offset || offset + length > buffer_end {
-            let read_bytes = length.max(READ_BYTES).min(remaining);
+            let read_bytes = length.max(READ_BYTES.min(self.buffer_limit.saturating_sub(offset)));
             self.buffer = self.file.read(offset, read_bytes)?;
             self.buffer_offset = offset;
         }

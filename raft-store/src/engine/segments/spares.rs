@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use crate::StoreError;
+use crate::engine::descriptors;
 use crate::engine::disk::{io_error, list_directory, remove_file, rename};
 use crate::engine::segments::SegmentOptions;
 use crate::engine::segments::file::{SegmentFile, SegmentWriter};
@@ -15,6 +16,8 @@ use crate::engine::segments::frame::{BLOCK_BYTES, SegmentHeader};
 
 const SPARE_EXTENSION: &str = "spare";
 const SEGMENT_EXTENSION: &str = "segment";
+/// A lack of disk space shrinks new segments down to this size.
+const MIN_SHRUNK_BYTES: u64 = 4 << 20;
 
 /// Supplies the file for the next segment: either a recycled segment, or a new file that is
 /// zero-filled in the background while the newest segment still has space.
@@ -58,13 +61,23 @@ impl SpareSegments {
         }
     }
 
+    /// `next_size`, or less on a small or nearly full disk, which has no room for unused space.
+    fn affordable_size(&self) -> usize {
+        let Ok(disk) = rustix::fs::statvfs(&self.directory) else {
+            return self.next_size;
+        };
+        let share = disk.f_bavail.saturating_mul(disk.f_frsize) / 32;
+        let bytes = 1_u64 << share.max(MIN_SHRUNK_BYTES).ilog2();
+        bytes.min(self.next_size as u64) as usize
+    }
+
     /// Starts zero-filling a file in the background, unless there already is a spare.
     pub(crate) fn start_preallocation(&mut self) -> Result<(), StoreError> {
         if self.recycled.is_some() || self.preallocation.is_some() {
             return Ok(());
         }
         let path = self.next_spare_path();
-        let bytes = self.next_size;
+        let bytes = self.affordable_size();
         let builder = thread::Builder::new().name(String::from("quorate-segment"));
         let handle = builder.spawn(move || create_zeroed(&path, bytes).map(|()| path));
         let handle =
@@ -91,7 +104,7 @@ impl SpareSegments {
                 }
                 let path = self.next_spare_path();
                 // On a nearly full disk, fall back to the minimum size.
-                create_zeroed(&path, self.next_size.max(min_bytes))
+                create_zeroed(&path, self.affordable_size().max(min_bytes))
                     .or_else(|_| create_zeroed(&path, min_bytes))?;
                 SegmentWriter::open(&path)?
             }
@@ -102,12 +115,14 @@ impl SpareSegments {
         SegmentWriter::open(&path)
     }
 
-    /// Keeps an obsolete segment as the spare file. Deletes it instead if it is too small, if there
+    /// Keeps an obsolete segment as the spare file. Deletes it instead if its size is unfit, if there
     /// already is a spare, or if a reader still holds it and must not see it overwritten.
     pub(crate) fn recycle(&mut self, file: Arc<SegmentFile>) -> Result<(), StoreError> {
         let has_spare = self.recycled.is_some() || self.preallocation.is_some();
+        let size = self.affordable_size();
+        let is_too_large = size < self.next_size && file.size > 2 * size;
         let file = match Arc::try_unwrap(file) {
-            Ok(file) if !has_spare && file.size >= self.next_size => file,
+            Ok(file) if !has_spare && file.size >= size && !is_too_large => file,
             Ok(file) => return remove_file(&file.path),
             Err(file) => return file.delete(),
         };
@@ -167,7 +182,7 @@ fn list_with_extension(directory: &Path, extension: &str) -> Result<Vec<PathBuf>
 fn create_zeroed(path: &Path, bytes: usize) -> Result<(), StoreError> {
     const ZEROES: &[u8] = &[0; 256 << 10];
     let write_zeroes = || {
-        let mut file = File::create(path)?;
+        let mut file = descriptors::open(|| File::create(path))?;
         let mut remaining = bytes;
         while remaining > 0 {
             let length = remaining.min(ZEROES.len());

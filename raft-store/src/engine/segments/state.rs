@@ -5,7 +5,7 @@
 //! reused or deleted) strictly oldest first, once they hold no live log entries or snapshot points
 //! and their other live values have been durably copied to the newest segment.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
@@ -34,6 +34,8 @@ pub(crate) struct State {
     writer: Option<SegmentWriter>,
     readers: Arc<ReaderCache>,
     index: Index,
+    /// A copy of the few values of `Tree::Meta`, which no other replica has.
+    metadata: BTreeMap<Key, Vec<u8>>,
     /// The writes in the newest segment and the pending frame, for the segment's index file.
     newest_writes: Vec<IndexedWrite>,
     /// The pending frame: writes that have not reached the disk yet.
@@ -47,7 +49,12 @@ pub(crate) struct State {
     watermark: Watermark,
 }
 
-#[derive(Debug)]
+pub(crate) enum SegmentEnd {
+    Sealed(Seal),
+    Open { written_bytes: usize },
+}
+
+#[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<SegmentFile>,
@@ -112,6 +119,7 @@ impl State {
             writer: None,
             readers,
             index: Index::default(),
+            metadata: BTreeMap::new(),
             newest_writes: Vec::new(),
             frame: Frame::new(),
             next_frame: 0,
@@ -167,6 +175,13 @@ impl State {
             return self.add_segment(0);
         };
         self.writer = Some(SegmentWriter::open(&newest.file.path)?);
+        for key in self.keys(Tree::Meta, &[], &[0xff; 16], usize::MAX) {
+            let value = self
+                .locate(Tree::Meta, key)
+                .map(ValueRef::read)
+                .transpose()?;
+            self.metadata.extend(value.map(|value| (key, value)));
+        }
         self.preallocate_if_half_full()
     }
 
@@ -234,7 +249,14 @@ impl State {
                 }
                 Write::Remove { key, .. } => (key, None),
             };
-            self.index_write(IndexedWrite::new(write.tree(), to_index_key(key), location));
+            let key = to_index_key(key);
+            self.index_write(IndexedWrite::new(write.tree(), key, location));
+            if write.tree() == Tree::Meta {
+                match write {
+                    Write::Put { value, .. } => self.metadata.insert(key, value.clone()),
+                    Write::Remove { .. } => self.metadata.remove(&key),
+                };
+            }
         }
         Ok(())
     }
@@ -245,6 +267,70 @@ impl State {
         self.watermark.advance(self.next_frame)?;
         self.reclaim_oldest_segments()?;
         self.preallocate_if_half_full()
+    }
+
+    pub(crate) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(crate) fn acknowledged_frames(&self) -> u64 {
+        self.watermark.writes()
+    }
+
+    pub(crate) fn has_segment(&self, number: u64) -> bool {
+        self.segments
+            .front()
+            .is_some_and(|oldest| oldest.header.number <= number)
+    }
+
+    /// The oldest segment whose number is at least `number`.
+    pub(crate) fn segment_from(&self, number: u64) -> Option<(Segment, SegmentEnd)> {
+        let number = number.max(self.segments.front()?.header.number);
+        let segment = self.segment(number)?;
+        let end = match self.segment(number + 1) {
+            Some(next) => SegmentEnd::Sealed(segment.seal(next.header.first_frame)),
+            None => SegmentEnd::Open {
+                written_bytes: self.write_offset,
+            },
+        };
+        Some((segment.clone(), end))
+    }
+
+    /// Starts another segment, if the one with this number is still the newest.
+    pub(crate) fn seal(&mut self, number: u64) -> Result<(), StoreError> {
+        if self
+            .newest()
+            .is_none_or(|newest| newest.header.number != number)
+        {
+            return Ok(());
+        }
+        self.flush()?;
+        self.add_segment(0)
+    }
+
+    /// Rewrites the watermark, and the values of `Tree::Meta` that differ from their copies.
+    /// Returns the number of those.
+    pub(crate) fn refresh_metadata(&mut self) -> Result<u64, StoreError> {
+        let mut writes = Vec::new();
+        for (key, copy) in &self.metadata {
+            let Some(ValueRef::OnDisk { file, location }) = self.locate(Tree::Meta, *key) else {
+                continue;
+            };
+            file.reload(location.range());
+            let is_damaged = match file.read(location.offset as usize, copy.len()) {
+                Ok(stored) => stored != *copy,
+                Err(error) => error.is_damage(),
+            };
+            if is_damaged {
+                writes.push(Write::put(Tree::Meta, key.to_bytes(), copy.clone()));
+            }
+        }
+        if !writes.is_empty() {
+            self.write(&writes)?;
+            self.flush()?;
+        }
+        self.watermark.advance(self.next_frame)?;
+        Ok(writes.len() as u64)
     }
 
     fn preallocate_if_half_full(&mut self) -> Result<(), StoreError> {
@@ -334,7 +420,10 @@ impl State {
             // Move the remaining live values to the newest segment.
             for tree in [Tree::Meta, Tree::Snapshot] {
                 for (key, location) in self.index.in_segment(tree, number) {
-                    let value = file.read(location.offset as usize, location.length as usize)?;
+                    let value = match self.metadata.get(&key) {
+                        Some(copy) if tree == Tree::Meta => copy.clone(),
+                        _ => file.read(location.offset as usize, location.length as usize)?,
+                    };
                     let key = key.to_bytes();
                     self.write(&[Write::Put { tree, key, value }])?;
                 }

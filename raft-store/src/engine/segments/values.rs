@@ -1,5 +1,6 @@
 //! The read path of the segment engine: reads located values without holding the engine's lock.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -67,6 +68,23 @@ pub(crate) fn read_all(values: Vec<ValueRef>) -> Result<Vec<Vec<u8>>, StoreError
         }
     }
     Ok(results)
+}
+
+/// Replaces what the kernel has cached of `values`.
+pub(crate) fn reload(values: Vec<ValueRef>) {
+    let mut spans = BTreeMap::new();
+    for value in values {
+        if let ValueRef::OnDisk { file, location } = value {
+            let range = location.range();
+            let (_, span) = spans
+                .entry(location.segment)
+                .or_insert((file, range.clone()));
+            *span = span.start.min(range.start)..span.end.max(range.end);
+        }
+    }
+    for (file, span) in spans.into_values() {
+        file.reload(span);
+    }
 }
 
 struct DiskValue {

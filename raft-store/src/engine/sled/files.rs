@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use rustix::fs::Dir;
 
 use crate::StoreError;
+use crate::engine::descriptors;
 use crate::engine::disk::{self, create_dir_durably, io_error, list_directory, sync_file};
 use crate::engine::watermark::Watermark;
 
@@ -170,7 +171,7 @@ impl SledDisk {
         let mut synced = self.synced_blobs.lock();
         let new_blobs: Vec<_> = blobs.difference(&synced).collect();
         for path in &new_blobs {
-            match File::open(path).and_then(|blob| blob.sync_all()) {
+            match descriptors::open(|| File::open(path)).and_then(|blob| blob.sync_all()) {
                 // sled may delete a blob at any time.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other.map_err(|error| io_error("fsync", path, &error))?,

@@ -14,6 +14,7 @@
 
 mod digest;
 mod files;
+mod verify;
 mod watchdog;
 
 use std::mem::ManuallyDrop;
@@ -32,7 +33,7 @@ use crate::engine::sled::digest::SledDigest;
 use crate::engine::sled::files::{SledDisk, open_error, sled_error};
 use crate::engine::sled::watchdog::SledWatchdog;
 use crate::engine::watermark::Watermark;
-use crate::{ChunkFiles, Engine, KeyValue, StoreError, Tree, Write};
+use crate::{ChunkFiles, Engine, FilePosition, KeyValue, ScrubStep, StoreError, Tree, Write};
 
 /// sled's segment size, which is also the size of its I/O buffers. Pages larger than a quarter of
 /// it go to blob files, which sled never syncs.
@@ -319,6 +320,13 @@ impl Engine for SledEngine {
         pairs
             .map(|pair| Ok(self.map_read_error(pair)?.0.to_vec()))
             .collect()
+    }
+
+    fn verify_files(&self, from: FilePosition) -> Result<ScrubStep<FilePosition>, StoreError> {
+        if from == FilePosition::default() {
+            self.mutate(|Integrity { watermark, .. }| watermark.advance(watermark.writes()))?;
+        }
+        verify::step(&self.db, &self.disk.data_path, from)
     }
 
     fn chunk_files(&self) -> Option<&ChunkFiles> {

@@ -222,7 +222,11 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
                 Limit::Waits { .. } | Limit::Unaffected => {}
             }
         }
-        sum += by_node.values().sum::<Micros>();
+        sum += if tolerance.loses_zones {
+            by_node.into_values().max().unwrap_or(0)
+        } else {
+            by_node.into_values().sum()
+        };
     }
     let wait = recovered_at.map_or(0, |at| at - request.since);
     Allowance {

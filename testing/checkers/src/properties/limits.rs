@@ -2,7 +2,7 @@
 //! node.
 //!
 //! The limits of overlapping faults add up, and each failed node counts as one fault. A node with
-//! both roles has the higher of the limits for a replicant and for a core.
+//! both roles has the higher of the limits for a replicant and for a core, and so has a zone.
 
 use std::fmt;
 

@@ -21,7 +21,7 @@ const MAX_RECOVERY: Micros = 6 * SECOND;
 const MIN_RECOVERY: Micros = SECOND / 2;
 /// A fenced node finds the returned cores with its next dial, within a second, and renews its lease.
 const MAX_UNFENCING: Micros = 3 * SECOND / 2;
-/// A shard of the message log has three replicas by default, however many cores there are.
+/// A shard of the message log may have only three replicas, however many cores there are.
 const SHARD_MAJORITY: usize = 2;
 
 /// A fault, or a period in which faults leave the cores without a majority.
@@ -45,6 +45,8 @@ pub struct Tolerance {
     pub(super) outages: Vec<Outage>,
     /// The periods that a restore has undone, each from the start of its backup.
     pub(super) rollbacks: Vec<Range<Micros>>,
+    /// Whether each fault is the loss of one zone, whose nodes count as one.
+    pub(super) loses_zones: bool,
 }
 
 impl Tolerance {
@@ -57,6 +59,21 @@ impl Tolerance {
     pub fn noisy(history: &IndexedHistory, cores: &[String]) -> Self {
         let noise = Noise::measured(&history.starved, history.client_count());
         Self::new(history, cores, noise)
+    }
+
+    /// For a run in which every shard keeps its majority as long as the cores keep theirs.
+    #[must_use]
+    pub fn without_shard_outages(mut self) -> Self {
+        self.outages
+            .retain(|outage| !outage.has_row(Row::ShardMajorityLost));
+        self
+    }
+
+    /// For a run in which each fault is the loss of one zone. That excuses no more than one node.
+    #[must_use]
+    pub fn for_zone_losses(mut self) -> Self {
+        self.loses_zones = true;
+        self.without_shard_outages()
     }
 
     /// A case counts as excused by a fault if only this tolerance would have it checked.
@@ -133,6 +150,7 @@ impl Tolerance {
             noise,
             outages,
             rollbacks,
+            loses_zones: false,
         }
     }
 

@@ -298,7 +298,8 @@ def stream_scan(trial):
                 rogue.send_subscribe(*(f"{prefix}/{first + index}" for index in range(100)))
             time.sleep(ABUSE_SECONDS)
 
-    with Archive(trial) as archive:
+    alarm = Alarm("stream_scanned", ROGUE)
+    with Archive(trial) as archive, trial.harm(alarm=alarm, culprit=ROGUE):
         archive.withstand(scan)
 
 

@@ -166,7 +166,8 @@ def test_values(workdir):
         "terminationGracePeriodSeconds: 900\n",
     ]:
         assert expected in rendered, f"{expected} is not in the rendered chart:\n{rendered}"
-    assert "preStop" not in run(*command, "--set", "drain.enabled=false")
+    undrained = parse_objects(run(*command, "--set", "drain.enabled=false"))
+    assert "preStop" not in yaml.safe_dump(undrained["Deployment", "mqtt-replicant"])
     objects, auth = parse_objects(rendered), OVERRIDES["auth"]
     check_replicant_secrets(objects, "mqtt")
     declared = access_file(objects, "mqtt")
@@ -223,6 +224,25 @@ def test_service_monitor(plain):
     assert (endpoint["scheme"], endpoint["tlsConfig"]) == ("https", tls), endpoint
 
 
+def test_backup_job(workdir):
+    """tests/book/test_backups.py runs the job's commands."""
+    command = ["helm", "template", "mqtt", DEPLOY / "helm/quorate"]
+    command += ["--set", "backup.enabled=true,backup.remote=offsite:bucket"]
+    assert "backup.recipients is required" in try_run(*command).stderr
+    command += ["--set", "backup.recipients={age1a,age1b},backup.adminCaSecret=tls"]
+    command += ["--set", "admin.tls.existingSecret=tls,networkPolicy.admin.from=null"]
+    rendered = run(*command)
+    validate(workdir / "backup.yaml", rendered)
+    for expected in ["age1a,age1b", "https://mqtt-admin.default.svc:18083", "MAX_BACKUP_AGE"]:
+        assert expected in rendered
+    objects = parse_objects(rendered)
+    pod = objects["CronJob", "mqtt-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+    labels = pod["metadata"]["labels"]
+    assert ingress(objects, "mqtt")["admin", "TCP"] == [{"podSelector": {"matchLabels": labels}}]
+    for (kind, _), obj in objects.items():
+        assert kind != "Service" or not obj["spec"]["selector"].items() <= labels.items()
+
+
 def parse_objects(text):
     """Returns the objects of a multi-document YAML string, keyed by kind and name."""
     return {(obj["kind"], obj["metadata"]["name"]): obj for obj in yaml.safe_load_all(text) if obj}
@@ -235,3 +255,11 @@ def test_systemd_unit(binary, workdir):
     file = workdir / "quorate.service"
     file.write_text(unit)
     run("systemd-analyze", "verify", "--man=no", file)
+
+
+def test_systemd_backup_timer(workdir):
+    files = [workdir / f"quorate-backup.{kind}" for kind in ["service", "timer"]]
+    for file in files:
+        unit = (DEPLOY / "systemd" / file.name).read_text()
+        file.write_text(unit.replace("/usr/local/libexec", str(DEPLOY / "systemd")))
+    run("systemd-analyze", "verify", "--man=no", *files)

@@ -47,6 +47,19 @@ impl MachineStorage {
             .then(|| self.open(node, shard + 1, || format!("shard {shard} of {node}")))
     }
 
+    /// The store of a shard, under any node ID.
+    pub fn shard(&self, shard: u8) -> Option<Arc<SimDisk>> {
+        let stores = lock(&self.stores);
+        let found = stores.iter().find(|((_, number), _)| *number == shard + 1);
+        found.map(|(_, disk)| Arc::clone(disk))
+    }
+
+    pub fn has_damaged_entries(&self) -> bool {
+        lock(&self.stores)
+            .values()
+            .any(|disk| disk.has_damaged_entries())
+    }
+
     pub fn delete_shard(&self, node: NodeId, shard: u8) {
         lock(&self.stores).remove(&(node, shard + 1));
     }

@@ -37,6 +37,8 @@ struct DiskState {
     failed_batches: Vec<Vec<Write>>,
     /// Every sync fails while this is set.
     failing: bool,
+    /// The values that `damage` has produced.
+    damaged: Rows,
 }
 
 impl SimDisk {
@@ -72,6 +74,34 @@ impl SimDisk {
         let rows = rows.take_while(|((tree, _), _)| *tree == Tree::Log);
         rows.map(|((_, key), value)| (key.clone(), value.clone()))
             .collect()
+    }
+
+    /// The rows of `tree` that are synced, and have not changed since.
+    pub fn durable(&self, tree: Tree) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let state = lock(&self.state);
+        let rows = state
+            .durable
+            .iter()
+            .filter(|(key, value)| key.0 == tree && state.current.get(*key) == Some(*value));
+        rows.map(|((_, key), value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
+    /// Inverts one byte of a row from [`Self::durable`].
+    pub fn damage(&self, tree: Tree, key: &[u8], position: usize) {
+        let state = &mut *lock(&self.state);
+        let key = (tree, key.to_vec());
+        let mut value = state.durable[&key].clone();
+        value[position] ^= 0xff;
+        for rows in [&mut state.durable, &mut state.current, &mut state.damaged] {
+            rows.insert(key.clone(), value.clone());
+        }
+    }
+
+    pub fn has_damaged_entries(&self) -> bool {
+        let state = lock(&self.state);
+        let mut damaged = state.damaged.iter();
+        damaged.any(|(key, value)| key.0 == Tree::Log && state.current.get(key) == Some(value))
     }
 
     pub fn set_failing(&self, failing: bool) {

@@ -45,6 +45,8 @@ use crate::util::ids::SessionHandle;
 
 /// How often the active queues are checked for timeouts, and their limits updated.
 const REVIEW_INTERVAL_MS: u64 = 64;
+/// The members that one turn reviews, in about a millisecond.
+const REVIEWED_PER_TURN: usize = 2_048;
 const CONSUMER_CONFIG: ConsumerConfig = ConsumerConfig {
     max_window: 1024 * 1024,
     stuck_after_ms: 256,
@@ -83,11 +85,32 @@ pub(crate) struct Queues {
     active: BTreeSet<ObjectId>,
     publishes_delayed: bool,
     ledger: Arc<AckLedger>,
+    /// Stays set until the review that the timer starts has ended.
     is_timer_armed: bool,
+    review: Option<Review>,
     /// As of the latest response.
     clock_offset: ClockOffset,
     /// Reused for each message.
     properties: Vec<u8>,
+}
+
+/// A visit to all members of the active queues, which can take several turns.
+#[derive(Debug, Default)]
+struct Review {
+    remaining: BTreeSet<ObjectId>,
+    /// Of the first remaining queue.
+    tally: Tally,
+    overdue: LongOverdue,
+}
+
+/// What a review has found among a queue's members before `next_member`.
+#[derive(Debug, Default)]
+struct Tally {
+    next_member: OutletId,
+    /// How many messages they can take.
+    capacity: usize,
+    succeeding: u32,
+    is_active: bool,
 }
 
 #[derive(Debug)]
@@ -196,14 +219,27 @@ impl Queues {
             publishes_delayed: false,
             ledger,
             is_timer_armed: false,
+            review: None,
             clock_offset: ClockOffset::default(),
             properties: Vec::new(),
         }
     }
 
-    /// Whether [`QueueHandler::advance`] has something to do.
+    /// Whether the next turn has something to do.
     pub(crate) fn has_work(&self) -> bool {
-        self.ledger.has_outcomes() || !self.dispatchable.is_empty()
+        self.ledger.has_outcomes() || !self.dispatchable.is_empty() || self.is_reviewing()
+    }
+
+    pub(crate) fn start_review(&mut self) {
+        assert!(!self.is_reviewing(), "the timer was set during a review");
+        self.review = Some(Review {
+            remaining: mem::take(&mut self.active),
+            ..Review::default()
+        });
+    }
+
+    pub(crate) const fn is_reviewing(&self) -> bool {
+        self.review.is_some()
     }
 
     /// Whether the leader has yet to hear of an ack.
@@ -588,6 +624,12 @@ impl QueueHandler<'_> {
         queue.ready.push_back(id);
         state.sent_count += 1;
         queue.served_at = state.sent_count;
+        if let Some(review) = &mut state.review
+            && review.remaining.first() == Some(&queue_id)
+        {
+            // The review may have passed this member, whose delivery must still time out.
+            review.tally.is_active = true;
+        }
         let Some(Buffered {
             message, delivery, ..
         }) = queue.buffer.pop_front()
@@ -651,17 +693,36 @@ impl QueueHandler<'_> {
     }
 
     /// Returns the sessions to disconnect, because they acknowledge nothing any more.
-    pub(crate) fn on_timer(&mut self) -> Vec<SessionHandle> {
-        self.queues.is_timer_armed = false;
+    pub(crate) fn advance_review(&mut self) -> Vec<SessionHandle> {
+        let Some(mut review) = self.queues.review.take() else {
+            return Vec::new();
+        };
         for outcome in self.queues.ledger.take_outcomes() {
             self.on_outcome(&outcome);
         }
-        let mut overdue = LongOverdue::new();
-        for id in mem::take(&mut self.queues.active) {
-            self.expire(id);
-            self.update_capacity(id, &mut overdue);
+        for _ in 0..REVIEWED_PER_TURN {
+            let Some(&queue_id) = review.remaining.first() else {
+                return self.finish_review(review.overdue);
+            };
+            let queue = self.queues.queues.get(&queue_id);
+            let from = review.tally.next_member;
+            if let Some(&id) = queue.and_then(|queue| queue.members.range(from..).next()) {
+                review.tally.next_member = OutletId(id.0 + 1);
+                self.expire_deliveries(id);
+                self.count_member(id, &mut review);
+            } else {
+                review.remaining.pop_first();
+                self.expire_buffer(queue_id);
+                self.update_capacity(queue_id, &mem::take(&mut review.tally));
+            }
         }
+        self.queues.review = Some(review);
+        Vec::new()
+    }
+
+    fn finish_review(&mut self, overdue: LongOverdue) -> Vec<SessionHandle> {
         let state = &mut *self.queues;
+        state.is_timer_armed = false;
         state
             .consumer
             .review(self.turn.now(), |key| member_status(&state.queues, key));
@@ -676,9 +737,8 @@ impl QueueHandler<'_> {
             .collect()
     }
 
-    /// Ends the deliveries that have timed out and the long waits in the buffer, and forgets the
-    /// members that are done.
-    fn expire(&mut self, id: ObjectId) {
+    /// Ends the long waits in the buffer, and forgets a queue that has no members.
+    fn expire_buffer(&mut self, id: ObjectId) {
         let state = &mut *self.queues;
         let Some(queue) = state.queues.get_mut(&id) else {
             return;
@@ -698,84 +758,143 @@ impl QueueHandler<'_> {
             settle(oldest.delivery.offset, Settlement::Returned);
             queue.buffer.pop_front();
         }
-        let member_count = queue.members.len();
-        queue.members.retain(|id| {
-            let Some(member) = state.members.get_mut(id) else {
-                return false;
-            };
-            let session = member.outlet.session;
-            if let Some(lease) = member.review_waiting(now)
-                && let Some(entry) = self.sessions.resolve_mut(session)
-            {
-                entry.session.recall_job(&lease);
-                self.sessions
-                    .notify(session.key, Input::Writable, self.connections, self.turn);
-            }
-            while let Some(offset) = member
-                .deliveries
-                .next_timed_out(queue.policy.ack_timeout_ms, now)
-            {
-                member.is_failing = true;
-                settle(offset, Settlement::Failed(Failure::TimedOut));
-            }
-            let is_done = !member.is_subscribed && member.deliveries.timed_count() == 0;
-            if is_done {
-                state.members.remove(id);
-            }
-            !is_done
-        });
         if queue.members.is_empty() {
             state.queues.remove(&id);
-        } else if queue.members.len() < member_count {
+        } else if queue.ready.len() > 2 * queue.members.len() {
             queue.ready.retain(|id| queue.members.contains(id));
         }
     }
 
+    /// Ends the member's deliveries that have timed out, and forgets the member if it is done.
+    fn expire_deliveries(&mut self, id: OutletId) {
+        let state = &mut *self.queues;
+        let Some(member) = state.members.get_mut(&id) else {
+            return;
+        };
+        let Some(queue) = state.queues.get_mut(&member.queue) else {
+            return;
+        };
+        let now = self.turn.now();
+        let session = member.outlet.session;
+        if let Some(lease) = member.review_waiting(now)
+            && let Some(entry) = self.sessions.resolve_mut(session)
+        {
+            entry.session.recall_job(&lease);
+            self.sessions
+                .notify(session.key, Input::Writable, self.connections, self.turn);
+        }
+        let timeout_ms = queue.policy.ack_timeout_ms;
+        while let Some(offset) = member.deliveries.next_timed_out(timeout_ms, now) {
+            member.is_failing = true;
+            let settlement = Settlement::Failed(Failure::TimedOut);
+            state.consumer.settle(&queue.key, offset, settlement, now);
+        }
+        if !member.is_subscribed && member.deliveries.timed_count() == 0 {
+            state.members.remove(&id);
+            queue.members.remove(&id);
+        }
+    }
+
+    fn count_member(&mut self, id: OutletId, review: &mut Review) {
+        let Some(member) = self.queues.members.get(&id) else {
+            return;
+        };
+        let tally = &mut review.tally;
+        let deliveries = &member.deliveries;
+        tally.capacity += deliveries.timed_count();
+        tally.is_active |= deliveries.timed_count() > 0;
+        if !member.is_subscribed {
+            return;
+        }
+        tally.succeeding += u32::from(!member.is_failing);
+        let session = member.outlet.session;
+        let spare = member.room(self.sessions);
+        if spare > 0 {
+            tally.capacity += spare;
+            self.queues.wake(session.number);
+        } else if deliveries.is_empty() {
+            // Others use up the send quota. One message waits for the next free place.
+            tally.capacity += 1;
+        } else if deliveries.timed_count() == 0 {
+            tally.is_active = true;
+            if deliveries.last_timeout().plus_millis(MAX_STALL_MS) <= self.turn.now() {
+                let (_, count) = review.overdue.entry(session.number).or_insert((session, 0));
+                *count += deliveries.overdue_count();
+            }
+        }
+    }
+
     /// Tells the consumer how many messages the queue's members can take.
-    fn update_capacity(&mut self, id: ObjectId, overdue: &mut LongOverdue) {
+    fn update_capacity(&mut self, id: ObjectId, tally: &Tally) {
         let state = &mut *self.queues;
         let Some(queue) = state.queues.get_mut(&id) else {
             return;
         };
         let acks = mem::take(&mut queue.acks_since_review);
-        let mut capacity = if acks >= MIN_READ_AHEAD { acks } else { 0 };
-        let mut is_active = acks > 0 || !queue.buffer.is_empty();
-        let mut succeeding = 0;
-        let mut have_room = Vec::new();
-        for member in queue.members.iter().filter_map(|id| state.members.get(id)) {
-            let deliveries = &member.deliveries;
-            capacity += deliveries.timed_count();
-            is_active |= deliveries.timed_count() > 0;
-            if !member.is_subscribed {
-                continue;
-            }
-            succeeding += u32::from(!member.is_failing);
-            let spare = member.room(self.sessions);
-            if spare > 0 {
-                capacity += spare;
-                have_room.push(member.outlet.session.number);
-            } else if deliveries.is_empty() {
-                // Others use up the send quota. One message waits for the next free place.
-                capacity += 1;
-            } else if deliveries.timed_count() == 0 {
-                is_active = true;
-                if deliveries.last_timeout().plus_millis(MAX_STALL_MS) <= self.turn.now() {
-                    let session = member.outlet.session;
-                    let (_, count) = overdue.entry(session.number).or_insert((session, 0));
-                    *count += deliveries.overdue_count();
-                }
-            }
-        }
-        let capacity = u32::try_from(capacity).unwrap_or(u32::MAX);
+        let read_ahead = if acks >= MIN_READ_AHEAD { acks } else { 0 };
+        let capacity = u32::try_from(tally.capacity + read_ahead).unwrap_or(u32::MAX);
         state
             .consumer
-            .set_capacity(&queue.key, capacity, succeeding);
+            .set_capacity(&queue.key, capacity, tally.succeeding);
         state.dispatchable.insert((queue.served_at, id));
-        if is_active {
+        if tally.is_active || acks > 0 || !queue.buffer.is_empty() {
             state.active.insert(id);
         }
-        for session in have_room {
-            state.wake(session);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
+
+    use super::*;
+    use crate::runtime::fixture::Fixture;
+    use crate::util::ids::ConnectionKey;
+
+    #[test]
+    fn review_of_many_consumers_takes_several_turns() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session("worker");
+        let session = fixture.sessions.handle(session);
+        let mut handler = QueueHandler {
+            shared: &fixture.shared,
+            delivery: &mut LocalDelivery::new(fixture.turn.reactor(), 1),
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            queues: &mut Queues::new(&fixture.shared),
+        };
+        for id in (1..=REVIEWED_PER_TURN as u64 + 5).map(OutletId) {
+            let outlet = Outlet {
+                id,
+                session,
+                connection: ConnectionKey {
+                    slot: 0,
+                    generation: 0,
+                },
+                filter: TopicFilter::new("$queue/q").unwrap(),
+                topic: DeliveryTopic::Original,
+                qos: QoS::AtLeastOnce,
+                no_local: false,
+                subscription_id: None,
+            };
+            let queue = ResolvedQueue {
+                id: ObjectId::new(1),
+                policy: DeliveryPolicy::DEFAULT,
+                prefetch: NonZeroU16::MIN,
+                topics: None,
+                delivery_topic: DeliveryTopic::Original,
+                revision: Revision::default(),
+            };
+            handler.set_member(outlet, queue);
+            handler.unsubscribe(id);
         }
+        handler.queues.start_review();
+        for left in [5, 0] {
+            assert!(handler.queues.has_work());
+            handler.advance_review();
+            assert_eq!(handler.queues.members.len(), left);
+        }
+        assert!(!handler.queues.is_reviewing() && handler.queues.queues.is_empty());
     }
 }

@@ -292,6 +292,11 @@ pub(super) fn backlog_loss(cause: DropCause) -> Finding {
             "Reconnect it sooner, or raise `sessions.max_backlog_messages` and \
              `sessions.max_backlog_bytes`.",
         ),
+        DropCause::Lost => (
+            "backlog_damaged",
+            "Messages were discarded because they were damaged on every replica",
+            "Check the disks of the cores.",
+        ),
         DropCause::LogFull => (
             "backlog_evicted",
             "Its oldest messages were dropped because the message log was full",

@@ -277,6 +277,10 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
     {
         return Err(format!("sees shards that are moving: {layout:?}"));
     }
+    let adjustment = core.read_stale(|state| layout?.adjustments(&state.view().cores()).pop());
+    if let Some((adjustment, _)) = adjustment.value {
+        return Err(format!("awaits {adjustment:?}"));
+    }
     // Asking at the end of time finds every will that awaits publication, whatever its delay.
     let has_wills = core.read_stale(|state| state.has_due_wills(Timestamp::new(u64::MAX)));
     if has_wills.value {

@@ -13,6 +13,7 @@
 //! - `core_load` reuses it to measure how the message log spreads over the cores.
 //! - `cost` reuses it to count the work per message and per idle second.
 
+mod bit_rot;
 pub mod client;
 mod connectors;
 pub mod convergence;

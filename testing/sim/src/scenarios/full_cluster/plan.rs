@@ -11,6 +11,7 @@ use std::time::Duration;
 use quorate_checkers::objects::Object;
 use quorate_checkers::rng::Rng;
 use quorate_conf::SharedStrategy;
+use quorate_model::cluster::zone::Zone;
 use quorate_model::retained::QoS;
 use quorate_model::timing::Timing;
 
@@ -19,6 +20,7 @@ use crate::engine::scenario::SnapshotPolicy;
 
 /// With the default, no fault of a random plan would last until a node is marked down.
 const SHORT_SUSPENSION: Duration = Duration::from_secs(4);
+const ZONES: u64 = 3;
 const MAX_FAULT_MS: u64 = 9_000;
 /// Maximum wall clock jump in either direction. Certificate validation needs any two nodes to agree
 /// to within a day.
@@ -65,6 +67,12 @@ pub struct FullClusterPlan {
     pub leaving_core: Option<u64>,
     pub replicants: u64,
     pub shards: u8,
+    /// The value of `sessions.log_replicas`.
+    pub shard_replicas: Option<u8>,
+    /// Whether the machines are in three zones, in turn. Each fault must then hit only one zone.
+    pub has_zones: bool,
+    /// Whether entries of the message log are damaged on all cores during the load.
+    pub has_bit_rot: bool,
     /// The value of `sessions.max_log_bytes`, if the plan lowers it in order to fill the log.
     pub max_log_bytes: Option<u64>,
     /// The value of `quotas.max_delayed_bytes`, if a script lowers it.
@@ -223,6 +231,65 @@ impl FullClusterPlan {
         plan
     }
 
+    /// Five cores lose one zone after another, with five or three replicas of each shard. In a third
+    /// of the plans, the first loss comes while replicas move to a sixth core.
+    pub fn zones(seed: u64) -> Self {
+        let rng = &mut Rng::derive(seed, &[230]);
+        let late_cores = u64::from(seed % 3 == 2);
+        let mut plan = Self {
+            seed,
+            late_cores,
+            shards: 3,
+            shard_replicas: (!seed.is_multiple_of(3)).then_some(3),
+            has_zones: true,
+            cores_serve: rng.percent(25) && late_cores == 0,
+            max_sync_ms: *rng.pick(&[1, 3, 8]),
+            snapshots: SnapshotPolicy::for_seed(seed, rng),
+            ..Self::idle(5 + late_cores, 3)
+        };
+        plan.plan_clients(rng);
+        if seed.is_multiple_of(2) {
+            plan.plan_streams();
+        }
+        for _ in 0..2 {
+            let machines = plan.machines_in_zone(rng.below(ZONES));
+            let kind = match rng.below(4) {
+                0 => FaultKind::Kill(machines),
+                1 => FaultKind::PowerLoss(machines),
+                2 => FaultKind::Pause(machines),
+                _ => FaultKind::Isolate(machines),
+            };
+            let from_ms = plan.load_ms + rng.between(200, 1_500);
+            let to_ms = from_ms + rng.between(3_000, 6_000);
+            plan.load_ms = to_ms + 2 * RESUME_MS;
+            plan.faults.push(Fault {
+                from_ms,
+                to_ms,
+                kind,
+            });
+        }
+        plan
+    }
+
+    /// The seed's usual clients and faults, with streams and queues. At the end, all cores lose
+    /// power and start on their damaged logs.
+    pub fn bit_rot(seed: u64) -> Self {
+        let mut plan = Self::with_late_cores(seed, 0);
+        plan.has_bit_rot = true;
+        plan.plan_streams();
+        plan.plan_queues();
+        let from_ms = plan.load_ms + RESUME_MS;
+        let to_ms = from_ms + 1_000;
+        let kind = FaultKind::PowerLoss((1..=plan.cores).collect());
+        plan.faults.push(Fault {
+            from_ms,
+            to_ms,
+            kind,
+        });
+        plan.load_ms = to_ms + 2 * RESUME_MS;
+        plan
+    }
+
     /// One publisher overfills a stream and two queues. The plans with neither a restore nor a moving
     /// shard restart all cores at the end, so that a new leader finds the objects full.
     pub fn flood(seed: u64) -> Self {
@@ -363,6 +430,9 @@ impl FullClusterPlan {
             leaving_core: None,
             replicants,
             shards: 1,
+            shard_replicas: Some(3),
+            has_zones: false,
+            has_bit_rot: false,
             max_log_bytes: None,
             max_delayed_bytes: None,
             unloads_sessions: false,
@@ -435,6 +505,18 @@ impl FullClusterPlan {
 
     pub fn machines(&self) -> Vec<u64> {
         (1..=self.cores + self.replicants).collect()
+    }
+
+    pub fn zone(&self, machine: u64) -> Option<Zone> {
+        let zone = Zone::new(format!("zone{}", (machine - 1) % ZONES));
+        zone.ok().filter(|_| self.has_zones)
+    }
+
+    /// Zones are numbered from 0.
+    pub fn machines_in_zone(&self, zone: u64) -> Vec<u64> {
+        let mut machines = self.machines();
+        machines.retain(|machine| (machine - 1) % ZONES == zone);
+        machines
     }
 
     /// The machines that serve MQTT clients.

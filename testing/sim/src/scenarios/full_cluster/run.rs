@@ -29,7 +29,7 @@ use crate::scenarios::full_cluster::plan::{
     ClientPlan, FullClusterPlan, PublishPlan, SubscriptionPlan,
 };
 use crate::scenarios::full_cluster::process::run_node;
-use crate::scenarios::full_cluster::{Process, World, connectors, convergence, operator};
+use crate::scenarios::full_cluster::{Process, World, bit_rot, connectors, convergence, operator};
 
 /// Allows for several delays in a row: a failed node is marked down only after a suspension, which a
 /// new leader times anew, and a client is blocked for as long as its broker waits for another node.
@@ -51,6 +51,7 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 const SOURCE_RECORD_INTERVAL: Duration = Duration::from_millis(150);
 /// How often an outage of the sinks' server may start or end.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+const BIT_ROT_INTERVAL: Duration = Duration::from_secs(1);
 /// After the load, the sinks get at most this many good messages, at this interval.
 const TRICKLE_MESSAGES: u32 = 60;
 const TRICKLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -226,6 +227,7 @@ impl Cluster {
             failures,
             faults: self.driver.fault_periods(),
             cores: plan.cores,
+            has_zones: plan.has_zones,
             max_suspension: plan.timing.max_suspension.as_micros() as Micros,
             session_expiries: expiries.collect(),
             retained_check_at: self.retained_check_at,
@@ -237,6 +239,24 @@ impl Cluster {
         summary.complete_history();
         self.count_object_coverage();
         lock(&self.world.oracle).finish(&summary, settle_time, &problems)
+    }
+
+    /// Damages entries during the load. A run is too short to wait for the cores' own scrubs.
+    fn step_bit_rot(&self) {
+        let plan = &self.world.plan;
+        let cores = &self.machines[..plan.cores as usize];
+        let rng = &mut Rng::derive(plan.seed, &[240, self.elapsed().as_secs()]);
+        let is_load_phase = self.driver.is_load_phase();
+        if is_load_phase {
+            let counts = (0..=plan.shards).map(|shard| bit_rot::inject(cores, shard, rng));
+            let count = counts.sum();
+            lock(&self.world.oracle)
+                .coverage
+                .add("entries damaged", count);
+        }
+        for core in cores.iter().filter(|_| !is_load_phase || rng.percent(10)) {
+            bit_rot::start_scrub(core);
+        }
     }
 
     fn count_object_coverage(&self) {
@@ -316,6 +336,10 @@ impl Cluster {
         let mut problems = convergence::pending_problems(&members);
         let clients = self.clients.iter().filter(|client| !client.is_settled());
         problems.extend(clients.map(Client::describe));
+        let damaged = members
+            .iter()
+            .filter(|machine| machine.storage.has_damaged_entries());
+        problems.extend(damaged.map(|machine| format!("{} has damaged entries", machine.id)));
         // Hints count only once `add_retained_readers` has run, so that those clients can subscribe
         // while hints are still on their way. Their retained messages wait for the hints.
         if self.retained_check_at.is_some() {
@@ -347,6 +371,9 @@ impl Stepper for Cluster {
                     self.machines[node as usize - 1].request_stop();
                 }
             }
+        }
+        if self.world.plan.has_bit_rot && self.is_due(BIT_ROT_INTERVAL) {
+            self.step_bit_rot();
         }
         self.driver.step()?;
         for machine in &self.machines {

@@ -43,6 +43,8 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
         },
         timing: process.world.plan.timing,
         shards: process.world.plan.shards,
+        shard_replicas: process.world.plan.shard_replicas,
+        zone: process.world.plan.zone(process.machine.id),
         forward_handler: Arc::new(peers.clone()),
         adjust_config: Box::new(move |config| {
             let mut config = adjust_config(config);
@@ -70,6 +72,7 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         advertise: vec![machine.endpoint()],
         version: String::from("sim"),
         memory_limit: None,
+        zone: process.world.plan.zone(machine.id),
         cookie: None,
         replicant_secret: Some(REPLICANT_SECRET.clone()),
         token: None,

@@ -105,10 +105,12 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::ApiKeySet { .. }
         | Change::ApiKeyRemoved { .. }
         | Change::LogLayoutSet(_)
+        | Change::ProfileSet { .. }
         | Change::Catalog(_)
         | Change::AlarmRaised(_)
         | Change::AlarmCleared(_)
         | Change::QuotasSet(_)
+        | Change::LogLimitsSet(_)
         | Change::RebalanceSet(_)
         | Change::ClockOffsetSet(_)
         | Change::BanSet { .. }

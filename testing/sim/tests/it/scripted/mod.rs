@@ -16,6 +16,7 @@ mod suspension;
 mod visibility;
 mod will_order;
 mod withholding;
+mod zones;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};

@@ -75,3 +75,33 @@ fn logged_will_stops_waiting_for_a_failed_reader() {
         });
     }
 }
+
+#[test]
+fn addressed_will_holds_back_only_its_own_client_while_a_tail_lags() {
+    run(cluster(1, 2), |sim| {
+        let mut subscriber = sim.subscribed(2, "subscriber", "#");
+        let mut bystander = sim.connect(3, "bystander");
+        let connect = Connect {
+            session_expiry_s: Some(600),
+            will: Some(LastWill {
+                topic: "status",
+                payload: b"offline",
+                qos: QoS::ExactlyOnce,
+                retain: false,
+                delay_s: 0,
+                properties: PublishProperties::default(),
+            }),
+            ..Connect::new(Version::V5, "device")
+        };
+        let _first = sim.connect_with(3, &connect);
+        sim.sleep(1_000);
+        let partition = sim.inject(FaultKind::Partition(vec![(1, 2)]));
+        let _second = reconnect(sim);
+        sim.sleep(100);
+        sim.within(UNAFFECTED_MS, || bystander.publish(&qos1("data", b"")));
+        subscriber.expect_and_ack("data", b"");
+        sim.heal(partition);
+        subscriber.expect_and_ack("status", b"offline");
+        subscriber.expect_message("status", b"online");
+    });
+}

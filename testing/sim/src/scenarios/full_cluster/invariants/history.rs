@@ -26,7 +26,12 @@ impl RunSummary {
             connection.min_session_expiry = Some(expiry.saturating_sub(EXPIRY_MARGIN));
         }
         let cores: Vec<String> = (1..=self.cores).map(node_name).collect();
-        self.tolerance = Tolerance::exact(&self.history, &cores);
+        let tolerance = Tolerance::exact(&self.history, &cores);
+        self.tolerance = if self.has_zones {
+            tolerance.for_zone_losses()
+        } else {
+            tolerance
+        };
     }
 
     fn injected_faults(&self) -> Vec<Fault> {

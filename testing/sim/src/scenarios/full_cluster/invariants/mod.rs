@@ -69,6 +69,7 @@ pub struct RunSummary {
     pub faults: Vec<(Range<Micros>, FaultKind)>,
     /// Number of cores. They are machines `1..=cores`.
     pub cores: u64,
+    pub has_zones: bool,
     /// The value of `cluster.max_suspension`.
     pub max_suspension: Micros,
     /// When a new client was started for each broker to read back the retained messages.

@@ -2,6 +2,7 @@
 
 mod bursts;
 mod consumers;
+mod damage;
 mod delayed;
 mod floods;
 mod queues;

@@ -210,6 +210,37 @@ fn ordered_queue_serves_others_behind_a_backlog_and_remembers_their_acks() {
 }
 
 #[test]
+fn job_overtakes_a_burst_and_its_dead_letter_outlasts_a_restart() {
+    run(cluster(1, 1), |sim| {
+        let policy = DeliveryPolicy {
+            max_attempts: 1,
+            ..DeliveryPolicy::DEFAULT
+        };
+        let queue = create_queue(sim, policy);
+        publish_numbers(&mut sim.connect(2, "flood"), "q/a", 40);
+        let mut client = serial_worker(sim, 2, "worker");
+        let first = client.expect_message("q/a", &[0, 1]);
+        sim.connect(2, "other").publish(&qos1("q/b", b"job"));
+        client.acknowledge(&first.as_publish());
+        let job = client.expect_message("q/b", b"job");
+        reject(&mut client, &job);
+        assert_eq!(stats(sim, queue).dead_letters, 1);
+
+        sim.restart(&[1, 2]);
+        assert_eq!(resolve_all(sim, queue, PendingAction::RetryDeadLetters), 1);
+        let mut client = serial_worker(sim, 2, "worker");
+        let mut jobs = (0..40).map(|_| client.receive_and_ack());
+        assert!(
+            jobs.by_ref()
+                .take(2)
+                .any(|job| job.as_publish().payload == b"job")
+        );
+        jobs.for_each(drop);
+        assert_eq!(stats(sim, queue).held.messages, 0);
+    });
+}
+
+#[test]
 fn message_that_is_removed_after_the_cursor_is_not_delivered() {
     run(cluster(1, 1), |sim| {
         let queue = create_queue(sim, DeliveryPolicy::DEFAULT);

@@ -159,6 +159,51 @@ fn paced_scanner_blocks_no_other_reader_and_resumes_by_itself() {
 }
 
 #[test]
+fn narrow_readers_of_one_login_share_their_scans_and_miss_nothing() {
+    run(cluster(1, 1), |sim| {
+        create_stream(sim);
+        let mut publisher = sim.connect(2, "publisher");
+        // More than one read returns, and than a reader has room for.
+        for _ in 0..4 {
+            publisher.publish(&qos1("s/large", &vec![0; 300_000]));
+        }
+        publish_numbers(&mut publisher, "s/0", 2);
+        publish_numbers(&mut publisher, "s/1", 2);
+        let connect = |number| sim.connect_as(2, "fleet", &format!("device{number}"));
+        let mut fleet: Vec<Client> = (0..60).map(connect).collect();
+        let mut broad = connect(60);
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        let mut replay = |starts: &[u64]| {
+            for (number, device) in fleet.iter_mut().enumerate() {
+                let filter = format!(
+                    "$stream/s@{}/s/{}",
+                    starts[number % starts.len()],
+                    number % 2
+                );
+                device.send_subscribe(1, &[(&filter, options)]);
+            }
+            for (number, device) in (0..).zip(&mut fleet) {
+                let _suback = device.receive();
+                let first = 4 + 2 * (number % 2);
+                expect_offsets(device, first..first + 2);
+            }
+        };
+        // Less than 60 round trips, of at least 4 ms each.
+        sim.within(230, || replay(&[4]));
+        broad.send_subscribe(1, &[("$stream/s@0/s/+", options)]);
+        replay(&[0, 1, 2]);
+        publisher.publish(&qos1("s/0", b"live"));
+        let _suback = broad.receive();
+        expect_offsets(&mut broad, 0..9);
+        for device in fleet.iter_mut().step_by(2) {
+            // Once for each subscription.
+            expect_offsets(device, 8..9);
+            expect_offsets(device, 8..9);
+        }
+    });
+}
+
+#[test]
 fn persistent_reader_resumes_at_its_first_unacknowledged_message() {
     run(cluster(1, 2), |sim| {
         create_stream(sim);

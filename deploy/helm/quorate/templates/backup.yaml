@@ -1,0 +1,111 @@
+{{- define "quorate.backupContainer" -}}
+resources: {{- toYaml .Values.backup.resources | nindent 2 }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{- define "quorate.backupClient" -}}
+{{- $scheme := include "quorate.adminScheme" . | lower -}}
+{{- $url := printf "%s://%s-admin.%s.svc:18083" $scheme .Release.Name .Release.Namespace -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+env:
+  - name: QUORATE_ADMIN
+    value: {{ .Values.backup.adminUrl | default $url | quote }}
+  - name: QUORATE_API_KEY
+    valueFrom: { secretKeyRef: { name: {{ .Values.backup.existingSecret }}, key: api-key } }
+  {{- if .Values.backup.adminCaSecret }}
+  - { name: QUORATE_ADMIN_CA, value: /etc/quorate/admin-ca/ca.crt }
+  {{- end }}
+volumeMounts:
+  - { name: spool, mountPath: /spool }
+  {{- if .Values.backup.adminCaSecret }}
+  - { name: admin-ca, mountPath: /etc/quorate/admin-ca, readOnly: true }
+  {{- end }}
+{{ include "quorate.backupContainer" . }}
+{{- end }}
+
+{{- if .Values.backup.enabled -}}
+{{- $recipients := join "," .Values.backup.recipients | required "backup.recipients is required" -}}
+# Sends an encrypted backup to object storage. Each container runs only if the previous one has
+# succeeded. The pod has a name of its own, so that no Service takes it for a node.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ .Release.Name }}-backup
+  labels:
+    app.kubernetes.io/name: quorate-backup
+    app.kubernetes.io/instance: {{ .Release.Name }}
+spec:
+  schedule: {{ .Values.backup.schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: {{ int .Values.backup.deadlineSeconds }}
+      backoffLimit: 3
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: quorate-backup
+            app.kubernetes.io/instance: {{ .Release.Name }}
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          {{- with .Values.image.pullSecrets }}
+          imagePullSecrets: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            seccompProfile: { type: RuntimeDefault }
+          initContainers:
+            - name: create
+              args: [backup, create, /spool/backup, --recipient, {{ quote $recipients }}]
+              {{- include "quorate.backupClient" . | nindent 14 }}
+            - name: upload
+              image: {{ .Values.backup.rcloneImage | quote }}
+              command:
+                - /bin/sh
+                - -ec
+                - |
+                  name=quorate-$(date -u +%Y%m%dT%H%M%SZ).qbak.age
+                  rclone copyto /spool/backup "$BACKUP_REMOTE/$name"
+                  echo "uploaded $name"
+                  if [ -n "$BACKUP_KEEP" ]; then
+                    rclone delete "$BACKUP_REMOTE" --min-age "$BACKUP_KEEP" \
+                      --filter "- /$name" --filter '+ /quorate-*.qbak.age*' --filter '- **' ||
+                      echo "cannot delete old backups" >&2
+                  fi
+              env:
+                - name: BACKUP_REMOTE
+                  value: {{ required "backup.remote is required" .Values.backup.remote | quote }}
+                - { name: BACKUP_KEEP, value: {{ .Values.backup.keep | default "" | quote }} }
+                - { name: RCLONE_CONFIG, value: /etc/rclone/rclone.conf }
+              volumeMounts:
+                - { name: spool, mountPath: /spool, readOnly: true }
+                - { name: rclone, mountPath: /etc/rclone, readOnly: true }
+              {{- include "quorate.backupContainer" . | nindent 14 }}
+          containers:
+            - name: record
+              args: [backup, record]
+              {{- include "quorate.backupClient" . | nindent 14 }}
+          volumes:
+            - name: spool
+              emptyDir: { sizeLimit: {{ .Values.backup.spoolSize | default .Values.cores.storage.size }} }
+            - name: rclone
+              secret:
+                secretName: {{ .Values.backup.existingSecret }}
+                items: [{ key: rclone.conf, path: rclone.conf }]
+                defaultMode: 0440
+            {{- with .Values.backup.adminCaSecret }}
+            - name: admin-ca
+              secret:
+                secretName: {{ . }}
+                items: [{ key: ca.crt, path: ca.crt }]
+            {{- end }}
+{{- end }}

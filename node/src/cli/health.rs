@@ -1,0 +1,139 @@
+//! `quorate node health`.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_admin::api::{Code, GroupSafety, Problem, StopVerdict};
+
+use super::duration::parse_duration;
+use super::global::GlobalArgs;
+use crate::terminal::{Failure, Output, one_line};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub(super) struct HealthArgs {
+    /// Only check that the process responds
+    #[arg(long)]
+    live: bool,
+    /// Check instead that every Raft group keeps a majority that has caught up without the node
+    #[arg(long, conflicts_with = "live")]
+    safe_to_stop: bool,
+    /// The node to stop [default: the responding node]
+    #[arg(long, value_name = "NAME@HOST", requires = "safe_to_stop")]
+    node: Option<String>,
+    /// Keep checking for this long, such as 30s, until the node has started and the check passes
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// Wait only for cores that are catching up, and not for those that are down or stopping
+    #[arg(long, requires_all = ["safe_to_stop", "wait"])]
+    only_catch_up: bool,
+}
+
+struct Outcome {
+    lines: Vec<String>,
+    /// `None` if the check has passed.
+    problem: Option<Problem>,
+    should_retry: bool,
+}
+
+pub(super) async fn run(
+    global: &GlobalArgs,
+    args: &HealthArgs,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut polled = None;
+    if let Some(limit) = args.wait {
+        polled = tokio::time::timeout(limit, poll(global, args)).await.ok();
+    }
+    let outcome = match polled {
+        Some(outcome) => outcome,
+        None => check(global, args).await?,
+    };
+    for line in &outcome.lines {
+        // A line may quote an error from an external discovery server, such as etcd.
+        output.line(&one_line(line))?;
+    }
+    outcome
+        .problem
+        .map_or(Ok(()), |problem| Err(problem.into()))
+}
+
+/// The node need not be running yet.
+async fn poll(global: &GlobalArgs, args: &HealthArgs) -> Outcome {
+    loop {
+        match check(global, args).await {
+            Ok(outcome) if !outcome.should_retry => return outcome,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failure> {
+    let client = global.client()?;
+    let unavailable = |error| Problem::new(Code::Unavailable, error);
+    if args.live {
+        if !client.is_alive().await? {
+            return Err(unavailable("liveness check failed").into());
+        }
+        return Ok(Outcome {
+            lines: vec![String::from("the node is alive")],
+            problem: None,
+            should_retry: false,
+        });
+    }
+    if !args.safe_to_stop {
+        let (is_ready, report) = client.readiness().await?;
+        return Ok(Outcome {
+            lines: report.lines().map(String::from).collect(),
+            problem: (!is_ready).then(|| unavailable("the node is not ready")),
+            should_retry: !is_ready,
+        });
+    }
+    let safety = client.stop_safety(args.node.as_deref()).await?;
+    let mut lines: Vec<String> = safety.groups.iter().map(describe).collect();
+    let (problem, should_retry) = match safety.verdict {
+        StopVerdict::Safe => {
+            lines.push(String::from("safe to stop"));
+            (None, false)
+        }
+        StopVerdict::CatchingUp => {
+            let problem = unavailable("not safe to stop: other cores are catching up");
+            (Some(problem.with_hint("wait for them with --wait")), true)
+        }
+        StopVerdict::NoMajority => {
+            let problem = unavailable("not safe to stop: a Raft group would lose its majority");
+            let hint = "start the absent cores first; a group needs three voters to spare one";
+            (Some(problem.with_hint(hint)), !args.only_catch_up)
+        }
+    };
+    Ok(Outcome {
+        lines,
+        problem,
+        should_retry,
+    })
+}
+
+fn describe(group: &GroupSafety) -> String {
+    let sign = if group.verdict == StopVerdict::Safe {
+        '+'
+    } else {
+        '-'
+    };
+    let name = match group.shard {
+        Some(shard) => format!("shard {shard}"),
+        None => String::from("metadata"),
+    };
+    let caught_up = group.caught_up.len();
+    let others = caught_up + group.catching_up.len() + group.absent.len();
+    let mut line = format!("[{sign}] {name}: {caught_up} of {others} other voters have caught up");
+    for (label, nodes) in [
+        ("catching up", &group.catching_up),
+        ("absent", &group.absent),
+    ] {
+        if !nodes.is_empty() {
+            line.push_str(&format!("; {label}: {}", nodes.join(", ")));
+        }
+    }
+    line
+}

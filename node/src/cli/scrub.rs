@@ -1,0 +1,156 @@
+//! `quorate cluster scrub` and `quorate cluster discard-lost`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clap::Args;
+use quorate_admin::AdminClient;
+use quorate_admin::api::{
+    CoreScrub, DiscardLostRequest, EntryId, MAX_DISCARDED_ENTRIES, ScrubReport,
+};
+use tokio::time::{Instant, sleep};
+
+use super::prompt::Consent;
+use crate::terminal::{Cell, Failure, Output, Table, one_line};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Args)]
+pub(super) struct ScrubArgs {
+    /// Verify all data now, and wait for the result
+    #[arg(long)]
+    now: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn scrub(
+    client: &AdminClient,
+    args: ScrubArgs,
+    output: &Output,
+) -> Result<(), Failure> {
+    if args.now {
+        await_pass(client, &client.start_scrub().await?, output).await?;
+    }
+    let report = client.scrub_report().await?;
+    if args.json {
+        return output.json(&report);
+    }
+    let table = Table::new(&report.cores)
+        .left("CORE", |core| &core.node)
+        .left(
+            "STATE",
+            |core| if core.is_running { "verifying" } else { "idle" },
+        )
+        .left("LAST VERIFIED", |core| {
+            Cell::optional(core.completed_at.as_deref())
+        })
+        .right("REPAIRED", |core| core.repairs)
+        .right("DAMAGED", damage_count);
+    output.list(false, &report.cores, &table, "no core has responded")?;
+    for name in &report.unreachable {
+        output.warning(&format!("{name} did not respond"));
+    }
+    if report.cores.iter().any(|core| damage_count(core) > 0) {
+        output.hint("`quorate cluster alarms` names the damage, and what to do about it");
+    }
+    Ok(())
+}
+
+fn damage_count(core: &CoreScrub) -> u64 {
+    let entries: usize = core
+        .unrepaired
+        .iter()
+        .map(|found| found.entries.len())
+        .sum();
+    (entries + core.damaged_files.len()) as u64
+}
+
+/// Waits until each core has completed a pass that began after `before`, or has gone idle.
+async fn await_pass(
+    client: &AdminClient,
+    before: &ScrubReport,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let mut progress = Vec::new();
+        for core in client.scrub_report().await?.cores {
+            let Some(old) = before.cores.iter().find(|old| old.node == core.node) else {
+                continue;
+            };
+            let earlier_passes = old.completed_passes + u64::from(old.is_running);
+            if core.is_running && core.completed_passes <= earlier_passes {
+                let megabytes = core.verified_bytes.saturating_sub(old.verified_bytes) / 1_000_000;
+                progress.push(format!("{megabytes} MB on {}", core.node));
+            }
+        }
+        if progress.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= next_progress {
+            next_progress += PROGRESS_INTERVAL;
+            output.note(&format!("verified so far: {}", progress.join(", ")));
+        }
+    }
+}
+
+pub(super) async fn discard_lost(
+    client: &AdminClient,
+    consent: Consent,
+    output: &Output,
+) -> Result<(), Failure> {
+    // A compaction cannot pass an entry that has not been confirmed, and may come across new ones.
+    let mut confirmed = BTreeSet::new();
+    let mut requests = Vec::new();
+    let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
+    loop {
+        let damaged = damaged_entries(client).await?;
+        if damaged.is_empty() {
+            return output.line("no damaged entries are left");
+        }
+        for (&shard, entries) in &damaged {
+            let entries = entries
+                .iter()
+                .copied()
+                .filter(|id| confirmed.insert((shard, *id)));
+            let entries: Vec<EntryId> = entries.collect();
+            for entries in entries.chunks(MAX_DISCARDED_ENTRIES).map(<[_]>::to_vec) {
+                let request = DiscardLostRequest { shard, entries };
+                let send = async |client: &AdminClient| client.discard_lost(&request).await;
+                let lost = consent.request(client, output, send).await?;
+                output.line(&format!("discarding {}", one_line(&lost.description)))?;
+                requests.push(request);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+        if Instant::now() >= next_progress {
+            next_progress = Instant::now() + 6 * PROGRESS_INTERVAL;
+            output.note("copying the older messages, so that the damaged entries can be removed");
+            // A shard's new leader knows nothing of the request.
+            for request in requests
+                .iter()
+                .filter(|request| damaged.contains_key(&request.shard))
+            {
+                if let Err(error) = client.forced().discard_lost(request).await {
+                    output.warning(&one_line(&error.to_string()));
+                }
+            }
+        }
+    }
+}
+
+async fn damaged_entries(client: &AdminClient) -> Result<BTreeMap<u8, BTreeSet<EntryId>>, Failure> {
+    let mut by_shard = BTreeMap::<u8, BTreeSet<EntryId>>::new();
+    let cores = client.scrub_report().await?.cores;
+    for found in cores.into_iter().flat_map(|core| core.unrepaired) {
+        by_shard
+            .entry(found.shard)
+            .or_default()
+            .extend(found.entries);
+    }
+    Ok(by_shard)
+}

@@ -1,0 +1,189 @@
+"""Flip bits in the cores' files, and check that each is found and costs no more than it must."""
+
+import json
+import random
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from quorate_e2e import mqtt
+from quorate_e2e.cluster import local_cluster, wait_until
+
+MESSAGE_BYTES = 100_000
+# Far more than a core caches, or reads when it starts.
+OLD_DATA_MESSAGES = 600
+
+
+def payload(number):
+    return random.Random(number).randbytes(MESSAGE_BYTES)
+
+
+def fill(cluster, count):
+    cluster.start()
+    cluster.leader().cli("stream", "create", "events", "--topic", "events")
+    wait_until("all replicas vote", lambda: are_replicas_equal(cluster))
+    publish(cluster, range(count))
+
+
+def publish(cluster, numbers):
+    with mqtt.connect(cluster.nodes[-1], "publisher") as publisher:
+        for number in numbers:
+            publisher.publish("events", payload(number))
+    wait_until("all replicas have the messages", lambda: are_replicas_equal(cluster))
+
+
+def are_replicas_equal(cluster):
+    def is_settled(replicas):
+        voters = [replica for replica in replicas if replica["state"] in ("leader", "follower")]
+        return len(voters) == len(cluster.cores) and len({v["applied"] for v in voters}) == 1
+
+    command = cluster.nodes[-1].command("cluster", "topology", "--json")
+    result = subprocess.run(command, capture_output=True, check=False)
+    shards = json.loads(result.stdout)["shards"] if result.returncode == 0 else []
+    return shards and all(is_settled(shard["replicas"]) for shard in shards)
+
+
+def flip_bit(path, offset):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        [byte] = file.read(1)
+        file.seek(offset)
+        file.write(bytes([byte ^ 1]))
+
+
+def damage(core, number):
+    """Flips one bit in each stored copy of a message, which is too large to be corrected."""
+    paths = core.directory.rglob("*.segment")
+    offsets = {path: path.read_bytes().find(payload(number)[5000:5032]) for path in paths}
+    assert max(offsets.values()) >= 0
+    for path, offset in offsets.items():
+        if offset >= 0:
+            flip_bit(path, offset)
+
+
+def stores(core):
+    return sorted(core.directory.rglob("raft-*"))
+
+
+def expect(client, numbers):
+    for number in numbers:
+        is_intact = client.receive(30) == payload(number)
+        assert is_intact, f"message {number} is missing"
+
+
+def read_stream(cluster):
+    reader = mqtt.connect(cluster.nodes[-1], "reader")
+    reader.subscribe("$stream/events@earliest")
+    return reader
+
+
+def alarms(cluster):
+    return cluster.nodes[-1].cli("cluster", "alarms", "--json")
+
+
+def scrub(cluster):
+    return cluster.cores[0].query("cluster", "scrub", "--now")["cores"]
+
+
+def test_replaced_disk_is_filled_although_old_data_is_damaged(binary):
+    with local_cluster(binary, 3, 1) as cluster:
+        fill(cluster, OLD_DATA_MESSAGES)
+        leader = cluster.cores[0].query("cluster", "topology")["shards"][-1]["leader"]
+        damaged, _, replaced = sorted(cluster.cores, key=lambda core: core.full_name != leader)
+        before = stores(damaged)
+        damage(damaged, 20)
+        replaced.stop(signal.SIGKILL)
+        shutil.rmtree(replaced.directory)
+        replaced.start()
+        wait_until("the new disk is filled", lambda: are_replicas_equal(cluster), 60)
+        assert stores(damaged) == before
+        assert damaged.metric("quorate_scrub_repairs_total") == 1
+        publish(cluster, [OLD_DATA_MESSAGES])
+        expect(read_stream(cluster), range(OLD_DATA_MESSAGES + 1))
+
+
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "stopped"])
+def test_different_entries_are_damaged_on_all_cores(binary, report, how):
+    with local_cluster(binary, 3, 1) as cluster:
+        fill(cluster, 100)
+        before = [stores(core) for core in cluster.cores]
+        for number, core in enumerate(cluster.cores):
+            core.stop(how)
+            damage(core, 10 + number)
+            damage(core, 99 - number)
+        for core in cluster.cores:
+            core.start()
+        wait_until("the shards work", lambda: are_replicas_equal(cluster), 40)
+        wait_until("clients are served", cluster.nodes[-1].is_ready)
+        expect(read_stream(cluster), range(100))
+        for core in scrub(cluster):
+            report.add(f"fetched {core['fetched_bytes']} bytes for {2 * MESSAGE_BYTES}")
+            assert 2 * MESSAGE_BYTES < core["fetched_bytes"] < 2.1 * MESSAGE_BYTES
+            assert core["unrepaired"] == core["damaged_files"] == []
+
+        for core in cluster.cores:
+            core.stop(signal.SIGKILL)
+        cluster.start(cluster.cores)
+        assert [core["repairs"] for core in scrub(cluster)] == [0, 0, 0]
+        assert [stores(core) for core in cluster.cores] == before
+
+
+def test_scrub_finds_damage_that_nobody_reads(binary):
+    with local_cluster(binary, 3, 1) as cluster:
+        fill(cluster, 120)
+        core = cluster.cores[1]
+        damage(core, 0)
+        flip_bit(max(core.directory.rglob("*.index")), 30)
+        flip_bit(next(core.directory.rglob("identity")), 30)
+        wait_until("all is repaired", lambda: core.metric("quorate_scrub_repairs_total") == 3, 180)
+        completed = "quorate_scrub_completed_timestamp_seconds"
+        wait_until("the pass is reported", lambda: core.metric(completed) > 0)
+        wait_until("an alarm is raised", lambda: "damage_repaired" in alarms(cluster))
+
+
+@pytest.mark.parametrize(("cores", "replicants"), [(1, 0), (3, 1)])
+def test_lost_messages_are_named_and_discarded(binary, cores, replicants):
+    with local_cluster(binary, cores, replicants) as cluster:
+        fill(cluster, 0)
+        mqtt.create_session(cluster.nodes[-1], "device", "events")
+        publish(cluster, range(60))
+        for node in reversed(cluster.nodes):
+            node.stop()
+        for core in cluster.cores:
+            damage(core, 10)
+            damage(core, 58)
+        cluster.start()
+        scrub(cluster)
+        for name in ["messages_lost", "offsets 10 to 58", "2 for the subscribers of"]:
+            wait_until(f"an alarm says {name}", lambda name=name: name in alarms(cluster), 20)
+        consumers = [read_stream(cluster), mqtt.resume(cluster.nodes[-1], "device")]
+        for consumer in consumers:
+            expect(consumer, range(10))
+        publish(cluster, [60])
+
+        core = cluster.cores[0]
+        command = core.command("cluster", "discard-lost")
+        refused = subprocess.run(command, input="", capture_output=True, text=True, check=False)
+        assert refused.returncode != 0
+        assert "this discards 2 messages" in refused.stderr
+        assert [consumer.receive(1) for consumer in consumers] == [None, None]
+        subprocess.run([*command, "--yes"], check=True, timeout=90)
+        kept = [number for number in range(61) if number not in (10, 58)]
+        for consumer in consumers:
+            expect(consumer, kept[10:])
+        wait_until("the alarm ends", lambda: "messages_lost" not in alarms(cluster))
+        core.cli("backup", "create", cluster.directory / "backup")
+
+        # The discard has left a snapshot, which the next start needs.
+        for path in core.directory.rglob("*.segment"):
+            if (offset := path.read_bytes().rfind(b"QSNC\x01\x00")) >= 0:
+                flip_bit(path, offset + 20)
+        scrub(cluster)
+        assert cluster.count_log_lines("a snapshot is damaged") > 0
+        before = stores(core)
+        core.stop(signal.SIGKILL)
+        cluster.start([core])
+        expect(read_stream(cluster), kept)
+        assert stores(core) == before
