@@ -440,6 +440,13 @@ impl Session {
         outbound.map_or(0, |outbound| outbound.queued_bytes())
     }
 
+    /// Returns false if the queue is short. If not, [`Output::ResumeDelivery`] follows once nearly
+    /// all of its present messages have been sent.
+    pub fn await_short_queue(&mut self) -> bool {
+        let outbound = self.outbound.as_mut();
+        outbound.is_some_and(|outbound| outbound.await_short_queue())
+    }
+
     pub fn inflight_messages(&self) -> usize {
         let outbound = self.outbound.as_ref();
         outbound.map_or(0, |outbound| outbound.inflight_count())

@@ -37,6 +37,8 @@ use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
 
+const SHORT_QUEUE_BYTES: usize = 4 * 1024;
+
 /// Bounds the PUBRELs that `release_unsent` schedules at a time.
 const MAX_UNSENT_RELEASES: usize = 1_024;
 /// Bounds the work of a checkpoint, if the send window is larger.
@@ -51,6 +53,9 @@ pub(super) struct Outbound {
     quarantine: Quarantine,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
+    /// Log messages resume only once this much of the queue has been sent, or the queue is short.
+    /// Other messages, such as a stream's, can keep it long. Nonzero only if `has_deferred`.
+    bytes_before_resume: usize,
     /// Whether the client has acknowledged a message on the current connection.
     has_acked: bool,
     pub(super) late_drops: LateDrops,
@@ -65,6 +70,7 @@ impl Outbound {
             log_progress: LogProgress::default(),
             quarantine: Quarantine::default(),
             has_deferred: false,
+            bytes_before_resume: 0,
             has_acked: false,
             late_drops: LateDrops::default(),
         }
@@ -365,13 +371,24 @@ impl Outbound {
     pub(super) fn should_resume_delivery(&mut self, limits: &Limits) -> bool {
         let has_room = self.queued_count() <= limits.max_queue_messages / 2
             && self.queued_bytes() <= limits.max_queue_bytes / 2;
-        has_room && std::mem::take(&mut self.has_deferred)
+        if self.queued_bytes() <= SHORT_QUEUE_BYTES {
+            self.bytes_before_resume = 0;
+        }
+        has_room && self.bytes_before_resume == 0 && std::mem::take(&mut self.has_deferred)
+    }
+
+    pub(super) fn await_short_queue(&mut self) -> bool {
+        self.bytes_before_resume = self.queued_bytes().saturating_sub(SHORT_QUEUE_BYTES);
+        let is_long = self.bytes_before_resume > 0;
+        self.has_deferred |= is_long;
+        is_long
     }
 
     /// Removes log messages from the queue when the client goes offline, since they can be read
     /// again. Returns the first removed position in each shard, where reading must resume.
     pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
+        self.bytes_before_resume = 0;
         let deferred = self
             .queue
             .take_unless(|queued| queued.log_position().is_none());
@@ -670,6 +687,8 @@ impl Outbound {
         outbound: OutboundMessage,
         sender: &mut SendContext<'_, impl Outbox>,
     ) {
+        let size = outbound.memory_size();
+        self.bytes_before_resume = self.bytes_before_resume.saturating_sub(size);
         let Some(message) = outbound.message.clone() else {
             return;
         };

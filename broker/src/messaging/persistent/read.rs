@@ -41,6 +41,9 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 const MAX_OFFLINE_TARGETS: usize = 64;
 /// Any further one is unloaded after this many messages, so that a rare broadcast unloads none.
 const MISSED_BEFORE_UNLOAD: u8 = 32;
+/// From this use of the node's memory, backlogs are not read ahead of their clients. A fleet that
+/// resumes would otherwise fill its queues, and be shed for that.
+const MAX_READ_AHEAD_PERCENT: u64 = 50;
 
 /// How far a reactor's sessions have read the message log.
 #[derive(Debug)]
@@ -658,6 +661,10 @@ impl ReadHandler<'_> {
             // The cursor must also pass the messages that were skipped.
             self.checkpoints.schedule(session, self.sessions, self.turn);
         }
+        let memory = self.shared.metrics.health.memory();
+        let saves_memory = memory.is_some_and(|usage| usage.percent() >= MAX_READ_AHEAD_PERCENT);
+        let awaits_client =
+            saves_memory && !reads.is_at_end && self.sessions[session].session.await_short_queue();
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
         };
@@ -668,7 +675,7 @@ impl ReadHandler<'_> {
             persistent.advance(next.shard, offset);
         }
         let reader = &mut *self.log_reader;
-        if !deferred.is_empty() {
+        if !deferred.is_empty() || awaits_client {
             reader.pause(session, self.sessions);
         } else if reads.is_at_end && !reads.has_failed_read {
             reader.join_tail_or_read(session, self.sessions);
