@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_model::ids::{Digest, NodeId, Revision};
 use quorate_model::protocol::feed::{self, ResyncReason};
-use quorate_model::state::reply::Applied;
+use quorate_model::state::reply::{Applied, Reach};
 use quorate_model::state::{ClusterState, StateSnapshot};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -46,9 +46,12 @@ impl SentPosition {
 pub(crate) struct FeedLog {
     /// `None` while the cluster has no replicants, which saves the ring's memory.
     ring: Mutex<Option<Ring>>,
-    /// The revision of the last restored snapshot or entry that is not [quiet](Applied::is_quiet).
+    /// The revision of the last restored snapshot or entry that is not [quiet](Reach::Proposers).
     /// Only those wake all replicants. It changes while `ring` is locked.
     announced: watch::Sender<Revision>,
+    /// The same for [`Reach::Watermark`]: the last revision for whose visibility something may
+    /// wait. At most `announced`.
+    awaited: watch::Sender<Revision>,
     /// For each subscribed replicant, the revision of the last quiet entry that it waits for.
     proposed: Mutex<BTreeMap<NodeId, watch::Sender<Revision>>>,
     inner: Arc<dyn ApplyObserver>,
@@ -59,6 +62,7 @@ impl FeedLog {
         Self {
             ring: Mutex::default(),
             announced: watch::Sender::default(),
+            awaited: watch::Sender::default(),
             proposed: Mutex::default(),
             inner,
         }
@@ -68,18 +72,22 @@ impl FeedLog {
         self.announced.subscribe()
     }
 
+    pub(crate) fn watch_awaited(&self) -> watch::Receiver<Revision> {
+        self.awaited.subscribe()
+    }
+
     pub(super) fn watch_proposed_by(&self, node: NodeId) -> watch::Receiver<Revision> {
         let mut proposed = self.proposed.lock();
         proposed.retain(|_, sender| !sender.is_closed());
         proposed.entry(node).or_default().subscribe()
     }
 
-    /// The newest revisions, between which there are only quiet entries.
-    pub(crate) fn quiet_revisions(&self) -> RangeInclusive<Revision> {
+    /// The newest revisions, between which no entry needs the watermark.
+    pub(crate) fn unawaited_revisions(&self) -> RangeInclusive<Revision> {
         let ring = self.ring.lock();
-        let announced = *self.announced.borrow();
-        let end = ring.as_ref().map_or(announced, |ring| ring.end().revision);
-        announced..=end
+        let awaited = *self.awaited.borrow();
+        let end = ring.as_ref().map_or(awaited, |ring| ring.end().revision);
+        awaited..=end
     }
 
     /// Captures a snapshot for `node` and pins the entries that follow it. No entry can be applied
@@ -132,7 +140,7 @@ impl FeedLog {
     /// and go. `applied` is `None` for blank and Raft membership entries.
     fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
         let mut ring = self.ring.lock();
-        if let Some(quiet) = applied.filter(|applied| applied.is_quiet()) {
+        if let Some(quiet) = applied.filter(|applied| applied.reach == Reach::Proposers) {
             let proposed = self.proposed.lock();
             for sender in quiet
                 .waiting_nodes
@@ -143,6 +151,9 @@ impl FeedLog {
             }
         } else {
             self.announced.send_replace(state.revision());
+        }
+        if applied.is_none_or(|applied| applied.reach == Reach::Watermark) {
+            self.awaited.send_replace(state.revision());
         }
         if !state.view().has_replicants() {
             *ring = None;
@@ -183,6 +194,7 @@ impl ApplyObserver for FeedLog {
         let mut ring = self.ring.lock();
         *ring = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
         self.announced.send_replace(state.revision());
+        self.awaited.send_replace(state.revision());
         drop(ring);
         self.inner.restored(state);
     }

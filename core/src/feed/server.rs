@@ -165,7 +165,7 @@ impl FeedServer {
         let origin = from.origin();
         self.subscribers.record_progress(origin, report.processed);
         self.subscribers
-            .signal_progress(from.node, &self.log.quiet_revisions());
+            .signal_progress(from.node, &self.log.unawaited_revisions());
         self.log.pin(from.node, report.processed);
         if let Some(heartbeat) = report.heartbeat {
             self.transfers.finish(from.node);

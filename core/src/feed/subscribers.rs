@@ -42,16 +42,17 @@ impl FeedSubscribers {
         subscriber.processed = processed;
     }
 
-    /// Triggers a report of the progress of `node`, unless it lies within the `quiet` revisions. Such
-    /// progress is reported at the next `review`, because no subscription waits for it.
-    pub(crate) fn signal_progress(&self, node: NodeId, quiet: &RangeInclusive<Revision>) {
+    /// Triggers a report of the progress of `node`, unless it lies within the `unawaited` revisions.
+    /// Such progress is reported at the next `review`.
+    pub(crate) fn signal_progress(&self, node: NodeId, unawaited: &RangeInclusive<Revision>) {
         let subscribers = self.by_node.lock();
         let Some(subscriber) = subscribers.get(&node) else {
             return;
         };
         let can_wait = subscriber.reported.is_some_and(|reported| {
-            let is_quiet = quiet.contains(&reported) && quiet.contains(&subscriber.processed);
-            is_quiet || reported == subscriber.processed
+            let is_unawaited =
+                unawaited.contains(&reported) && unawaited.contains(&subscriber.processed);
+            is_unawaited || reported == subscriber.processed
         });
         if !can_wait {
             self.progressed.notify_one();

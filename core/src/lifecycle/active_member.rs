@@ -213,8 +213,12 @@ impl ActiveMember {
             time: Arc::clone(&time),
         });
         let subscribers = Arc::<FeedSubscribers>::default();
-        let watermark_agent =
-            WatermarkAgent::new(peers.clone(), watermark_service, Arc::clone(&subscribers));
+        let watermark_agent = WatermarkAgent::new(
+            peers.clone(),
+            watermark_service,
+            Arc::clone(&subscribers),
+            feed_log.watch_awaited(),
+        );
         let reported_cursors = Arc::<ReportedCursors>::default();
         let feed = FeedServer {
             core: core.clone(),

@@ -27,6 +27,8 @@ pub(crate) struct WatermarkAgent {
     /// Serves the requests while this core is the leader.
     service: Arc<WatermarkService>,
     subscribers: Arc<FeedSubscribers>,
+    /// The last revision for whose visibility something may wait.
+    awaited: watch::Receiver<Revision>,
     watermark: watch::Sender<Revision>,
     /// Never sends; the channel closes with the agent.
     running: watch::Sender<()>,
@@ -37,11 +39,13 @@ impl WatermarkAgent {
         peers: Peers,
         service: Arc<WatermarkService>,
         subscribers: Arc<FeedSubscribers>,
+        awaited: watch::Receiver<Revision>,
     ) -> Self {
         Self {
             peers,
             service,
             subscribers,
+            awaited,
             watermark: watch::Sender::default(),
             running: watch::Sender::default(),
         }
@@ -59,35 +63,38 @@ impl WatermarkAgent {
 
     pub(crate) fn spawn(self, tasks: &TaskGroup) {
         let agent = Arc::new(self);
-        tasks.spawn(Arc::clone(&agent).review_subscribers());
+        tasks.spawn(Arc::clone(&agent).review_progress());
         tasks.spawn(Arc::clone(&agent).report_progress());
         tasks.spawn(Arc::clone(&agent.service).advance_watermark());
         tasks.spawn(agent.poll_watermark());
     }
 
-    async fn review_subscribers(self: Arc<Self>) {
+    async fn review_progress(self: Arc<Self>) {
+        let core = self.peers.core();
+        let mut applied = core.watch_applied();
         loop {
-            self.peers
-                .core()
-                .sleep_aligned(QUIET_PROGRESS_INTERVAL)
-                .await;
+            core.sleep_aligned(QUIET_PROGRESS_INTERVAL).await;
             self.subscribers.review();
+            if applied.borrow_and_update().has_changed() {
+                self.subscribers.progressed.notify_one();
+            }
         }
     }
 
-    /// Reports the processed revisions of this node and its replicants to the leader whenever they
-    /// change.
+    /// Reports the processed revisions of this node and its replicants to the leader, at once if
+    /// something may wait for them.
     async fn report_progress(self: Arc<Self>) {
         let core = self.peers.core();
         let serves_clients = core.config().serves_clients;
         let mut applied = core.watch_applied();
+        let mut awaited = self.awaited.clone();
         let mut backoff = WATERMARK_BACKOFF;
         loop {
+            // Revisions start at 0, so the last one is the entry count minus one.
+            let processed = Revision::new(applied.borrow_and_update().saturating_sub(1));
             let mut progress = self.subscribers.take_progress();
             if serves_clients {
-                let entries = *applied.borrow_and_update();
-                // Revisions start at 0, so the last one is the entry count minus one.
-                progress.push((core.node(), Revision::new(entries.saturating_sub(1))));
+                progress.push((core.node(), processed));
             }
             if !progress.is_empty() {
                 let response = self
@@ -103,9 +110,14 @@ impl WatermarkAgent {
                 backoff.reset();
                 raise_watermark(&self.watermark, revision);
             }
+            // The feed learns of an entry before that counts as applied.
+            let has_processed_awaited = async {
+                awaited.wait_for(|awaited| *awaited > processed).await?;
+                applied.changed().await
+            };
             tokio::select! {
                 () = self.subscribers.progressed.notified() => {}
-                changed = applied.changed(), if serves_clients => if changed.is_err() { return },
+                result = has_processed_awaited, if serves_clients => if result.is_err() { return },
             }
         }
     }

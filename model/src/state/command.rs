@@ -36,6 +36,7 @@ use crate::session::hold::Hold;
 use crate::session::reader_id::ReaderId;
 use crate::session::will::{Will, WillId};
 use crate::session::{ReactorCursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
+use crate::state::reply::Reach;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -452,23 +453,24 @@ impl Command {
         )
     }
 
-    /// Whether only the proposing node can wait for the command's revision. That is not so for a
-    /// subscription, for example, even if its route exists already.
-    pub(crate) const fn concerns_only_its_node(&self) -> bool {
-        self.is_cursor_commit()
-            || matches!(
-                self,
-                Self::Claim { .. }
-                    | Self::ClaimWithWill { .. }
-                    | Self::ClaimSession { .. }
-                    | Self::Release { .. }
-                    | Self::LeaveSession { .. }
-                    | Self::StoreEvent { .. }
-                    | Self::TakeWill { .. }
-                    | Self::RemoveWill { .. }
-                    | Self::RecordAlarms { .. }
-                    | Self::Barrier
-            )
+    /// Applies even if the command changes nothing: a subscription waits for the watermark although
+    /// its route exists already.
+    pub(crate) const fn reach(&self) -> Reach {
+        match self {
+            Self::Claim { .. }
+            | Self::ClaimWithWill { .. }
+            | Self::ClaimSession { .. }
+            | Self::Release { .. }
+            | Self::LeaveSession { .. }
+            | Self::StoreEvent { .. }
+            | Self::TakeWill { .. }
+            | Self::RemoveWill { .. }
+            | Self::RecordAlarms { .. }
+            | Self::Barrier => Reach::Proposers,
+            _ if self.is_cursor_commit() => Reach::Proposers,
+            Self::Retain { .. } | Self::ClearRetained { .. } => Reach::Views,
+            _ => Reach::Watermark,
+        }
     }
 
     /// Returns commands that make this change and audit it, or do neither. They must be proposed

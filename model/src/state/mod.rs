@@ -69,7 +69,7 @@ use crate::state::change::Change;
 use crate::state::clients::StoredClients;
 use crate::state::command::{Batch, Request};
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::reply::{Applied, Replies, RequestOutcome, RequestRejection};
+use crate::state::reply::{Applied, Reach, Replies, RequestOutcome, RequestRejection};
 use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
@@ -206,13 +206,12 @@ impl ClusterState {
         self.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
         self.sessions_created = 0;
-        let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
         let mut applied = Applied {
             revision,
             outcomes: Vec::with_capacity(batch.requests.len()),
             changes: Vec::new(),
             notices: Vec::new(),
-            concerns_only_proposers: commands.all(command::Command::concerns_only_its_node),
+            reach: Reach::Proposers,
             waiting_nodes: Vec::new(),
         };
         self.remove_expired_retained(&mut applied.changes);
@@ -238,6 +237,7 @@ impl ClusterState {
         // One command can expire thousands of sessions or offer as many wills.
         let effects = applied.changes.len().max(applied.notices.len());
         self.work += (released + commands.max(effects)) as u64;
+        applied.reach = reach_of(batch, &applied);
         applied
     }
 
@@ -684,4 +684,20 @@ impl ClusterState {
             consistency::find_violation(&self.progress, &self.view.tables, &self.core.rows);
         assert_eq!(violation, None);
     }
+}
+
+fn reach_of(batch: &Batch, applied: &Applied) -> Reach {
+    if !applied.notices.is_empty() {
+        return Reach::Watermark;
+    }
+    let commands = batch.requests.iter().flat_map(|request| &request.commands);
+    let changes = applied.changes.iter().map(|change| match change {
+        Change::RetainedSet { .. }
+        | Change::RetainedCleared { .. }
+        | Change::RetainedKept { .. }
+        | Change::RetainedReleased { .. } => Reach::Views,
+        _ => Reach::Watermark,
+    });
+    let widest = commands.map(command::Command::reach).chain(changes).max();
+    widest.unwrap_or(Reach::Proposers)
 }

@@ -32,19 +32,22 @@ pub struct Applied {
     pub changes: Vec<Change>,
     /// Events that individual nodes must act on, such as a client takeover, in order.
     pub notices: Vec<(NodeId, Notice)>,
-    /// Whether nothing but their own nodes can wait for the revision of the entry's commands.
-    pub concerns_only_proposers: bool,
+    /// The widest reach of the entry's commands, changes and notices.
+    pub reach: Reach,
     /// The nodes that wait for their views to include the entry: those that have proposed more
     /// than cursor commits.
     pub waiting_nodes: Vec<NodeId>,
 }
 
-impl Applied {
-    /// Whether only `waiting_nodes` have to learn of the entry promptly. A *quiet* entry has no
-    /// effect outside the cores, and nothing waits for the watermark to reach its revision.
-    pub const fn is_quiet(&self) -> bool {
-        self.concerns_only_proposers && self.changes.is_empty() && self.notices.is_empty()
-    }
+/// Which nodes have to learn of an entry promptly. Each variant includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// Only [`Applied::waiting_nodes`]. Such a *quiet* entry has no effect outside the cores.
+    Proposers,
+    /// Every view, but nothing waits for the watermark to reach the entry.
+    Views,
+    /// The leader must also learn when every serving node has processed the entry.
+    Watermark,
 }
 
 /// The replies to all commands of a request, or the reason why none was executed.

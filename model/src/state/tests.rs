@@ -257,6 +257,23 @@ fn last_core_cannot_be_removed() {
 }
 
 #[test]
+fn only_entries_that_can_be_awaited_reach_the_watermark() {
+    let mut cluster = TestCluster::formed();
+    let route = || Command::AddRoute {
+        filter: filter("t"),
+    };
+    for (command, expected) in [
+        (Command::Barrier, Reach::Proposers),
+        (retain_bytes("t", 1), Reach::Views),
+        (route(), Reach::Watermark),
+        // A subscription waits for this revision, although the route exists.
+        (route(), Reach::Watermark),
+    ] {
+        assert_eq!(cluster.effects(1, command).reach, expected);
+    }
+}
+
+#[test]
 fn retained_size_is_limited_and_accounted() {
     let mut cluster = TestCluster::formed();
     let too_long = retain_bytes("t", limits::MAX_RETAINED_PAYLOAD_BYTES + 1);
