@@ -93,6 +93,8 @@ pub(crate) struct ShardMachine {
     batch_cache: Arc<BatchCache<ShardCommand>>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
+    /// A copy of the purge point, which changes far less often than `applied`.
+    published_purge_point: watch::Sender<ShardIndex>,
 }
 
 /// The state at an earlier entry, up to which the Raft log can later be purged.
@@ -142,6 +144,7 @@ impl ShardMachine {
             point_interval_bytes: Some(point_interval_bytes),
             batch_cache,
             applied: watch::Sender::new(0),
+            published_purge_point: watch::Sender::default(),
         }
     }
 
@@ -188,6 +191,10 @@ impl ShardMachine {
 
     pub(super) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    pub(super) fn watch_purge_point(&self) -> watch::Receiver<ShardIndex> {
+        self.published_purge_point.subscribe()
     }
 
     /// The entry up to which the Raft log may be purged.
@@ -358,7 +365,14 @@ impl ShardMachine {
             self.purge_point() <= index,
             "the purge point is after entry {index}"
         );
-        self.applied.send_replace(index.get() + 1);
+        self.publish_progress(index);
+    }
+
+    fn publish_progress(&self, last_applied: ShardIndex) {
+        let purge_point = self.purge_point();
+        self.published_purge_point
+            .send_if_modified(|published| std::mem::replace(published, purge_point) != purge_point);
+        self.applied.send_replace(last_applied.get() + 1);
     }
 }
 
@@ -468,8 +482,7 @@ impl Machine for ShardMachine {
         self.restored_at = (restored.last_applied(), restored.next_offset());
         let previous = std::mem::replace(&mut self.state, restored);
         self.update_oldest_run_entry();
-        self.applied
-            .send_replace(self.state.last_applied().get() + 1);
+        self.publish_progress(self.state.last_applied());
         previous
     }
 }

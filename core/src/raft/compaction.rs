@@ -129,11 +129,13 @@ impl Compactor {
                     return;
                 }
             }
+            // The metrics change several times for each entry, so watch them only for a snapshot.
+            let awaits_snapshot = last_trigger.is_some_and(|(before, _)| before == latest_snapshot);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep_until(due_at.unwrap_or(now)), if due_at > Some(now) => {}
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = metrics.changed(), if awaits_snapshot => if changed.is_err() { return },
                 changed = self.applied.changed() => if changed.is_err() { return },
             }
         }

@@ -109,15 +109,12 @@ impl Supervisor {
 
 /// Waits until openraft's main task ends and returns the reason.
 async fn wait_for_raft_failure(group: &Group) -> String {
-    let mut metrics = group.raft.metrics();
-    loop {
-        match &metrics.borrow_and_update().running_state {
-            Ok(()) => {}
-            Err(Fatal::StorageError(error)) => return error.to_string(),
-            Err(fatal @ (Fatal::Panicked | Fatal::Stopped)) => return fatal.to_string(),
-        }
-        if metrics.changed().await.is_err() {
-            return String::from("the Raft task panicked");
-        }
+    // This channel closes with that task. Unlike the full metrics, it does not change for each entry.
+    let mut server_metrics = group.raft.server_metrics();
+    while server_metrics.changed().await.is_ok() {}
+    match &group.raft.metrics().borrow_watched().running_state {
+        Ok(()) => String::from("the Raft task panicked"),
+        Err(Fatal::StorageError(error)) => error.to_string(),
+        Err(fatal @ (Fatal::Panicked | Fatal::Stopped)) => fatal.to_string(),
     }
 }

@@ -28,44 +28,48 @@ pub(crate) async fn run(
     // The snapshot index and purge point when a snapshot was last requested, to avoid repeating the
     // request.
     let mut last_request = None;
-    // The size of the applied entries when the log was last free to be purged.
-    let mut released_at_bytes = 0;
+    // The size of the applied entries when the current exports first held back a purge.
+    let mut held_at_bytes = None;
+    let mut purge_point = machine::read(&machine).watch_purge_point();
     loop {
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
-        let total_bytes = machine::read(&machine).total_bytes();
-        let max_growth = || {
-            let max_log_bytes = group.config.sessions().max_log_bytes.bytes();
-            spare_disk_bytes
-                .load(Ordering::Relaxed)
-                .min(max_log_bytes / 4)
-        };
-        let is_held =
-            !holds.is_closed() && total_bytes.saturating_sub(released_at_bytes) < max_growth();
+        let can_purge = snapshot_index > purged_index;
+        let mut is_held = false;
         if holds.is_closed() {
-            released_at_bytes = total_bytes;
+            held_at_bytes = None;
+        } else if can_purge {
+            let total_bytes = machine::read(&machine).total_bytes();
+            // Installing a snapshot resets the total.
+            let growth = total_bytes.saturating_sub(*held_at_bytes.get_or_insert(total_bytes));
+            let max_log_bytes = group.config.sessions().max_log_bytes.bytes();
+            let spare_bytes = spare_disk_bytes.load(Ordering::Relaxed);
+            is_held = growth < spare_bytes.min(max_log_bytes / 4);
         }
-        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index && !is_held) {
+        if let Some(index) = snapshot_index.filter(|_| can_purge && !is_held) {
             // A trigger fails only if openraft has stopped.
             if group.raft.trigger().purge_log(index).await.is_err() {
                 return;
             }
             purged_index = snapshot_index;
         }
-        let purge_point = machine::read(&machine).purge_point().get();
-        let request = Some((snapshot_index, purge_point));
-        if purge_point > snapshot_index.unwrap_or(0) && last_request != request {
+        let point = purge_point.borrow_and_update().get();
+        let request = Some((snapshot_index, point));
+        let needs_snapshot = point > snapshot_index.unwrap_or(0);
+        if needs_snapshot && last_request != request {
             if group.raft.trigger().snapshot().await.is_err() {
                 return;
             }
             last_request = request;
         }
+        // `metrics` and `applied` change for each entry, so they are watched only when needed.
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = holds.closed(), if is_held => {}
-            changed = metrics.changed() => if changed.is_err() { return },
-            changed = applied.changed() => if changed.is_err() { return },
+            () = holds.closed(), if held_at_bytes.is_some() => {}
+            changed = purge_point.changed() => if changed.is_err() { return },
+            changed = metrics.changed(), if needs_snapshot => if changed.is_err() { return },
+            changed = applied.changed(), if is_held => if changed.is_err() { return },
         }
     }
 }
