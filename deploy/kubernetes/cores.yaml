@@ -185,6 +185,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A frozen core cannot answer its preStop hook.
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: { path: /readyz, port: admin, scheme: HTTP }
             periodSeconds: 5

@@ -107,12 +107,21 @@ impl Shards {
     /// Whether every shard that `core` is to store is open, and the cluster has recorded that its
     /// store exists.
     pub(crate) fn are_open(&self, core: &Core) -> bool {
+        Self::are_all_stored(core, |number| self.get(number).is_some())
+    }
+
+    /// Like [`Self::are_open`], but a shard may also await a repair, which can take an operator.
+    pub(crate) fn have_started(&self, core: &Core) -> bool {
+        let has_started = |number| self.get(number).is_some() || self.awaits_repair(number);
+        Self::are_all_stored(core, has_started)
+    }
+
+    fn are_all_stored(core: &Core, condition: impl Fn(u8) -> bool) -> bool {
         let is_new = |shard: &ShardPlacement| {
             let state = shard.state(core.node());
             !state.is_some_and(ReplicaState::has_data)
         };
-        let is_open = |number: &u8| self.get(*number).is_some();
-        assigned(core, is_new).is_empty() && assigned(core, |_| true).iter().all(is_open)
+        assigned(core, is_new).is_empty() && assigned(core, |_| true).into_iter().all(condition)
     }
 
     /// Whether every shard of which `core` has data is open. Unlike [`Self::are_open`], this can

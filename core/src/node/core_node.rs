@@ -534,6 +534,12 @@ impl CoreNode {
             .is_some_and(|active| active.shards.are_open(active.core()))
     }
 
+    /// Whether each of those shards is open, or awaits a repair.
+    pub fn has_message_log_started(&self) -> bool {
+        self.active()
+            .is_some_and(|active| active.shards.have_started(active.core()))
+    }
+
     pub fn message_log(&self) -> MessageLog {
         let lifecycle = Arc::clone(&self.lifecycle);
         MessageLog::new(move || {

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_admin::api::{Code, GroupSafety, Problem, StopVerdict};
+use tokio::time::Instant;
 
 use super::duration::parse_duration;
 use super::global::GlobalArgs;
 use crate::terminal::{Failure, Output, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// For how long a core that was catching up may then miss its reports.
+const ABSENCE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub(super) struct HealthArgs {
@@ -34,7 +37,16 @@ struct Outcome {
     lines: Vec<String>,
     /// `None` if the check has passed.
     problem: Option<Problem>,
-    should_retry: bool,
+    retry: Retry,
+}
+
+/// Whether `--wait` repeats a check.
+#[derive(Clone, Copy)]
+enum Retry {
+    Never,
+    Always,
+    /// Only within `ABSENCE_GRACE` of a check that had to be repeated.
+    Briefly,
 }
 
 pub(super) async fn run(
@@ -47,7 +59,7 @@ pub(super) async fn run(
         polled = tokio::time::timeout(limit, poll(global, args)).await.ok();
     }
     let outcome = match polled {
-        Some(outcome) => outcome,
+        Some(outcome) => outcome?,
         None => check(global, args).await?,
     };
     for line in &outcome.lines {
@@ -60,13 +72,27 @@ pub(super) async fn run(
 }
 
 /// The node need not be running yet.
-async fn poll(global: &GlobalArgs, args: &HealthArgs) -> Outcome {
+async fn poll(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failure> {
+    let mut grace_until = Instant::now();
     loop {
         match check(global, args).await {
-            Ok(outcome) if !outcome.should_retry => return outcome,
-            _ => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(outcome) => match outcome.retry {
+                Retry::Always => grace_until = Instant::now() + ABSENCE_GRACE,
+                Retry::Briefly if Instant::now() < grace_until => {}
+                Retry::Briefly | Retry::Never => return Ok(outcome),
+            },
+            Err(Failure::Problem(problem)) if is_mistake(problem.code) => {
+                return Err(problem.into());
+            }
+            Err(_) => {}
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the command itself is wrong, so that waiting cannot help.
+const fn is_mistake(code: Code) -> bool {
+    matches!(code, Code::Usage | Code::NotFound | Code::Unauthenticated)
 }
 
 async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failure> {
@@ -79,7 +105,7 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
         return Ok(Outcome {
             lines: vec![String::from("the node is alive")],
             problem: None,
-            should_retry: false,
+            retry: Retry::Never,
         });
     }
     if !args.safe_to_stop {
@@ -87,30 +113,40 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
         return Ok(Outcome {
             lines: report.lines().map(String::from).collect(),
             problem: (!is_ready).then(|| unavailable("the node is not ready")),
-            should_retry: !is_ready,
+            retry: if is_ready {
+                Retry::Never
+            } else {
+                Retry::Always
+            },
         });
     }
     let safety = client.stop_safety(args.node.as_deref()).await?;
     let mut lines: Vec<String> = safety.groups.iter().map(describe).collect();
-    let (problem, should_retry) = match safety.verdict {
+    let (problem, retry) = match safety.verdict {
         StopVerdict::Safe => {
             lines.push(String::from("safe to stop"));
-            (None, false)
+            (None, Retry::Never)
         }
         StopVerdict::CatchingUp => {
             let problem = unavailable("not safe to stop: other cores are catching up");
-            (Some(problem.with_hint("wait for them with --wait")), true)
+            let problem = problem.with_hint("wait for them with --wait");
+            (Some(problem), Retry::Always)
         }
         StopVerdict::NoMajority => {
             let problem = unavailable("not safe to stop: a Raft group would lose its majority");
             let hint = "start the absent cores first; a group needs three voters to spare one";
-            (Some(problem.with_hint(hint)), !args.only_catch_up)
+            let retry = if args.only_catch_up {
+                Retry::Briefly
+            } else {
+                Retry::Always
+            };
+            (Some(problem.with_hint(hint)), retry)
         }
     };
     Ok(Outcome {
         lines,
         problem,
-        should_retry,
+        retry,
     })
 }
 

@@ -16,7 +16,7 @@ PUBLISHERS = 40
 
 def safe_to_stop(node, *arguments):
     command = node.command("node", "health", "--safe-to-stop", *arguments)
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=90)
 
 
 def health(node):
@@ -94,6 +94,9 @@ def test_planned_stop_waits_until_the_previous_core_has_caught_up(binary, report
 
         assert safe_to_stop(replicant).returncode == 0
         assert f"absent: {second.full_name}" in safe_to_stop(third).stdout
+        # Waiting cannot help with either of these.
+        assert safe_to_stop(third, "--only-catch-up", "--wait=1h").returncode != 0
+        assert safe_to_stop(third, "--node=typo@host", "--wait=1h").returncode != 0
         cluster.start([second])
         assert safe_to_stop(first, "--node", third.full_name, "--wait=60s").returncode == 0
         started = time.monotonic()

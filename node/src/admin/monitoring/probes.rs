@@ -116,7 +116,8 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
     let serves_clients = node.config.node.roles.is_replicant();
     let lease = serves_clients.then(|| lease_check(node, core.lease_deadline()));
     let reaches_majority = metrics.is_some() && lease.as_ref().is_some_and(|lease| lease.ok);
-    let is_log_open = core.is_message_log_open();
+    // A damaged shard has an alarm. It may be damaged on all cores, which can serve clients anyway.
+    let is_log_open = core.has_message_log_started();
     let log_closed = (!is_log_open).then(|| "not open yet".to_owned());
     let mut checks = vec![
         check("joined", is_joined, Some(membership)),

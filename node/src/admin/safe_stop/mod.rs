@@ -12,7 +12,10 @@ use axum::extract::State;
 use futures::future::join_all;
 use quorate_admin::QueryParams;
 use quorate_admin::api::{GroupSafety, Problem, StopSafety, StopVerdict};
+use quorate_model::cluster::log_layout::ReplicaState;
 use quorate_model::cluster::member::Member;
+use quorate_model::ids::NodeId;
+use quorate_model::state::view::ClusterView;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use utoipa_axum::routes;
@@ -26,7 +29,7 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(250);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Half of the time that the systemd unit allows for a stop.
 const MAX_STOP_WAIT: Duration = Duration::from_secs(30);
-/// A core that is busy catching up can miss a report.
+/// For how long a core that was catching up may then miss its reports.
 const ABSENCE_GRACE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,7 +53,11 @@ async fn safe_to_stop(
     QueryParams(query): QueryParams<StopQuery>,
 ) -> Result<Json<StopSafety>, Problem> {
     let target = match query.node {
-        Some(name) => Some(node.members.find(&name)?),
+        Some(name) => {
+            // A node that is still starting knows no names, which is no mistake of the caller.
+            node.view(|_| ())?;
+            Some(node.members.find(&name)?)
+        }
         None => own_member(&node),
     };
     if target.as_ref().is_some_and(|target| target.roles.is_core()) {
@@ -64,7 +71,12 @@ pub(crate) async fn wait_until_safe_to_stop(node: &LocalNode) {
     node.is_stopping.store(true, Relaxed);
     let member = own_member(node);
     let verdict = async || assess(node, member.as_ref()).await.verdict;
-    if verdict().await != StopVerdict::CatchingUp {
+    let mut first_verdict = verdict().await;
+    if first_verdict == StopVerdict::NoMajority {
+        // A core that is busy catching up can miss a report.
+        first_verdict = verdict().await;
+    }
+    if first_verdict != StopVerdict::CatchingUp {
         return;
     }
     tracing::info!("waiting for other cores to catch up; a second signal stops the node at once");
@@ -136,8 +148,23 @@ async fn assess(node: &LocalNode, target: Option<&Member>) -> StopSafety {
         target: target.id.get(),
         names: names.collect(),
         answers: answers.into_iter().flatten().collect(),
+        placed: node.view(placed_shards).unwrap_or_default(),
     };
     survey.judge()
+}
+
+fn placed_shards(view: &ClusterView) -> Vec<Replica> {
+    let mut shards = Vec::new();
+    for (number, placement) in view.log_layout().iter().flat_map(|layout| layout.shards()) {
+        let voters = placement.nodes(ReplicaState::has_data).map(NodeId::get);
+        shards.push(Replica {
+            shard: Some(number),
+            voter_sets: vec![voters.collect()],
+            membership_index: None,
+            has_caught_up: false,
+        });
+    }
+    shards
 }
 
 async fn ask(node: &LocalNode, core: &Member) -> Option<(u64, Answer)> {
@@ -162,6 +189,8 @@ struct Survey {
     target: u64,
     names: BTreeMap<u64, String>,
     answers: BTreeMap<u64, Answer>,
+    /// The shards as the view places them. Used for those that no core has reported.
+    placed: Vec<Replica>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -184,6 +213,9 @@ impl Survey {
                     *known = replica;
                 }
             }
+        }
+        for shard in &self.placed {
+            newest.entry(shard.shard).or_insert(shard);
         }
         let knows_metadata = newest.contains_key(&None);
         let votes = |group: &&Replica| {
@@ -293,8 +325,33 @@ mod tests {
             target: 1,
             names: BTreeMap::new(),
             answers: running.map(|(id, state)| (id, answer(state))).collect(),
+            placed: Vec::new(),
         };
         survey.judge().verdict
+    }
+
+    #[test]
+    fn shard_that_no_core_reports_is_judged_by_its_placement() {
+        let replica = |shard, voters: &[u64]| Replica {
+            shard,
+            voter_sets: vec![voters.iter().copied().collect()],
+            membership_index: None,
+            has_caught_up: true,
+        };
+        let upgraded = Answer::Reported(CoreReplicas {
+            is_stopping: false,
+            replicas: vec![replica(None, &[1, 2, 3, 4, 5])],
+        });
+        // Cores 2 to 4 run 0.3, and core 5 is down.
+        let mut answers = BTreeMap::from([(1, upgraded)]);
+        answers.extend((2..=4).map(|core| (core, Answer::AssumedCaughtUp)));
+        let survey = Survey {
+            target: 2,
+            names: BTreeMap::new(),
+            answers,
+            placed: vec![replica(Some(0), &[2, 4, 5])],
+        };
+        assert_eq!(survey.judge().verdict, StopVerdict::NoMajority);
     }
 
     #[test]

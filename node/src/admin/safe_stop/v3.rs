@@ -23,7 +23,7 @@ pub(super) async fn is_active(node: &LocalNode, core: &Member) -> bool {
     matches!(report.role, Role::Leader | Role::Follower)
 }
 
-/// Only a core can ask such a core.
+/// Fails on a replicant while any core runs 0.3, which answers only cores.
 pub(super) fn check_can_ask(node: &LocalNode) -> Result<(), Problem> {
     let is_old_core = |member: &Member| member.roles.is_core() && lacks_replica_reports(member);
     if node.core().is_ok() || node.members.select(is_old_core).is_empty() {

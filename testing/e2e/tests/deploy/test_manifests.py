@@ -17,6 +17,7 @@ SHARED_SECRETS = ["cookie", "replicant-secret"]
 OVERRIDES = {
     "image": {"tag": "1.2.3", "pullSecrets": [{"name": "registry"}]},
     "clusterDomain": "example",
+    "zones": {"enabled": True},
     "cookie": {"existingSecret": "custom"},
     "replicantSecret": {"existingSecret": "custom"},
     "auth": {
@@ -160,6 +161,8 @@ def test_values(workdir):
         "QUORATE_ADMIN__CERT",
         "secretName: admin-certificate",
         "scheme: HTTPS",
+        "QUORATE_NODE__ZONE",
+        "topologyKey: topology.kubernetes.io/zone",
         "--rate=2000\n",
         "--delay=1m\n",
         "terminationGracePeriodSeconds: 90\n",
