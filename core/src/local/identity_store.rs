@@ -110,7 +110,8 @@ impl IdentityStore {
         let current = self.get();
         let repair = move |platform: &dyn Platform| {
             let _write_guard = write_guard;
-            if platform.load_identity()?.is_some() {
+            // An unreadable sector is repaired too.
+            if matches!(platform.load_identity(), Ok(Some(_))) {
                 return Ok(false);
             }
             platform.save_identity(&current).map(|()| true)

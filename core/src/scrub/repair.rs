@@ -27,8 +27,8 @@ pub(crate) struct ShardRepair {
     scrub: Arc<Scrub>,
     log: Arc<LogServer>,
     number: u8,
-    /// The marked entries that more than a flipped bit has damaged.
-    beyond_correction: BTreeSet<LogId>,
+    /// The marked entries for which single-bit correction has failed. It is not tried again.
+    uncorrectable: BTreeSet<LogId>,
 }
 
 impl ShardRepair {
@@ -37,7 +37,7 @@ impl ShardRepair {
             scrub,
             log,
             number,
-            beyond_correction: BTreeSet::new(),
+            uncorrectable: BTreeSet::new(),
         }
     }
 
@@ -112,7 +112,7 @@ impl ShardRepair {
         shard: Option<&Shard>,
     ) -> Result<Unrepaired, StoreError> {
         let marked = store.health().damage().entries.clone();
-        self.beyond_correction
+        self.uncorrectable
             .retain(|id| marked.contains_key(&id.index));
         let mut first_reconstruction = None;
         let mut replicas = Replicas::of(&self.log, self.number);
@@ -126,7 +126,7 @@ impl ShardRepair {
                 }
                 Search::NotFound { can_rebuild, .. } => can_rebuild,
             };
-            if !self.beyond_correction.contains(&id) {
+            if !self.uncorrectable.contains(&id) {
                 let started = first_reconstruction.get_or_insert_with(Instant::now);
                 if started.elapsed() > RECONSTRUCTION_TIME {
                     continue;
@@ -135,7 +135,7 @@ impl ShardRepair {
                     self.write(store, entry, 0).await?;
                     continue;
                 }
-                self.beyond_correction.insert(id);
+                self.uncorrectable.insert(id);
             }
             if store.health().damage().entries.get(&index) != Some(&term) {
                 continue;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{
-    CoreScrub, DiscardLostRequest, EntryId, MAX_DISCARDED_ENTRIES, ScrubReport,
+    Code, CoreScrub, DiscardLostRequest, EntryId, MAX_DISCARDED_ENTRIES, Problem, ScrubReport,
 };
 use tokio::time::{Instant, sleep};
 
@@ -68,30 +68,44 @@ fn damage_count(core: &CoreScrub) -> u64 {
     (entries + core.damaged_files.len()) as u64
 }
 
-/// Waits until each core has completed a pass that began after `before`, or has gone idle.
+/// Waits until each core has completed a pass that began after `before`.
 async fn await_pass(
     client: &AdminClient,
     before: &ScrubReport,
     output: &Output,
 ) -> Result<(), Failure> {
     let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
+    let mut previously_idle = Vec::new();
     loop {
         sleep(POLL_INTERVAL).await;
         let mut progress = Vec::new();
+        let mut idle = Vec::new();
         for core in client.scrub_report().await?.cores {
             let Some(old) = before.cores.iter().find(|old| old.node == core.node) else {
                 continue;
             };
             let earlier_passes = old.completed_passes + u64::from(old.is_running);
-            if core.is_running && core.completed_passes <= earlier_passes {
+            if core.completed_passes > earlier_passes {
+                continue;
+            }
+            if core.is_running {
                 let megabytes = core.verified_bytes.saturating_sub(old.verified_bytes) / 1_000_000;
                 progress.push(format!("{megabytes} MB on {}", core.node));
+            } else {
+                idle.push(core.node);
             }
         }
-        if progress.is_empty() {
+        if progress.is_empty() && idle.is_empty() {
             return Ok(());
         }
-        if Instant::now() >= next_progress {
+        // A core is also idle for a moment between two passes.
+        if progress.is_empty() && idle == previously_idle {
+            let error = format!("the verification did not complete on {}", idle.join(", "));
+            let problem = Problem::new(Code::TryAgain, error);
+            return Err(problem.with_hint("the core's log has the cause").into());
+        }
+        previously_idle = idle;
+        if !progress.is_empty() && Instant::now() >= next_progress {
             next_progress += PROGRESS_INTERVAL;
             output.note(&format!("verified so far: {}", progress.join(", ")));
         }
@@ -108,8 +122,10 @@ pub(super) async fn discard_lost(
     let mut requests = Vec::new();
     let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
     loop {
-        let damaged = damaged_entries(client).await?;
+        let report = client.scrub_report().await?;
+        let damaged = damaged_entries(&report);
         if damaged.is_empty() {
+            warn_of_unverified(&report, output);
             return output.line("no damaged entries are left");
         }
         for (&shard, entries) in &damaged {
@@ -143,14 +159,28 @@ pub(super) async fn discard_lost(
     }
 }
 
-async fn damaged_entries(client: &AdminClient) -> Result<BTreeMap<u8, BTreeSet<EntryId>>, Failure> {
-    let mut by_shard = BTreeMap::<u8, BTreeSet<EntryId>>::new();
-    let cores = client.scrub_report().await?.cores;
-    for found in cores.into_iter().flat_map(|core| core.unrepaired) {
-        by_shard
-            .entry(found.shard)
-            .or_default()
-            .extend(found.entries);
+/// A core knows of damage only once it has come across it since its start.
+fn warn_of_unverified(report: &ScrubReport, output: &Output) {
+    for name in &report.unreachable {
+        output.warning(&format!("{name} did not respond"));
     }
-    Ok(by_shard)
+    let unverified = report
+        .cores
+        .iter()
+        .filter(|core| core.completed_passes == 0);
+    let names: Vec<&str> = unverified.map(|core| core.node.as_str()).collect();
+    if !names.is_empty() {
+        let names = names.join(", ");
+        output.warning(&format!("not all data has been verified yet on {names}"));
+        output.hint("run `quorate cluster scrub --now`, and then this command again");
+    }
+}
+
+fn damaged_entries(report: &ScrubReport) -> BTreeMap<u8, BTreeSet<EntryId>> {
+    let mut by_shard = BTreeMap::<u8, BTreeSet<EntryId>>::new();
+    for found in report.cores.iter().flat_map(|core| &core.unrepaired) {
+        let entries = by_shard.entry(found.shard).or_default();
+        entries.extend(&found.entries);
+    }
+    by_shard
 }

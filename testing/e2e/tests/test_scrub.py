@@ -5,6 +5,7 @@ import random
 import shutil
 import signal
 import subprocess
+import time
 
 import pytest
 
@@ -42,7 +43,8 @@ def are_replicas_equal(cluster):
     command = cluster.nodes[-1].command("cluster", "topology", "--json")
     result = subprocess.run(command, capture_output=True, check=False)
     shards = json.loads(result.stdout)["shards"] if result.returncode == 0 else []
-    return shards and all(is_settled(shard["replicas"]) for shard in shards)
+    # A shard that no core has opened yet is not listed.
+    return len(shards) >= 2 and all(is_settled(shard["replicas"]) for shard in shards)
 
 
 def flip_bit(path, offset):
@@ -141,6 +143,28 @@ def test_scrub_finds_damage_that_nobody_reads(binary):
         completed = "quorate_scrub_completed_timestamp_seconds"
         wait_until("the pass is reported", lambda: core.metric(completed) > 0)
         wait_until("an alarm is raised", lambda: "damage_repaired" in alarms(cluster))
+
+
+def test_scrub_reads_all_data_at_a_bounded_rate(binary, report):
+    def cpu_share(action):
+        started = time.monotonic()
+        before = core.metric("process_cpu_seconds_total")
+        action()
+        return (core.metric("process_cpu_seconds_total") - before) / (time.monotonic() - started)
+
+    with local_cluster(binary, 1, 0) as cluster:
+        fill(cluster, OLD_DATA_MESSAGES)
+        [core] = cluster.nodes
+        [first] = scrub(cluster)
+        idle = cpu_share(lambda: time.sleep(5))
+        started = time.monotonic()
+        scrubbing = cpu_share(lambda: scrub(cluster))
+        elapsed = time.monotonic() - started
+        [second] = core.query("cluster", "scrub")["cores"]
+        verified = second["verified_bytes"] - first["verified_bytes"]
+        report.add(f"{verified / elapsed / 1e6:.1f} MB/s for {scrubbing - idle:.1%} of a CPU")
+        assert verified >= OLD_DATA_MESSAGES * MESSAGE_BYTES
+        assert verified / elapsed <= 8e6
 
 
 @pytest.mark.parametrize(("cores", "replicants"), [(1, 0), (3, 1)])
