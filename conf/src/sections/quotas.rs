@@ -11,7 +11,7 @@ section! {
     /// Limits on what clients store in the cluster. Sizes are estimates of the memory on one node.
     /// The values of the leading core apply to all nodes, so use the same values on all cores.
     /// A size of "auto" is a share of the memory, as node.max_memory defines it, of the smallest node
-    /// that holds the data.
+    /// that holds the data, or a share of the smallest core's disk if that is less.
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts

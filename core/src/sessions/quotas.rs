@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_conf::QuotasConfig;
 use quorate_model::cluster::memory::SmallestMemory;
+use quorate_model::quota::Quotas;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 
@@ -22,11 +24,7 @@ async fn check(core: &Core) {
         let memory = SmallestMemory::of(state.view().members());
         let config = core.config().storage.read().quotas.clone();
         let mut quotas = config.values(memory);
-        if let Some(disks) = state.view().log_limits().budget
-            && config.max_delayed_bytes.is_none()
-        {
-            quotas.delayed_bytes = quotas.delayed_bytes.min(disks.objects / 4);
-        }
+        fit_to_disks(&mut quotas, &config, state.view());
         (is_current && *state.view().quotas() != quotas).then_some((quotas, memory))
     });
     let Some((quotas, memory)) = changed else {
@@ -41,6 +39,33 @@ async fn check(core: &Core) {
             "applied this core's quotas to the cluster"
         ),
         Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),
+    }
+}
+
+/// Lowers the automatic quotas to what the disks have room for. See `docs/design/disk-space.md`.
+fn fit_to_disks(quotas: &mut Quotas, config: &QuotasConfig, view: &ClusterView) {
+    let limits = view.log_limits();
+    if let Some(disks) = limits.budget
+        && config.max_delayed_bytes.is_none()
+    {
+        quotas.delayed_bytes = quotas.delayed_bytes.min(disks.objects / 4);
+    }
+    // A quota that fell as the disk fills would take away the reserve of the small principals.
+    let disks = view.members().filter_map(|core| limits.disk_of(core.id));
+    let Some(usable) = disks.map(|disk| disk.usable).min() else {
+        return;
+    };
+    // These add up to a quarter, because the disk holds the state up to three times: in the last
+    // snapshot, in the log since then, and in the next snapshot.
+    for (quota, configured, divisor) in [
+        (&mut quotas.session_bytes, config.max_session_bytes, 8),
+        (&mut quotas.route_bytes, config.max_route_bytes, 16),
+        (&mut quotas.will_bytes, config.max_will_bytes, 32),
+        (&mut quotas.retained_bytes, config.max_retained_bytes, 32),
+    ] {
+        if configured.is_none() {
+            *quota = (usable / divisor).min(*quota);
+        }
     }
 }
 

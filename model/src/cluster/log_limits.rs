@@ -37,6 +37,8 @@ pub struct SessionLimits {
 /// How many bytes the files of all shards may take on one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CoreDisk {
+    /// The disk without its reserve. Unlike the other fields, it does not shrink as data is stored.
+    pub usable: u64,
     /// If the core had its file system to itself.
     pub capacity: u64,
     /// Next to the files of other programs.
@@ -147,6 +149,7 @@ impl Row for LogLimits {
         hasher.write_u64(self.disks.len() as u64);
         for (core, disk) in &self.disks {
             hasher.write_u64(core.get());
+            hasher.write_u64(disk.usable);
             hasher.write_u64(disk.capacity);
             hasher.write_u64(disk.available);
         }

@@ -168,6 +168,23 @@ def test_largest_objects_pay_before_the_disk_is_full(binary, cores):
         assert node.query("queue", "show", "jobs")["stats"]["messages"] == stored
 
 
+def test_retained_messages_are_refused_before_the_disk_is_full(binary):
+    with small_cluster(binary, 1) as cluster, bystander(cluster):
+        [node] = cluster.nodes
+        payload = os.urandom(PAYLOAD_BYTES)
+        refusals = 0
+        # Each anonymous client has a share of its own.
+        for device in range(20):
+            with mqtt.connect(node, f"camera{device}") as client:
+                for number in range(DISK_BYTES // 20 // PAYLOAD_BYTES):
+                    packet = client.encode_publish(f"still/{device}/{number}", payload)
+                    client.socket.sendall(bytes([packet[0] | 1]) + packet[1:])
+                    if client.puback() == mqtt.QUOTA_EXCEEDED:
+                        refusals += 1
+                        break
+        assert refusals
+
+
 @one_and_three
 @pytest.mark.parametrize("when", ["stopped", "running"])
 def test_full_disk_recovers_once_a_backlog_is_dropped(binary, cores, when):

@@ -83,13 +83,21 @@ impl DiskShares {
             return shares;
         }
         let dropping = holdings.iter().filter(|holding| !refuses(holding));
-        let sizes = dropping.map(|holding| holding.bytes.min(holding.max_bytes));
+        let sizes = dropping
+            .clone()
+            .map(|holding| holding.bytes.min(holding.max_bytes));
         let level = level(sizes, pool.saturating_sub(fixed).max(pool / 8));
         for holding in holdings {
             let cap = match holding.overflow {
                 Overflow::DropOldest => level,
-                // It cannot give space back, so it leaves as much as it takes.
-                Overflow::Refuse => pool.saturating_sub(fixed - holding.bytes) / 2,
+                Overflow::Refuse => {
+                    // It cannot give space back, so it leaves as much as it takes.
+                    let share = pool.saturating_sub(fixed - holding.bytes) / 2;
+                    // The cap also applies to its dead letters, which only `level` may drop.
+                    let dead_letters = dropping.clone().find(|other| other.id == holding.id);
+                    let kept = dead_letters.map_or(0, |other| other.bytes + other.bytes / 16);
+                    share.max(kept)
+                }
             };
             let cap = self.steady(holding.id, cap.max(MIN_CAP_BYTES));
             if cap < holding.max_bytes && holding.bytes >= cap / 3 {
@@ -148,6 +156,23 @@ mod tests {
         assert_eq!(caps(&[stream(10), stream(500)]), [None, Some(90)]);
         let two_floods = [stream(10), stream(60), stream(80)];
         assert_eq!(caps(&two_floods), [None, Some(45), Some(45)]);
+    }
+
+    #[test]
+    fn cap_of_a_refusing_object_drops_no_dead_letters_that_fit() {
+        let cap = |waiting: u64, dead_letters: u64| {
+            let part = |size, overflow| Holding {
+                id: ObjectId::new(10),
+                bytes: size * MB,
+                max_bytes: 1_000 * MB,
+                overflow,
+            };
+            let waiting = part(waiting, Overflow::Refuse);
+            let parts = [waiting, part(dead_letters, Overflow::DropOldest)];
+            DiskShares::default().divide(&parts, 0, 100 * MB).caps[&waiting.id] / MB
+        };
+        assert!(cap(25, 70) >= 70);
+        assert_eq!(cap(40, 70), 60);
     }
 
     #[test]

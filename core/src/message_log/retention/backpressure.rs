@@ -28,7 +28,7 @@ const BURST_BYTES: u64 = 32 << 20;
 
 /// Which appends a shard has room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Room {
+enum Admission {
     All,
     CoveredByCredit,
     None,
@@ -45,10 +45,10 @@ pub(crate) fn must_wait(
     if !commands.iter().any(is_append) {
         return false;
     }
-    let must_wait = match room(core, shards, shard) {
-        Room::All => false,
-        Room::CoveredByCredit => !shard.append_credit().covers(commands),
-        Room::None => true,
+    let must_wait = match admission(core, shards, shard) {
+        Admission::All => false,
+        Admission::CoveredByCredit => !shard.append_credit().covers(commands),
+        Admission::None => true,
     };
     if must_wait {
         let bytes = shard.retained_bytes();
@@ -60,7 +60,7 @@ pub(crate) fn must_wait(
 /// Whether this core leads `shard`, and the encoded Raft RPC relays an append that must wait. The
 /// follower has checked its own replica, but that may lag.
 pub(crate) fn must_refuse_relayed(core: &Core, shards: &Shards, shard: &Shard, rpc: &[u8]) -> bool {
-    if shard.replica.leader_term().is_none() || room(core, shards, shard) == Room::All {
+    if shard.replica.leader_term().is_none() || admission(core, shards, shard) == Admission::All {
         return false;
     }
     let Ok(PeerRequest::Propose { request, .. }) = PeerRequest::decode(rpc, usize::MAX) else {
@@ -105,17 +105,17 @@ pub(crate) async fn announce(core: Core, shards: Arc<Shards>, shard: Shard) {
     }
 }
 
-fn room(core: &Core, shards: &Shards, shard: &Shard) -> Room {
+fn admission(core: &Core, shards: &Shards, shard: &Shard) -> Admission {
     if shards.disk_level() >= DiskLevel::Critical && shard.replica.leader_term().is_some() {
-        return Room::None;
+        return Admission::None;
     }
     if counted_bytes(core, shard) == 0 {
-        return Room::All;
+        return Admission::All;
     }
     match Fill::of(core, shards, shard) {
-        Some(fill) if fill.headroom(fill.limit_with_credit) == 0 => Room::None,
-        Some(fill) if fill.headroom(fill.limit) == 0 => Room::CoveredByCredit,
-        _ => Room::All,
+        Some(fill) if fill.headroom(fill.limit_with_credit) == 0 => Admission::None,
+        Some(fill) if fill.headroom(fill.limit) == 0 => Admission::CoveredByCredit,
+        _ => Admission::All,
     }
 }
 

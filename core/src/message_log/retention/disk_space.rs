@@ -101,6 +101,7 @@ impl Disk {
         let kept = self.reserve + usage.ballast + 2 * usage.metadata;
         let own = usage.messages + usage.metadata + usage.ballast;
         CoreDisk {
+            usable: self.space.size - self.reserve,
             capacity: self.space.size.saturating_sub(kept),
             available: self.space.free.saturating_add(own).saturating_sub(kept),
         }
@@ -120,7 +121,7 @@ pub(crate) async fn monitor(
     );
 }
 
-/// Takes the local measures, which do not depend on a quorum.
+/// Sets the disk level and resizes the ballast. Needs no quorum.
 async fn protect(
     core: &Core,
     platform: &Arc<dyn Platform>,
@@ -233,7 +234,8 @@ async fn report(peers: &Peers, shards: &Shards, measured: watch::Receiver<Option
 }
 
 const fn has_changed(old: CoreDisk, new: CoreDisk) -> bool {
-    old.capacity.abs_diff(new.capacity) > old.capacity / 16
+    old.usable.abs_diff(new.usable) > old.usable / 16
+        || old.capacity.abs_diff(new.capacity) > old.capacity / 16
         || old.available.abs_diff(new.available) > old.available / 16
 }
 

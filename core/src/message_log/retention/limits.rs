@@ -132,13 +132,13 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
     let read = core.read_local(|state| {
         let view = state.view();
         let layout = view.log_layout().filter(|_| may_update(core, view))?;
-        Some((Demand::of(core, view, layout)?, layout.shard_count()))
+        Some((BudgetInputs::of(core, view, layout)?, layout.shard_count()))
     });
-    let Some((demand, shard_count)) = read else {
+    let Some((inputs, shard_count)) = read else {
         return Ok(());
     };
     // This core's replicas may lack messages that the others hold.
-    if demand.is_met_by(demand.budget(0, 0)) || health.is_lagging() {
+    if inputs.is_close_to_current(inputs.budget(0, 0)) || health.is_lagging() {
         return Ok(());
     }
     let sizes = try_join_all((0..shard_count).map(|shard| log.size(shard))).await?;
@@ -146,11 +146,11 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
         return Ok(());
     };
     let session_bytes = sessions.iter().map(|size| size.stored_bytes).sum();
-    let budget = demand.budget(session_bytes, objects.stored_bytes);
-    if !demand.is_met_by(budget) {
+    let budget = inputs.budget(session_bytes, objects.stored_bytes);
+    if !inputs.is_close_to_current(budget) {
         budget::commit(core, LogLimitsUpdate::Budget(budget)).await?;
         tracing::info!(
-            session_bytes = budget.sessions.min(demand.max_log_bytes),
+            session_bytes = budget.sessions.min(inputs.max_log_bytes),
             object_bytes = budget.objects,
             "fitted the message log's budgets to the disks"
         );
@@ -160,7 +160,7 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
 
 /// What the disks offer, and what is asked of them.
 #[derive(Clone, Copy, Debug)]
-struct Demand {
+struct BudgetInputs {
     /// For the budgets of sessions and objects together.
     total_bytes: u64,
     max_log_bytes: u64,
@@ -169,7 +169,7 @@ struct Demand {
     current: Option<DiskBudget>,
 }
 
-impl Demand {
+impl BudgetInputs {
     /// `None` until a replica has reported its disk.
     fn of(core: &Core, view: &ClusterView, layout: &LogLayout) -> Option<Self> {
         let limits = view.log_limits();
@@ -191,8 +191,8 @@ impl Demand {
     fn budget(self, session_bytes: u64, object_bytes: u64) -> DiskBudget {
         // A budget that is three quarters full discards nothing.
         let floor = |stored_bytes: u64, current: Option<u64>| {
-            let harmless = stored_bytes.saturating_add(stored_bytes / 3);
-            harmless.min(current.unwrap_or(u64::MAX))
+            let min_without_discard = stored_bytes.saturating_add(stored_bytes / 3);
+            min_without_discard.min(current.unwrap_or(u64::MAX))
         };
         let session_floor = floor(session_bytes, self.current.map(|budget| budget.sessions));
         let object_floor = floor(object_bytes, self.current.map(|budget| budget.objects));
@@ -213,7 +213,7 @@ impl Demand {
     }
 
     /// Whether the current budget is so close to `budget` that no update is worthwhile.
-    fn is_met_by(self, budget: DiskBudget) -> bool {
+    fn is_close_to_current(self, budget: DiskBudget) -> bool {
         let is_close = |old: u64, new: u64| old.abs_diff(new) <= old / 32;
         self.current.is_some_and(|current| {
             is_close(current.sessions, budget.sessions)
@@ -237,8 +237,8 @@ mod tests {
 
     const GB: u64 = 1 << 30;
 
-    fn demand(total_bytes: u64, declared_bytes: u64) -> Demand {
-        Demand {
+    fn inputs(total_bytes: u64, declared_bytes: u64) -> BudgetInputs {
+        BudgetInputs {
             total_bytes,
             max_log_bytes: 4 * GB,
             declared_bytes,
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn sessions_and_objects_fit_the_disk_together() {
         let shares = |total, declared| {
-            let budget = demand(total, declared).budget(0, 0);
+            let budget = inputs(total, declared).budget(0, 0);
             assert!(!budget.is_overcommitted);
             (budget.sessions.min(4 * GB), budget.objects)
         };
@@ -261,20 +261,21 @@ mod tests {
 
     #[test]
     fn smaller_disk_discards_nothing_and_a_flood_raises_no_budget() {
-        let mut small = demand(GB, GB);
-        small.current = Some(demand(100 * GB, GB).budget(0, 0));
+        let mut small = inputs(GB, GB);
+        small.current = Some(inputs(100 * GB, GB).budget(0, 0));
         let held = small.budget(3 * GB, 6 * GB);
         assert_eq!((held.sessions, held.objects), (4 * GB, 8 * GB));
         assert!(held.is_overcommitted);
         small.current = Some(held);
         assert_eq!(small.budget(5 * GB, 9 * GB), held);
-        assert_eq!(small.budget(0, 0), demand(GB, GB).budget(0, 0));
+        assert_eq!(small.budget(0, 0), inputs(GB, GB).budget(0, 0));
     }
 
     #[test]
     fn foreign_files_count_only_on_a_majority() {
         let room_of = |disks: [(u64, u64); 3]| {
             let disks = disks.map(|(capacity, available)| CoreDisk {
+                usable: capacity,
                 capacity,
                 available,
             });

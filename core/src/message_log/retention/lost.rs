@@ -42,9 +42,9 @@ pub struct LostByHolder {
 /// What an operator has confirmed. It is not replicated, so a new leader must be told again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Discard {
-    /// The collector compacts the shard up to this snapshot point,
+    /// The collector compacts the shard up to this snapshot point.
     pub(in crate::message_log) point: ShardIndex,
-    /// and leaves out these messages.
+    /// That compaction leaves out these messages.
     pub(super) offsets: Vec<Range<Offset>>,
 }
 

@@ -103,6 +103,7 @@ fn full_history_drops_its_oldest_cleared_alarm() {
 fn only_the_disks_of_members_are_recorded() {
     let mut cluster = TestCluster::formed();
     let disk = CoreDisk {
+        usable: 3,
         capacity: 2,
         available: 1,
     };
