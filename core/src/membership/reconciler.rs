@@ -308,7 +308,7 @@ impl Reconciler {
 }
 
 /// Whether a shard survives the loss of any zone now and with its planned voters, but would not
-/// after `step`. Between three voters in three zones and three others, that is so for any step.
+/// after `step`. With three voters in three zones, adding or removing any one loses the spread.
 fn would_lose_spread(
     core: &Core,
     metrics: &CoreMetrics,
@@ -355,7 +355,7 @@ async fn awaits_successor(
     raft: &RaftMembership,
     leaving_voter: NodeId,
 ) -> bool {
-    // No successor is assigned until a released replica has been deleted, so that stands for one.
+    // A released replica counts as a pending successor: none is assigned until it is deleted.
     let successors: Vec<NodeId> = placement
         .nodes(|state| state != ReplicaState::Leaving)
         .filter(|node| !raft.voters.contains(node))

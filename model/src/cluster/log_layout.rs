@@ -123,16 +123,16 @@ impl<'a> Cores<'a> {
     /// The replication factor that should replace `current`. It stays while the cores disagree, and
     /// falls only if all of them ask for that.
     pub fn wanted_replication(&self, current: u8) -> u8 {
-        let mut wishes = BTreeSet::new();
+        let mut configured = BTreeSet::new();
         let mut count = 0;
         for (_, profile) in self.members.iter().filter(|(core, _)| !core.retiring) {
             let Some(profile) = profile else {
                 return current;
             };
-            wishes.insert(profile.log_replicas);
+            configured.insert(profile.log_replicas);
             count += 1;
         }
-        match Vec::from_iter(wishes)[..] {
+        match Vec::from_iter(configured)[..] {
             [Some(configured @ 1..)] => configured,
             [None] => current.max(default_replication(count)),
             _ => current,
@@ -351,7 +351,7 @@ impl LogLayout {
         count >= minority.max(1) + usize::from(replicas.contains(&core))
     }
 
-    /// Each: a shard, a core in a zone with too many of its replicas, and one in a zone with room.
+    /// Returns `(shard, from, to)` for each move out of a zone that has too many of its replicas.
     fn spreading_moves(&self, cores: &Cores<'_>) -> Vec<(u8, NodeId, NodeId)> {
         if cores.lack_some_zones() {
             return Vec::new();
