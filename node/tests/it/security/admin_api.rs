@@ -18,13 +18,14 @@ use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_valu
 const PASSWORD: &str = "correct horse";
 
 /// All that a key can read on a node without a quorum, below `/api/v1`.
-const HEALTH_PATHS: [&str; 7] = [
+const HEALTH_PATHS: [&str; 8] = [
     "/cluster/alarms",
     "/cluster/stats",
     "/cluster/status",
     "/cluster/topology",
     "/node/discovery",
     "/node/operation",
+    "/node/safe-to-stop",
     "/whoami",
 ];
 

@@ -19,7 +19,7 @@ use crate::engine::clock::SimClock;
 use crate::engine::counters::Counters;
 use crate::engine::cpu::SimCpu;
 use crate::engine::driver::Host;
-use crate::engine::runtime::{PauseGate, lock};
+use crate::engine::runtime::{NodeContext, PauseGate, lock};
 
 /// The cluster transport port of every node that has its own address.
 pub const PORT: u16 = 4370;
@@ -41,7 +41,7 @@ pub struct Machine {
     max_sync_ms: AtomicU64,
     boot_count: AtomicU64,
     node: Mutex<Option<ClusterHandle>>,
-    runtime: Mutex<Option<Handle>>,
+    runtime: Mutex<Option<(Handle, NodeContext)>>,
     /// Whether the broker holds a lease. The process reports this itself because expiry depends on
     /// its own clock.
     is_serving: AtomicBool,
@@ -124,11 +124,11 @@ impl Machine {
 
     pub fn set_node(&self, node: ClusterHandle) {
         lock(&self.node).replace(node);
-        lock(&self.runtime).replace(Handle::current());
+        lock(&self.runtime).replace((Handle::current(), NodeContext::current()));
     }
 
     /// That of the running node, on which a script can make the calls of an operator.
-    pub fn runtime(&self) -> Option<Handle> {
+    pub fn runtime(&self) -> Option<(Handle, NodeContext)> {
         lock(&self.runtime).clone()
     }
 

@@ -316,7 +316,8 @@ impl Script {
         machine: u64,
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        let task = self.machine(machine).runtime().unwrap().spawn(future);
+        let (runtime, context) = self.machine(machine).runtime().unwrap();
+        let task = runtime.spawn(context.scope(future));
         self.wait_until("the call returns", || task.is_finished());
         futures::FutureExt::now_or_never(task).unwrap().unwrap()
     }

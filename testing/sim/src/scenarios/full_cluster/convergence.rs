@@ -53,7 +53,7 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
 
 /// Whether the machine's node would pass its readiness probe.
 pub(super) fn is_ready(machine: &Machine) -> bool {
-    let Some(runtime) = machine.runtime() else {
+    let Some((runtime, _)) = machine.runtime() else {
         return false;
     };
     // Outside its runtime, the node would read the real clock.
