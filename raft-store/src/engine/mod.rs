@@ -38,6 +38,11 @@ pub trait Engine: Send + Sync + Debug + 'static {
     /// Returns once all earlier writes would survive a power loss.
     fn sync(&self) -> Result<(), StoreError>;
 
+    /// Follows the last sync of a clean stop. Saves what helps the next startup to survive damage.
+    fn close(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
     /// Returns up to `limit` pairs with keys in `from..to`, in ascending order.

@@ -330,6 +330,10 @@ impl<C: StoreTypes> Writer<C> {
         if self.dirty || self.persisted_committed < self.shared.view.lock().committed {
             self.sync();
         }
+        if self.failure.is_none() {
+            let result = self.engine.close();
+            self.fail_on_error(result);
+        }
         self.reject_deferred(&StoreError::Stopped);
     }
 

@@ -12,7 +12,7 @@ use quorate_raft_store::{
     StoreConfig, StoreError, StoreScrubber, Tree, Write,
 };
 
-use crate::common::files::{copy_directory, data_files};
+use crate::common::files::{copy_directory, data_files, edit_file};
 use crate::common::{TestStore, entry_with_payload, log_id, open_store_with_config};
 
 const BLOCK_BYTES: usize = 4_096;
@@ -171,6 +171,8 @@ async fn flipped_bit_anywhere_in_the_last_frame_costs_at_most_its_entry() {
             1 << (offset % 8),
         );
         for max_damaged in [1, 0] {
+            // As after a crash before any scrub.
+            fs::remove_file(directory.path().join("newest.keys")).unwrap();
             let (store, scrubber) = open(segments(directory.path())).unwrap();
             assert!(
                 repair(&store, &scrubber).await <= max_damaged,
@@ -206,6 +208,34 @@ async fn scrub_lets_a_store_restart_after_losing_any_block() {
         assert_eq!(repair(&store, &scrubber).await, 0);
         assert_eq!(store.vote().await, Some(Vote::new_committed(9, 1)));
         store.close();
+    }
+}
+
+#[tokio::test]
+async fn newest_segment_survives_a_lost_block_after_a_scrub_or_a_clean_stop() {
+    let stopped = tempfile::tempdir().unwrap();
+    let engine = segments(stopped.path());
+    let (mut store, _scrubber) = populated(Arc::clone(&engine)).await;
+    assert_eq!(verify_files(&*engine), Ok(0));
+    let last = entry_with_payload(4, 8, vec![1]);
+    store.append([last.clone()]).await;
+    let crashed = copy_directory(stopped.path());
+    store.close();
+    for intact in [crashed, stopped] {
+        for block in 3..=4 {
+            let directory = copy_directory(intact.path());
+            let newest = data_files(directory.path()).pop().unwrap();
+            edit_file(&newest, |bytes| {
+                bytes[block * BLOCK_BYTES..][..BLOCK_BYTES].fill(0);
+            });
+            let (store, scrubber) = open(segments(directory.path())).unwrap();
+            scrubber.verify_entries(scrubber.indexes()).unwrap();
+            let lost = &log()[3 + block];
+            scrubber.repair_entry(lost).unwrap();
+            assert_eq!(store.read(..8).await.unwrap(), log(), "block {block}");
+            assert_eq!(store.read(8..).await.unwrap(), std::slice::from_ref(&last));
+            store.close();
+        }
     }
 }
 

@@ -16,6 +16,7 @@
 //! - `readers`: the few files that are open for reading.
 //! - `index`: the in-memory map from keys to value locations.
 //! - `index_file`: the keys of each full segment, saved for the next startup.
+//! - `open_index`: the same for the newest segment, in case one of its frames is damaged.
 //! - `replay`: rebuilding the index at startup.
 //! - `salvage`: the keys of a damaged frame.
 //! - `verify`: scrubbing what startup depends on.
@@ -25,6 +26,7 @@ mod file;
 pub(crate) mod frame;
 pub(crate) mod index;
 pub(crate) mod index_file;
+mod open_index;
 mod readers;
 mod replay;
 mod salvage;
@@ -159,6 +161,10 @@ impl Engine for SegmentEngine {
 
     fn sync(&self) -> Result<(), StoreError> {
         self.mutate(State::sync)
+    }
+
+    fn close(&self) -> Result<(), StoreError> {
+        self.mutate(State::save_open_index)
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {

@@ -18,6 +18,7 @@ use crate::engine::segments::frame::{
 };
 use crate::engine::segments::index::{Index, ValueLocation};
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite};
+use crate::engine::segments::open_index::OpenIndex;
 use crate::engine::segments::readers::ReaderCache;
 use crate::engine::segments::salvage;
 use crate::engine::segments::spares::{SpareSegments, list_segments};
@@ -126,6 +127,8 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     // anything relies on it.
     sync_file(&file.path)?;
     let mut reader = SegmentReader::new(&file, header.salt);
+    let saved = OpenIndex::load(&file.path)
+        .filter(|saved| saved.index.seal == segment.seal(saved.index.seal.end_frame));
     state.push_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.
     let mut offset = BLOCK_BYTES;
@@ -135,6 +138,15 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     // the old frames in it are invalid, because checksums depend on each segment's random `salt`.
     loop {
         let mut found = reader.intact_frame(offset)?;
+        if found.is_none()
+            && let Some(saved) = &saved
+            && next_frame < saved.index.seal.end_frame
+        {
+            state.index_remaining_writes(&saved.index.writes);
+            offset = saved.end_offset as usize;
+            next_frame = saved.index.seal.end_frame;
+            continue;
+        }
         if found.is_none() && next_frame < state.acknowledged_frames() {
             found = reader.salvaged_frame(offset, state.index())?;
         }

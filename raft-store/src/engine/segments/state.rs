@@ -14,6 +14,7 @@ use crate::engine::segments::file::{SegmentFile, SegmentWriter};
 use crate::engine::segments::frame::{BLOCK_BYTES, Frame, SegmentHeader, round_up_to_block};
 use crate::engine::segments::index::{Index, Key, ValueLocation};
 use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite, Seal};
+use crate::engine::segments::open_index::OpenIndex;
 use crate::engine::segments::readers::ReaderCache;
 use crate::engine::segments::spares::SpareSegments;
 use crate::engine::segments::values::ValueRef;
@@ -45,6 +46,8 @@ pub(crate) struct State {
     next_frame: u64,
     /// The offset in the newest segment at which the pending frame will be written.
     write_offset: usize,
+    /// The value of `next_frame` when this process last saved the open index.
+    indexed_frames: u64,
     spares: SpareSegments,
     watermark: Watermark,
 }
@@ -124,6 +127,7 @@ impl State {
             frame: Frame::new(),
             next_frame: 0,
             write_offset: 0,
+            indexed_frames: 0,
             spares,
             watermark,
         }
@@ -200,6 +204,32 @@ impl State {
         };
         self.mark_dead(write.tree, previous);
         self.newest_writes.push(write);
+    }
+
+    /// Applies the writes of the open index that follow those replayed so far.
+    pub(crate) fn index_remaining_writes(&mut self, writes: &[IndexedWrite]) {
+        let replayed = self.newest_writes.len();
+        for write in writes.iter().skip(replayed) {
+            self.index_write(*write);
+        }
+    }
+
+    /// Writes the pending frame, and then the open index unless that is current.
+    pub(crate) fn save_open_index(&mut self) -> Result<(), StoreError> {
+        self.flush()?;
+        let is_current = self.indexed_frames == self.next_frame;
+        let Some(newest) = self.newest().filter(|_| !is_current) else {
+            return Ok(());
+        };
+        let index = IndexFile {
+            seal: newest.seal(self.next_frame),
+            writes: self.newest_writes.clone(),
+        };
+        let end_offset = self.write_offset as u64;
+        if (OpenIndex { index, end_offset }).store(&newest.file.path) {
+            self.indexed_frames = self.next_frame;
+        }
+        Ok(())
     }
 
     /// Takes the writes of the newest segment, which must be done before another is pushed.

@@ -44,6 +44,9 @@ pub(super) fn step(engine: &SegmentEngine, from: FilePosition) -> Result<Step, S
             step.bytes += end - start;
             if let Some(offset) = verify_frames(&segment, start, end)? {
                 step.next = (offset < written_bytes).then_some(FilePosition { file, offset });
+                if step.next.is_none() {
+                    engine.mutate(State::save_open_index)?;
+                }
             } else {
                 engine.mutate(|state: &mut State| state.seal(file))?;
                 step.repaired += 1;

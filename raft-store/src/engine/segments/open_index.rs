@@ -1,0 +1,39 @@
+//! The *open index*: the writes of the newest segment so far, saved by each scrub and at a clean
+//! stop. Startup uses it only to get past a damaged frame, whose keys would otherwise be lost.
+//!
+//! Frames are never rewritten, so an old copy is still true. A missing or invalid one is ignored.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate_model::protocol::frame::{self, Format};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::engine::segments::index_file::IndexFile;
+
+const FORMAT: Format = Format::new(*b"QSOI", 1);
+const FILE_NAME: &str = "newest.keys";
+
+#[derive(Archive, Serialize, Deserialize)]
+pub(crate) struct OpenIndex {
+    /// What the segment's index file would be if it had been sealed then.
+    pub(crate) index: IndexFile,
+    /// Where the frame `index.seal.end_frame` starts.
+    pub(crate) end_offset: u64,
+}
+
+impl OpenIndex {
+    /// The caller must check that it belongs to the segment file at `segment`.
+    pub(crate) fn load(segment: &Path) -> Option<Self> {
+        frame::decode(FORMAT, &fs::read(path_beside(segment)).ok()?).ok()
+    }
+
+    /// All frames that it lists must be durable. Returns whether it was written.
+    pub(crate) fn store(&self, segment: &Path) -> bool {
+        fs::write(path_beside(segment), frame::encode(FORMAT, self)).is_ok()
+    }
+}
+
+fn path_beside(segment: &Path) -> PathBuf {
+    segment.with_file_name(FILE_NAME)
+}
