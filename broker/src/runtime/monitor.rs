@@ -93,7 +93,7 @@ impl Monitor {
         }
         if !conditions.is_empty() && self.warning.should_log(self.shared.clock.now()) {
             for condition in &conditions {
-                tracing::warn!(%condition, "node is not ready");
+                tracing::warn!(%condition, "the broker is unhealthy");
             }
         }
         // Added after the warning above, because the cores already log that their disks are full.

@@ -1767,7 +1767,11 @@ impl Reactor {
         let reactors = self.shared.mailboxes.len() as u64;
         let memory = self.shared.metrics.health.memory();
         let windows = &mut self.sessions.wide_windows;
-        windows.fit_to(memory.map(|usage| usage.limit / reactors));
+        windows.fit_to(memory.map(|usage| {
+            // The windows of a resuming fleet would otherwise take the node close to shedding.
+            let divisor = if usage.limits_read_ahead() { 4 } else { 1 };
+            usage.limit / reactors / divisor
+        }));
         for key in windows.holders_if_scarce() {
             self.sessions.update_window_charge(key);
             let entry = &self.sessions[key];

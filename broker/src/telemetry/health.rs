@@ -68,6 +68,12 @@ impl MemoryUsage {
         self.used.saturating_mul(100) / self.limit.max(1)
     }
 
+    /// Whether backlogs must no longer be read ahead of their clients. A fleet that resumes would
+    /// otherwise fill its queues and windows, and be shed for that.
+    pub(crate) fn limits_read_ahead(self) -> bool {
+        self.percent() >= 50
+    }
+
     /// What must be freed for the pressure to end.
     pub(crate) const fn excess(self) -> u64 {
         let percent = Pressure::Elevated.start_percent() - HYSTERESIS_PERCENT - 1;

@@ -84,30 +84,50 @@ def fill(node, messages):
 
 
 def drain(node, messages):
-    """Each device must receive exactly its messages, in order."""
-    expected = {}
+    """Each device must receive exactly its messages, in order. One that is shed reconnects, and may
+    get some again, so that the test still shows whether all are delivered."""
+
+    def connect(numbers):
+        clients = dict(zip(connect_devices(node, numbers), numbers))
+        for client, device in clients.items():
+            selector.register(client.socket, selectors.EVENT_READ, (client, device))
+        for client, device in clients.items():
+            check(client, device)
+
+    def check(client, device):
+        while client.messages:
+            number = number_of(client.messages.popleft())
+            if device not in shed or number >= expected[device]:
+                assert number == expected[device]
+                expected[device] += DEVICES
+        if expected[device] >= messages:
+            selector.unregister(client.socket)
+            finished.append(client)
+
+    expected = list(range(DEVICES))
+    shed = set()
+    finished = []
     with selectors.DefaultSelector() as selector:
         for first in range(0, DEVICES, BATCH):
-            clients = connect_devices(node, range(first, first + BATCH))
-            for number, client in enumerate(clients, first):
-                selector.register(client.socket, selectors.EVENT_READ, client)
-                expected[client] = number
-        ready = list(expected)
-        while True:
-            for client in ready:
-                while client.messages:
-                    assert number_of(client.messages.popleft()) == expected[client]
-                    expected[client] += DEVICES
-                if expected[client] >= messages:
-                    selector.unregister(client.socket)
-            if not selector.get_map():
-                break
+            connect(range(first, first + BATCH))
+        while selector.get_map():
             ready = [key.data for key, _ in selector.select(mqtt.TIMEOUT)]
             assert ready, "the delivery has stalled"
-            for client in ready:
-                client.read()
-    for client in expected:
+            for client, device in ready:
+                try:
+                    client.read()
+                except ConnectionError:
+                    shed.add(device)
+                    check(client, device)
+                    if expected[device] < messages:
+                        selector.unregister(client.socket)
+                        client.close()
+                        connect([device])
+                else:
+                    check(client, device)
+    for client in finished:
         client.close()
+    return len(shed)
 
 
 def test_small_messages_for_offline_devices_fit_a_small_node(binary, scale, report):
@@ -127,9 +147,11 @@ def test_small_messages_for_offline_devices_fit_a_small_node(binary, scale, repo
             wait_until("the log is loaded", lambda: log_size(node) > 0.9 * full_size)
         report.add(f"index {node.metric('quorate_message_log_index_bytes') / MB:.0f} MB")
         with phase("delivery", node, report, limit):
-            drain(node, messages)
+            disconnected = drain(node, messages)
             wait_until("the log is trimmed", lambda: log_size(node) < 16 * MB)
+        report.add(f"{disconnected} devices were disconnected")
         assert dropped(cluster) == 0
+        assert disconnected == 0
         assert node.metric("quorate_clients_shed_total") == 0
 
 

@@ -33,6 +33,7 @@ use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
 use crate::state::session::{Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
+use crate::telemetry::health::MemoryUsage;
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
@@ -41,9 +42,6 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 const MAX_OFFLINE_TARGETS: usize = 64;
 /// Any further one is unloaded after this many messages, so that a rare broadcast unloads none.
 const MISSED_BEFORE_UNLOAD: u8 = 32;
-/// From this use of the node's memory, backlogs are not read ahead of their clients. A fleet that
-/// resumes would otherwise fill its queues, and be shed for that.
-const MAX_READ_AHEAD_PERCENT: u64 = 50;
 
 /// How far a reactor's sessions have read the message log.
 #[derive(Debug)]
@@ -662,7 +660,7 @@ impl ReadHandler<'_> {
             self.checkpoints.schedule(session, self.sessions, self.turn);
         }
         let memory = self.shared.metrics.health.memory();
-        let saves_memory = memory.is_some_and(|usage| usage.percent() >= MAX_READ_AHEAD_PERCENT);
+        let saves_memory = memory.is_some_and(MemoryUsage::limits_read_ahead);
         let awaits_client =
             saves_memory && !reads.is_at_end && self.sessions[session].session.await_short_queue();
         let Some(persistent) = &mut self.sessions[session].persistent else {
