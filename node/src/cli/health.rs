@@ -134,7 +134,8 @@ async fn check(global: &GlobalArgs, args: &HealthArgs) -> Result<Outcome, Failur
         }
         StopVerdict::NoMajority => {
             let problem = unavailable("not safe to stop: a Raft group would lose its majority");
-            let hint = "start the absent cores first; a group needs three voters to spare one";
+            let hint = "start the absent cores and restart the damaged ones first; a group needs \
+                        three voters to spare one";
             let retry = if args.only_catch_up {
                 Retry::Briefly
             } else {
@@ -161,10 +162,11 @@ fn describe(group: &GroupSafety) -> String {
         None => String::from("metadata"),
     };
     let caught_up = group.caught_up.len();
-    let others = caught_up + group.catching_up.len() + group.absent.len();
+    let others = caught_up + group.catching_up.len() + group.damaged.len() + group.absent.len();
     let mut line = format!("[{sign}] {name}: {caught_up} of {others} other voters have caught up");
     for (label, nodes) in [
         ("catching up", &group.catching_up),
+        ("damaged", &group.damaged),
         ("absent", &group.absent),
     ] {
         if !nodes.is_empty() {

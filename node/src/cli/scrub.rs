@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_admin::AdminClient;
 use quorate_admin::api::{
-    Code, CoreScrub, DiscardLostRequest, EntryId, MAX_DISCARDED_ENTRIES, Problem, ScrubReport,
+    Code, CoreScrub, DiscardLostRequest, EntryId, LostMessages, MAX_DISCARDED_ENTRIES, Problem,
+    ScrubReport,
 };
+use quorate_admin::{AdminClient, ClientError};
 use tokio::time::{Instant, sleep};
 
-use super::prompt::Consent;
+use super::prompt::{Consent, ask};
 use crate::terminal::{Cell, Failure, Output, Table, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,7 +19,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct ScrubArgs {
-    /// Verify all data now, and wait for the result
+    /// Verify all data now, and fail unless every core is intact afterwards
     #[arg(long)]
     now: bool,
     /// Print JSON
@@ -36,8 +37,26 @@ pub(super) async fn scrub(
     }
     let report = client.scrub_report().await?;
     if args.json {
-        return output.json(&report);
+        output.json(&report)?;
+    } else {
+        print_report(&report, output)?;
     }
+    let is_damaged = report.cores.iter().any(|core| damage_count(core) > 0);
+    let hint = "`quorate cluster alarms` names the damage, and what to do about it";
+    if args.now && is_damaged {
+        let problem = Problem::new(Code::Unavailable, "some damage has not been repaired");
+        return Err(problem.with_hint(hint).into());
+    }
+    if args.now && !report.unreachable.is_empty() {
+        return Err(Problem::new(Code::Unavailable, "not all cores were verified").into());
+    }
+    if is_damaged {
+        output.hint(hint);
+    }
+    Ok(())
+}
+
+fn print_report(report: &ScrubReport, output: &Output) -> Result<(), Failure> {
     let table = Table::new(&report.cores)
         .left("CORE", |core| &core.node)
         .left(
@@ -52,9 +71,6 @@ pub(super) async fn scrub(
     output.list(false, &report.cores, &table, "no core has responded")?;
     for name in &report.unreachable {
         output.warning(&format!("{name} did not respond"));
-    }
-    if report.cores.iter().any(|core| damage_count(core) > 0) {
-        output.hint("`quorate cluster alarms` names the damage, and what to do about it");
     }
     Ok(())
 }
@@ -128,19 +144,34 @@ pub(super) async fn discard_lost(
             warn_of_unverified(&report, output);
             return output.line("no damaged entries are left");
         }
+        let mut unconfirmed = Vec::new();
         for (&shard, entries) in &damaged {
-            let entries = entries
-                .iter()
-                .copied()
-                .filter(|id| confirmed.insert((shard, *id)));
-            let entries: Vec<EntryId> = entries.collect();
+            let entries = entries.iter().copied();
+            let entries: Vec<EntryId> = entries
+                .filter(|id| confirmed.insert((shard, *id)))
+                .collect();
             for entries in entries.chunks(MAX_DISCARDED_ENTRIES).map(<[_]>::to_vec) {
                 let request = DiscardLostRequest { shard, entries };
-                let send = async |client: &AdminClient| client.discard_lost(&request).await;
-                let lost = consent.request(client, output, send).await?;
-                output.line(&format!("discarding {}", one_line(&lost.description)))?;
-                requests.push(request);
+                match client.discard_lost(&request).await {
+                    Err(ClientError::Problem(refusal)) if refusal.discards.is_some() => {
+                        output.warning(&one_line(&refusal.error));
+                        unconfirmed.push(request);
+                    }
+                    // No consumer needs the messages of these entries.
+                    result => {
+                        print_discard(&result?, output)?;
+                        requests.push(request);
+                    }
+                }
             }
+        }
+        // One answer covers all shards, so that "no" leaves each as it is.
+        if !unconfirmed.is_empty() && !consent.yes {
+            ask("Proceed?")?;
+        }
+        for request in unconfirmed {
+            print_discard(&client.forced().discard_lost(&request).await?, output)?;
+            requests.push(request);
         }
         sleep(POLL_INTERVAL).await;
         if Instant::now() >= next_progress {
@@ -157,6 +188,10 @@ pub(super) async fn discard_lost(
             }
         }
     }
+}
+
+fn print_discard(lost: &LostMessages, output: &Output) -> Result<(), Failure> {
+    output.line(&format!("discarding {}", one_line(&lost.description)))
 }
 
 /// A core knows of damage only once it has come across it since its start.

@@ -40,7 +40,7 @@ def are_replicas_equal(cluster):
         voters = [replica for replica in replicas if replica["state"] in ("leader", "follower")]
         return len(voters) == len(cluster.cores) and len({v["applied"] for v in voters}) == 1
 
-    command = cluster.nodes[-1].command("cluster", "topology", "--json")
+    command = cluster.cores[0].command("cluster", "topology", "--json")
     result = subprocess.run(command, capture_output=True, check=False)
     shards = json.loads(result.stdout)["shards"] if result.returncode == 0 else []
     # A shard that no core has opened yet is not listed.
@@ -85,23 +85,27 @@ def alarms(cluster):
     return cluster.nodes[-1].cli("cluster", "alarms", "--json")
 
 
-def scrub(cluster):
-    return cluster.cores[0].query("cluster", "scrub", "--now")["cores"]
+def scrub(cluster, is_intact=True):
+    command = cluster.cores[0].command("cluster", "scrub", "--now", "--json")
+    result = subprocess.run(command, capture_output=True, check=False)
+    assert (result.returncode == 0) == is_intact, result.stderr
+    return json.loads(result.stdout)["cores"]
 
 
 def test_replaced_disk_is_filled_although_old_data_is_damaged(binary):
     with local_cluster(binary, 3, 1) as cluster:
         fill(cluster, OLD_DATA_MESSAGES)
-        leader = cluster.cores[0].query("cluster", "topology")["shards"][-1]["leader"]
-        damaged, _, replaced = sorted(cluster.cores, key=lambda core: core.full_name != leader)
-        before = stores(damaged)
-        damage(damaged, 20)
+        # Either of these may be the leader that fills the new disk.
+        *damaged, replaced = cluster.cores
+        before = [stores(core) for core in damaged]
+        for number, core in enumerate(damaged, 20):
+            damage(core, number)
         replaced.stop(signal.SIGKILL)
         shutil.rmtree(replaced.directory)
         replaced.start()
         wait_until("the new disk is filled", lambda: are_replicas_equal(cluster), 60)
-        assert stores(damaged) == before
-        assert damaged.metric("quorate_scrub_repairs_total") == 1
+        assert [stores(core) for core in damaged] == before
+        assert any(core.metric("quorate_scrub_repairs_total") == 1 for core in damaged)
         publish(cluster, [OLD_DATA_MESSAGES])
         expect(read_stream(cluster), range(OLD_DATA_MESSAGES + 1))
 
@@ -111,6 +115,8 @@ def test_different_entries_are_damaged_on_all_cores(binary, report, how):
     with local_cluster(binary, 3, 1) as cluster:
         fill(cluster, 100)
         before = [stores(core) for core in cluster.cores]
+        # Otherwise it would be ready by its old lease, and fenced just afterwards.
+        cluster.replicants[0].stop()
         for number, core in enumerate(cluster.cores):
             core.stop(how)
             damage(core, 10 + number)
@@ -118,7 +124,7 @@ def test_different_entries_are_damaged_on_all_cores(binary, report, how):
         for core in cluster.cores:
             core.start()
         wait_until("the shards work", lambda: are_replicas_equal(cluster), 40)
-        wait_until("clients are served", cluster.nodes[-1].is_ready)
+        cluster.start(cluster.replicants)
         expect(read_stream(cluster), range(100))
         for core in scrub(cluster):
             report.add(f"fetched {core['fetched_bytes']} bytes for {2 * MESSAGE_BYTES}")
@@ -130,6 +136,34 @@ def test_different_entries_are_damaged_on_all_cores(binary, report, how):
         cluster.start(cluster.cores)
         assert [core["repairs"] for core in scrub(cluster)] == [0, 0, 0]
         assert [stores(core) for core in cluster.cores] == before
+
+
+def test_each_stopped_core_loses_a_sector_of_small_messages(binary):
+    def small(number):
+        return payload(number)[:400]
+
+    with local_cluster(binary, 3, 1) as cluster:
+        fill(cluster, 0)
+        with mqtt.connect(cluster.nodes[-1], "publisher") as publisher:
+            for number in range(100):
+                publisher.publish("events", small(number))
+        wait_until("all replicas have the messages", lambda: are_replicas_equal(cluster))
+        for node in reversed(cluster.nodes):
+            node.stop()
+        for number, core in zip((20, 50, 80), cluster.cores):
+            for path in core.directory.rglob("*.segment"):
+                if (offset := path.read_bytes().find(small(number)[100:132])) >= 0:
+                    with path.open("r+b") as file:
+                        file.seek(offset - offset % 4_096)
+                        file.write(bytes(4_096))
+        directories = [core.directory for core in cluster.cores]
+        backup = [binary, "backup", "create", cluster.directory / "backup", "--from", *directories]
+        # This would ask for a confirmation if a shard were missing.
+        subprocess.run(backup, stdin=subprocess.DEVNULL, check=True)
+        cluster.start()
+        reader = read_stream(cluster)
+        assert [reader.receive(30) for _ in range(100)] == [small(n) for n in range(100)]
+        assert all(core["repairs"] > 0 for core in scrub(cluster))
 
 
 def test_scrub_finds_damage_that_nobody_reads(binary):
@@ -179,7 +213,7 @@ def test_lost_messages_are_named_and_discarded(binary, cores, replicants):
             damage(core, 10)
             damage(core, 58)
         cluster.start()
-        scrub(cluster)
+        scrub(cluster, is_intact=False)
         for name in ["messages_lost", "offsets 10 to 58", "2 for the subscribers of"]:
             wait_until(f"an alarm says {name}", lambda name=name: name in alarms(cluster), 20)
         consumers = [read_stream(cluster), mqtt.resume(cluster.nodes[-1], "device")]
@@ -191,7 +225,7 @@ def test_lost_messages_are_named_and_discarded(binary, cores, replicants):
         command = core.command("cluster", "discard-lost")
         refused = subprocess.run(command, input="", capture_output=True, text=True, check=False)
         assert refused.returncode != 0
-        assert "this discards 2 messages" in refused.stderr
+        assert refused.stderr.count("this discards 2 messages") == 2
         assert [consumer.receive(1) for consumer in consumers] == [None, None]
         subprocess.run([*command, "--yes"], check=True, timeout=90)
         kept = [number for number in range(61) if number not in (10, 58)]

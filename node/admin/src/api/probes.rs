@@ -41,6 +41,8 @@ pub struct GroupSafety {
     pub caught_up: Vec<String>,
     /// The voters that run, but have not.
     pub catching_up: Vec<String>,
+    /// The voters with the alarm `store_damaged`, which must be rebuilt first.
+    pub damaged: Vec<String>,
     /// The voters that do not respond, or are stopping.
     pub absent: Vec<String>,
 }

@@ -25,6 +25,9 @@ use crate::terminal::rough_duration;
 
 /// For each condition, one more alarm counts the objects beyond this number.
 const MAX_NAMED_OBJECTS: usize = 10;
+const SIZE_ALARMS: [&str; 3] = ["object_filling", "object_full", "object_dropping"];
+const CAPPED_ADVICE: &str =
+    " The cores' disks hold the largest objects below their limits; those need more disk space.";
 
 /// Whether alarms name publishers. A caller whose key is unconfirmed must not learn of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,9 +171,11 @@ fn make_room(object: &Object) -> String {
 pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
     let mut catalog = Catalog::default();
     let mut lacks_disk = false;
+    let mut is_capped = false;
     node.cluster.view(|view| {
         catalog = view.catalog().clone();
         lacks_disk = view.has_alarm(&LogAlarm::NoDiskForObjects);
+        is_capped = view.log_limits().caps_objects;
     });
     let mut alarms = Vec::new();
     if lacks_disk {
@@ -201,6 +206,12 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
         let states = states.iter().copied();
         let affected = states.filter(|state| (condition.holds)(*state));
         alarms.extend(condition.alarms(affected, publishers));
+    }
+    let is_about_size = |alarm: &&mut Alarm| SIZE_ALARMS.contains(&alarm.name.as_str());
+    if is_capped {
+        for alarm in alarms.iter_mut().filter(is_about_size) {
+            alarm.action.push_str(CAPPED_ADVICE);
+        }
     }
     alarms
 }

@@ -101,6 +101,8 @@ fn own_member(node: &LocalNode) -> Option<Member> {
 #[derive(Serialize, Deserialize)]
 pub(super) struct CoreReplicas {
     is_stopping: bool,
+    /// Only a rebuild repairs the core's files, and that needs a majority without it.
+    is_damaged: bool,
     replicas: Vec<Replica>,
 }
 
@@ -127,6 +129,7 @@ pub(super) async fn local_replicas(node: &LocalNode) -> Result<CoreReplicas, Pro
     });
     Ok(CoreReplicas {
         is_stopping: node.is_stopping.load(Relaxed),
+        is_damaged: !core.scrub_status().damaged_files.is_empty(),
         replicas: replicas.collect(),
     })
 }
@@ -197,6 +200,7 @@ struct Survey {
 enum VoterState {
     CaughtUp,
     CatchingUp,
+    Damaged,
     Absent,
 }
 
@@ -268,6 +272,7 @@ impl Survey {
             verdict,
             caught_up: self.names_of(&caught_up),
             catching_up: self.names_of(&catching_up),
+            damaged: self.names_of(&in_state(VoterState::Damaged)),
             absent: self.names_of(&in_state(VoterState::Absent)),
         }
     }
@@ -278,6 +283,7 @@ impl Survey {
             None => VoterState::Absent,
             Some(Answer::AssumedCaughtUp) => VoterState::CaughtUp,
             Some(Answer::Reported(core)) if core.is_stopping => VoterState::Absent,
+            Some(Answer::Reported(core)) if core.is_damaged => VoterState::Damaged,
             Some(Answer::Reported(core)) if core.replicas.iter().any(is_current) => {
                 VoterState::CaughtUp
             }
@@ -302,7 +308,7 @@ mod tests {
     use super::*;
 
     /// Core 1 is to stop. `cores` has a letter for each: `c`aught up, `b`ehind in the shard,
-    /// `s`topping or `d`own.
+    /// `s`topping, `d`own, or `x` for damaged.
     fn verdict(cores: &str, shard_voters: &[&[u64]]) -> StopVerdict {
         let answer = |state| {
             let replica = |shard, voter_sets, has_caught_up| Replica {
@@ -314,6 +320,7 @@ mod tests {
             let sets = shard_voters.iter().map(|set| set.iter().copied().collect());
             Answer::Reported(CoreReplicas {
                 is_stopping: state == 's',
+                is_damaged: state == 'x',
                 replicas: vec![
                     replica(None, vec![(1..=cores.len() as u64).collect()], true),
                     replica(Some(0), sets.collect(), state != 'b'),
@@ -340,6 +347,7 @@ mod tests {
         };
         let upgraded = Answer::Reported(CoreReplicas {
             is_stopping: false,
+            is_damaged: false,
             replicas: vec![replica(None, &[1, 2, 3, 4, 5])],
         });
         // Cores 2 to 4 run 0.3, and core 5 is down.
@@ -362,6 +370,8 @@ mod tests {
             ("bcc", Safe),
             ("cbc", CatchingUp),
             ("cbd", NoMajority),
+            ("xcc", Safe),
+            ("cxc", NoMajority),
             ("sss", NoMajority),
             ("ddd", NoMajority),
             ("cccdc", Safe),

@@ -223,8 +223,10 @@ async fn write(
         .await
         .map_err(|error| Failure::internal(error.to_string()))?;
     let header = header.map_err(|error| {
-        Problem::new(Code::TryAgain, format!("the backup failed: {error}"))
-            .with_hint("run the command again")
+        Problem::new(Code::TryAgain, format!("the backup failed: {error}")).with_hint(
+            "run the command again; lost messages need `quorate cluster discard-lost` first, and \
+             without a quorum only --from works",
+        )
     })?;
     file.finish().map_err(failed)?;
     Ok(BackupInfo::new(path, bytes, header, &omissions))

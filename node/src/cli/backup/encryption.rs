@@ -9,6 +9,7 @@ use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient}
 use quorate_admin::api::Problem;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
+const ARMOR: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 /// A chunk that was cut short fails authentication, just as one that was changed.
 pub(super) const NOT_AUTHENTIC: &str = "it is truncated or damaged";
 
@@ -105,6 +106,10 @@ impl Identities {
         read.map_err(|error| failed(&error.to_string()))?;
         if start.len() < MAGIC.len() && MAGIC.starts_with(&start) {
             return Err(failed("it is truncated"));
+        }
+        if start == ARMOR[..MAGIC.len()] {
+            return Err(failed("it is in age's ASCII armor")
+                .with_hint("decrypt it with `age --decrypt` first"));
         }
         let is_encrypted = start == MAGIC;
         let file = Cursor::new(start).chain(file);
