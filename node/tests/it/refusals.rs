@@ -215,10 +215,20 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
 fn timed_out_token_creation_reports_the_token_id() {
     let base_dir = tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 2);
-    let leader = cluster.leader_index();
-    let follower = 1 - leader;
-    cluster.cores[follower].kill();
-    let output = cluster.cores[leader].cli("token create --role core");
+    let mut attempts = 0;
+    let (leader, follower, output) = loop {
+        let leader = cluster.leader_index();
+        let follower = 1 - leader;
+        cluster.cores[follower].kill();
+        let output = cluster.cores[leader].cli("token create --role core");
+        attempts += 1;
+        // A new cluster makes proposals of its own, behind which this one is never sent.
+        if attempts == 3 || !output.stderr.contains("was not sent in time") {
+            break (leader, follower, output);
+        }
+        cluster.cores[follower].start();
+        cluster.wait_healthy();
+    };
     let error = ["the token ", "may have been created"];
     assert_refused(&output, EXIT_TRY_AGAIN, &error, "quorate token revoke");
     let (_, id) = output.stderr.split_once("the token ").unwrap();
