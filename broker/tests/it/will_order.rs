@@ -78,11 +78,14 @@ fn qos_0_message_does_not_overtake_a_will_on_its_way_to_a_persistent_session() {
     let mut bystander = broker.connect(&Connect::new(Version::V5, "bystander"));
     let connect = device(QoS::AtLeastOnce, false);
     let _first = broker.connect(&connect);
+    // A new session is catching up until the tail fetch that predates its claim has returned.
+    bystander.publish(&message("status", QoS::AtLeastOnce, b"earlier"));
+    watcher.expect_and_ack("status", b"earlier");
 
     log.pause_tail();
     let mut second = broker.connect(&connect);
     second.send_publish(&message("status", QoS::AtMostOnce, b"online"));
-    wait_until(|| !log.messages().is_empty());
+    wait_until(|| log.messages().messages().count() == 2);
     // Each of these commits follows a removal of the will that has been proposed before it.
     for filter in ["a", "b"] {
         bystander.subscribe_to(filter, QoS::AtLeastOnce);
