@@ -145,19 +145,25 @@ pub(crate) fn admin_connection_limit(open_file_limit: Option<u64>) -> usize {
 
 /// Makes glibc reuse freed buffers, and starts the thread that periodically returns them to the
 /// system. Mapping each large message afresh would cost a page fault per 4 KiB, whereas glibc's own
-/// policy holds on to the memory of a past burst.
-pub(crate) fn tune_allocator() {
+/// policy holds on to the memory of a past burst. `memory` is what the node may use.
+pub(crate) fn tune_allocator(memory: Option<u64>) {
     const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+    // What is freed in one arena is of no use to the threads of another. glibc would create eight
+    // arenas for each CPU, whatever the memory.
+    const MEMORY_PER_ARENA: u64 = 256 << 20;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+    let arenas = (memory.unwrap_or(u64::MAX) / MEMORY_PER_ARENA).clamp(2, 8 * cpus);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for (parameter, bytes) in [
+    for (parameter, value) in [
         // Below the 3 MB receive buffer of a QUIC endpoint, most of which is never touched if it is
         // mapped. Discovery opens an endpoint for each address that it probes.
         (libc::M_MMAP_THRESHOLD, 2 << 20),
         (libc::M_TRIM_THRESHOLD, 32 << 20),
+        (libc::M_ARENA_MAX, arenas as i32),
     ] {
         // SAFETY: `mallopt` takes only integers and may be called at any time. If it rejects them,
         // the defaults remain, which is harmless.
-        unsafe { libc::mallopt(parameter, bytes) };
+        unsafe { libc::mallopt(parameter, value) };
     }
     let release = || loop {
         let started = Instant::now();

@@ -80,7 +80,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     watched_file::check::<AccessFile>(config)?;
     watched_file::check::<DeclarationsFile>(config)?;
     set_private_umask();
-    process::tune_allocator();
+    process::tune_allocator(memory::for_quotas(config.node.max_memory));
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
     if config.node.roles.is_core() {

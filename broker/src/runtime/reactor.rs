@@ -1769,7 +1769,7 @@ impl Reactor {
         let windows = &mut self.sessions.wide_windows;
         windows.fit_to(memory.map(|usage| {
             // The windows of a resuming fleet would otherwise take the node close to shedding.
-            let divisor = if usage.limits_read_ahead() { 4 } else { 1 };
+            let divisor = if usage.percent() >= 50 { 4 } else { 1 };
             usage.limit / reactors / divisor
         }));
         for key in windows.holders_if_scarce() {

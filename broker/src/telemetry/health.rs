@@ -68,10 +68,9 @@ impl MemoryUsage {
         self.used.saturating_mul(100) / self.limit.max(1)
     }
 
-    /// Whether backlogs must no longer be read ahead of their clients. A fleet that resumes would
-    /// otherwise fill its queues and windows, and be shed for that.
-    pub(crate) fn limits_read_ahead(self) -> bool {
-        self.percent() >= 50
+    /// Whether a node that has been under no pressure would now start to shed clients.
+    pub fn causes_pressure(self) -> bool {
+        Pressure::Normal.next(self) > Pressure::Normal
     }
 
     /// What must be freed for the pressure to end.

@@ -5,7 +5,9 @@
 
 use std::num::NonZeroU16;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use quorate_broker::MemoryUsage;
 use quorate_model::message_log::ReadDepth;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -67,6 +69,30 @@ fn failed_read_does_not_queue_a_session_behind_the_backlogs_of_others() {
     for _ in 0..2 {
         assert_eq!(log.fail_catch_up().depth, ReadDepth::Recent);
     }
+}
+
+#[test]
+fn lagging_sessions_share_the_memory_for_reading_ahead() {
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    broker.control_plane.enable_message_log();
+    let connects = ["a", "b", "c", "d"].map(|id| (id, persistent_connect(Version::V5, id)));
+    for (id, connect) in &connects {
+        let device = broker.subscriber_with(connect, "t", QoS::AtLeastOnce);
+        device.disconnect();
+        broker.control_plane.wait_for_offline_session(id);
+    }
+    let usage = MemoryUsage {
+        used: 0,
+        limit: 32 << 20,
+    };
+    broker.broker().monitor().tick(Duration::ZERO, Some(usage));
+
+    let log = &broker.control_plane.log;
+    log.stall_until_next_write();
+    let _devices = connects.map(|(_, connect)| broker.connect(&connect));
+    // The first read has started before the other sessions resumed.
+    log.fail_catch_up();
+    assert_eq!(log.fail_catch_up().max_session_kib, NonZeroU16::new(256));
 }
 
 /// The tail would otherwise visit thousands of such sessions for each message, and fall behind.

@@ -5,12 +5,13 @@
 //! message is in it, so a fleet that has been away together shares the disk reads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 use std::ops::Range;
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
-    Addressees, CatchUpBatch, FetchedMessage, LoggedFor, MessageBatchWriter, ReadDepth,
-    SessionProgress,
+    Addressees, CatchUpBatch, CatchUpRead, FetchedMessage, LoggedFor, MessageBatchWriter,
+    ReadDepth, SessionProgress,
 };
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
@@ -35,6 +36,8 @@ pub(super) struct Reader {
     pub(super) next: Offset,
     /// `None` if the session is not to be served.
     pub(super) subscriptions: Option<Subscriptions>,
+    /// See [`CatchUpRead::max_session_kib`].
+    pub(super) max_kib: Option<NonZeroU16>,
 }
 
 /// Chooses the messages of a read. Sessions are numbered by their position in the request.
@@ -52,6 +55,7 @@ struct PlannedSession {
     progress: SessionProgress,
     /// The size of the messages in `progress`.
     bytes: u64,
+    max_kib: Option<NonZeroU16>,
 }
 
 /// The messages that a read will return.
@@ -147,6 +151,7 @@ impl<'a> Planner<'a> {
         self.sessions.push(PlannedSession {
             progress: SessionProgress::unread(reader.next),
             bytes: 0,
+            max_kib: reader.max_kib,
         });
         if let Some(subscriptions) = &reader.subscriptions {
             self.advance(number, subscriptions, reader.next);
@@ -155,11 +160,12 @@ impl<'a> Planner<'a> {
 
     /// Moves a session that has everything before `from` to its next message, if it has one.
     fn advance(&mut self, number: usize, subscriptions: &'a Subscriptions, from: Offset) {
+        let has_room = self.sessions[number].has_room();
         let progress = &mut self.sessions[number].progress;
         progress.next = self.index.first_match(subscriptions, from);
         let extent = self.index.extents_after(progress.next).next();
         progress.oldest_unread = extent.map(|extent| extent.block.bounds.min_time);
-        if let Some(extent) = extent {
+        if let Some(extent) = extent.filter(|_| has_room) {
             let waiting = self.waiting.entry(extent.offsets.start).or_default();
             waiting.insert(number, subscriptions);
         }
@@ -218,12 +224,19 @@ impl<'a> Planner<'a> {
 }
 
 impl PlannedSession {
+    fn has_room(&self) -> bool {
+        let deliveries = self.progress.offsets.len();
+        let memory = self.bytes + deliveries as u64 * CatchUpRead::MESSAGE_OVERHEAD_BYTES;
+        let fits_node = self
+            .max_kib
+            .is_none_or(|kib| memory < u64::from(kib.get()) << 10);
+        fits_node && self.bytes < SESSION_BYTES && deliveries < SESSION_DELIVERIES
+    }
+
     /// Takes as many of the messages as fit, and returns whether all did.
     fn take_while_room(&mut self, postings: &[Posting], selection: &mut Selection) -> bool {
         for posting in postings {
-            let deliveries = self.progress.offsets.len();
-            let is_at_limit = self.bytes >= SESSION_BYTES || deliveries >= SESSION_DELIVERIES;
-            if is_at_limit || !selection.try_add_message(posting) {
+            if !self.has_room() || !selection.try_add_message(posting) {
                 self.progress.next = posting.offset;
                 self.progress.oldest_unread = Some(posting.time);
                 return false;

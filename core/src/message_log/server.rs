@@ -372,6 +372,7 @@ impl StateCopy {
             });
             filter_count += subscriptions.as_ref().map_or(0, Subscriptions::len);
             readers.push(catch_up::Reader {
+                max_kib: read.max_session_kib,
                 next,
                 subscriptions,
             });

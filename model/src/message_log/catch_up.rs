@@ -1,5 +1,9 @@
 //! The RPC with which a node reads the messages that its sessions have missed in one shard.
 
+use std::mem::offset_of;
+use std::num::NonZeroU16;
+
+use rkyv::with::Niche;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Revision, Timestamp};
@@ -15,13 +19,22 @@ pub struct CatchUpRead {
     /// The offset up to which the core must have applied the shard first.
     pub min_end: Offset,
     pub depth: ReadDepth,
+    /// A session gets no further message once it has this many KiB, of which each message takes
+    /// [`Self::MESSAGE_OVERHEAD_BYTES`] besides its size. Version 3 has padding here.
+    #[rkyv(with = Niche)]
+    pub max_session_kib: Option<NonZeroU16>,
     /// Each session with its next offset, in the order in which they are to be served.
     pub sessions: Vec<(ClientId, Offset)>,
 }
 
 impl CatchUpRead {
     pub const MAX_SESSIONS: usize = 2_048;
+    /// The approximate memory of a queued message without its contents.
+    pub const MESSAGE_OVERHEAD_BYTES: u64 = 128;
 }
+
+// The layout of version 3.
+const _: () = assert!(offset_of!(ArchivedCatchUpRead, sessions) == 28);
 
 /// Which messages a catch-up read returns. Either way, it reports whether a session has others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -189,8 +189,8 @@ impl Inflight {
         if let Some(substitution) = entry.substitution() {
             self.substitutions.remove(&substitution);
         }
-        let needed = self.entries.len().max(SCANNED_ENTRIES);
-        if self.entries.capacity() > 4 * needed {
+        let needed = self.entries.len().max(SCANNED_ENTRIES / 2);
+        if self.entries.capacity() >= 4 * needed {
             self.entries.shrink_to(2 * needed);
         }
     }
@@ -413,7 +413,7 @@ mod tests {
             inflight.validate();
         }
         assert_eq!(inflight.bytes(), 0);
-        assert!(inflight.entries.capacity() <= 4 * SCANNED_ENTRIES);
+        assert!(inflight.entries.capacity() <= SCANNED_ENTRIES);
     }
 
     #[test]

@@ -440,11 +440,11 @@ impl Session {
         outbound.map_or(0, |outbound| outbound.queued_bytes())
     }
 
-    /// Returns false if the queue is short. If not, [`Output::ResumeDelivery`] follows once nearly
-    /// all of its present messages have been sent.
-    pub fn await_short_queue(&mut self) -> bool {
+    /// Returns false if at most `max_bytes` are queued. Otherwise [`Output::ResumeDelivery`] follows
+    /// once the excess has been sent.
+    pub fn await_queue_within(&mut self, max_bytes: usize) -> bool {
         let outbound = self.outbound.as_mut();
-        outbound.is_some_and(|outbound| outbound.await_short_queue())
+        outbound.is_some_and(|outbound| outbound.await_queue_within(max_bytes))
     }
 
     pub fn inflight_messages(&self) -> usize {

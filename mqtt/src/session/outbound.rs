@@ -37,8 +37,6 @@ use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
 
-const SHORT_QUEUE_BYTES: usize = 4 * 1024;
-
 /// Bounds the PUBRELs that `release_unsent` schedules at a time.
 const MAX_UNSENT_RELEASES: usize = 1_024;
 /// Bounds the work of a checkpoint, if the send window is larger.
@@ -53,7 +51,7 @@ pub(super) struct Outbound {
     quarantine: Quarantine,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
-    /// Log messages resume only once this much of the queue has been sent, or the queue is short.
+    /// Log messages resume only once this much of the queue has been sent, or the queue is empty.
     /// Other messages, such as a stream's, can keep it long. Nonzero only if `has_deferred`.
     bytes_before_resume: usize,
     /// Whether the client has acknowledged a message on the current connection.
@@ -371,14 +369,14 @@ impl Outbound {
     pub(super) fn should_resume_delivery(&mut self, limits: &Limits) -> bool {
         let has_room = self.queued_count() <= limits.max_queue_messages / 2
             && self.queued_bytes() <= limits.max_queue_bytes / 2;
-        if self.queued_bytes() <= SHORT_QUEUE_BYTES {
+        if self.queued_count() == 0 {
             self.bytes_before_resume = 0;
         }
         has_room && self.bytes_before_resume == 0 && std::mem::take(&mut self.has_deferred)
     }
 
-    pub(super) fn await_short_queue(&mut self) -> bool {
-        self.bytes_before_resume = self.queued_bytes().saturating_sub(SHORT_QUEUE_BYTES);
+    pub(super) fn await_queue_within(&mut self, max_bytes: usize) -> bool {
+        self.bytes_before_resume = self.queued_bytes().saturating_sub(max_bytes);
         let is_long = self.bytes_before_resume > 0;
         self.has_deferred |= is_long;
         is_long

@@ -45,7 +45,7 @@ struct Outcome {
 enum Retry {
     Never,
     Always,
-    /// Only within `ABSENCE_GRACE` of a check that had to be repeated.
+    /// The check is repeated only within `ABSENCE_GRACE` of the last `Always` outcome.
     Briefly,
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
-use quorate_broker::{Broker, Metrics, Monitor, Pressure};
+use quorate_broker::{Broker, MemoryUsage, Metrics, Monitor, Pressure};
 use quorate_conf::MemoryLimit;
 
 use crate::memory::MemoryMeter;
@@ -50,18 +50,27 @@ fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, sto
     let health = &metrics.health;
     let mut ticked_at = Instant::now();
     let mut released_at = Instant::now();
+    let mut release_duration = Duration::ZERO;
     let mut shed_clients = 0;
     loop {
         // Memory that has been freed must not count, or more clients would be shed for it.
         let shed_now = health.shed_clients.load(Ordering::Relaxed);
-        let is_release_due =
-            health.pressure() > Pressure::Normal && released_at.elapsed() >= RELEASE_INTERVAL;
+        let mut usage = meter.and_then(MemoryMeter::sample);
+        let is_release_due = if health.pressure() > Pressure::Normal {
+            released_at.elapsed() >= RELEASE_INTERVAL
+        } else {
+            // Releasing stalls allocations, so it may take a tenth of the time at most.
+            let has_rested = released_at.elapsed() >= 10 * release_duration;
+            has_rested && usage.is_some_and(MemoryUsage::causes_pressure)
+        };
         if shed_now != shed_clients || is_release_due {
+            let started_at = Instant::now();
             process::release_free_memory();
             released_at = Instant::now();
+            release_duration = released_at - started_at;
             shed_clients = shed_now;
+            usage = meter.and_then(MemoryMeter::sample);
         }
-        let usage = meter.and_then(MemoryMeter::sample);
         let now = Instant::now();
         monitor.tick(now.duration_since(ticked_at).min(MAX_TICK_GAP), usage);
         ticked_at = now;

@@ -84,6 +84,7 @@ impl LogReader {
                 min_revision: follow_up.revision,
                 min_end: *end,
                 depth: ReadDepth::Recent,
+                max_session_kib: None,
                 sessions: sessions.collect(),
             }));
         }

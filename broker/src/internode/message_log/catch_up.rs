@@ -4,11 +4,12 @@
 //! any of them lags. A round ends when all its reads have, so that the messages of the shards can
 //! be merged in the order in which they were appended. A queue has one round in flight at a time.
 //!
-//! A read has room for only some of its sessions, so their order matters. Every other round prefers
+//! A read has room for only some of its sessions, so their order matters. Most rounds prefer
 //! those that have received the fewest messages, which lets a small backlog finish ahead of large
 //! ones without anything being measured. The other rounds prefer those that have waited longest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
@@ -19,6 +20,9 @@ use quorate_model::session::client_id::ClientId;
 /// Bounds the size of a read request, which lists the client ID of each session. No more sessions
 /// are added once the IDs total this many bytes.
 const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
+/// One in this many rounds prefers the longest wait. The stragglers of a fleet must get more rounds
+/// than its leaders, or it stays spread over the log, and each block is loaded many times.
+const LONGEST_WAIT_PERIOD: u64 = 4;
 
 /// A session's position in the log.
 #[derive(Debug)]
@@ -45,8 +49,7 @@ pub(crate) struct CatchUpQueue<K> {
     by_session: BTreeMap<K, EntryId>,
     /// The entries by [`CatchUpCursor::caught_up_messages`].
     by_messages: BTreeSet<(u32, EntryId)>,
-    /// Whether the next round takes the entries in the order of `entries`, not of `by_messages`.
-    prefers_longest_wait: bool,
+    started_rounds: u64,
     next_id: EntryId,
     round: Option<Round>,
 }
@@ -89,10 +92,14 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
             entries: BTreeMap::new(),
             by_session: BTreeMap::new(),
             by_messages: BTreeSet::new(),
-            prefers_longest_wait: false,
+            started_rounds: 0,
             next_id: 0,
             round: None,
         }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
     }
 
     pub(crate) fn contains(&self, session: K) -> bool {
@@ -126,7 +133,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
 
     /// The entries for the next round, in the order in which they are to be served.
     fn next_entries(&self) -> Vec<EntryId> {
-        if self.prefers_longest_wait {
+        if (self.started_rounds + 1).is_multiple_of(LONGEST_WAIT_PERIOD) {
             let ids = self.entries.keys().copied();
             ids.take(CatchUpRead::MAX_SESSIONS).collect()
         } else {
@@ -135,10 +142,18 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         }
     }
 
+    pub(crate) fn is_round_due(&self) -> bool {
+        self.round.is_none() && !self.entries.is_empty()
+    }
+
     /// Returns the reads of the next round, unless one is in flight or the queue is empty. `ends`
     /// has an offset that each shard is known to have reached.
-    pub(crate) fn start_round(&mut self, ends: &[Offset]) -> Vec<CatchUpRead> {
-        if self.round.is_some() || self.entries.is_empty() {
+    pub(crate) fn start_round(
+        &mut self,
+        ends: &[Offset],
+        max_session_kib: Option<NonZeroU16>,
+    ) -> Vec<CatchUpRead> {
+        if !self.is_round_due() {
             return Vec::new();
         }
         let mut round = Round::default();
@@ -153,6 +168,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
                     min_revision: Revision::default(),
                     min_end: ends[usize::from(shard)],
                     depth: self.depth,
+                    max_session_kib,
                     sessions: Vec::new(),
                 });
                 read.min_revision = read.min_revision.max(cursor.claim_revision);
@@ -167,7 +183,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         }
         round.entries.sort_unstable_by_key(|(id, _)| *id);
         round.awaited = reads.len();
-        self.prefers_longest_wait = !self.prefers_longest_wait;
+        self.started_rounds += 1;
         self.round = Some(round);
         reads.into_values().collect()
     }
@@ -315,7 +331,7 @@ mod tests {
 
     fn round(first: Option<CatchUpBatch>, second: Option<CatchUpBatch>) -> MergedReads {
         let mut queue = queue(1, "client");
-        assert_eq!(queue.start_round(&[END; 2]).len(), 2);
+        assert_eq!(queue.start_round(&[END; 2], None).len(), 2);
         assert!(queue.on_response(0, first).is_none());
         let mut round = queue.on_response(1, second).unwrap();
         assert!(!queue.contains(0));
@@ -349,7 +365,7 @@ mod tests {
     #[test]
     fn session_that_is_queued_again_gets_nothing_from_the_earlier_round() {
         let mut queue = queue(1, "client");
-        queue.start_round(&[END; 2]);
+        queue.start_round(&[END; 2], None);
         queue.remove(0);
         let cursor = CatchUpCursor {
             client: ClientId::new("client").unwrap(),
@@ -358,17 +374,17 @@ mod tests {
             caught_up_messages: 0,
         };
         queue.push(0, cursor);
-        assert!(queue.start_round(&[END; 2]).is_empty());
+        assert!(queue.start_round(&[END; 2], None).is_empty());
         queue.on_response(0, None);
         assert!(queue.on_response(1, None).unwrap().sessions.is_empty());
-        assert_eq!(queue.start_round(&[END; 2]).len(), 1);
+        assert_eq!(queue.start_round(&[END; 2], None).len(), 1);
     }
 
     #[test]
-    fn new_session_overtakes_a_draining_fleet_in_every_other_round() {
+    fn new_session_overtakes_a_draining_fleet_in_three_of_four_rounds() {
         const FLEET: usize = 5_000;
         let mut queue = queue(FLEET, "fleet");
-        for expected in ["new", "fleet", "new"] {
+        for expected in ["new", "new", "new", "fleet", "new"] {
             let cursor = CatchUpCursor {
                 client: ClientId::new("new").unwrap(),
                 next: vec![id(0, 0)],
@@ -377,7 +393,7 @@ mod tests {
             };
             queue.remove(FLEET);
             queue.push(FLEET, cursor);
-            let reads = queue.start_round(&[END; 2]);
+            let reads = queue.start_round(&[END; 2], None);
             assert_eq!(reads[0].sessions[0].0.as_str(), expected);
             queue.on_response(0, None);
             queue.on_response(1, None);
@@ -386,11 +402,11 @@ mod tests {
 
     #[test]
     fn round_is_bounded_by_sessions_and_by_their_client_ids() {
-        let reads = queue(8_000, "client").start_round(&[END; 2]);
+        let reads = queue(8_000, "client").start_round(&[END; 2], None);
         assert_eq!(reads[0].sessions.len(), CatchUpRead::MAX_SESSIONS);
         assert_eq!(reads[0].min_revision, Revision::new(2_047));
         // The fifth ID takes the total past `MAX_CLIENT_ID_BYTES`.
-        let reads = queue(100, &"x".repeat(60_000)).start_round(&[END; 2]);
+        let reads = queue(100, &"x".repeat(60_000)).start_round(&[END; 2], None);
         assert_eq!(reads[0].sessions.len(), 5);
     }
 }

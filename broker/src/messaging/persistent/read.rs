@@ -9,9 +9,12 @@
 //! There are two queues for these reads. A session starts in the one for recent messages, and moves
 //! to the other if it has more than a quick read returns. The backlog of one session thus delays
 //! neither the tail, nor a session that resumes without a backlog.
+//!
+//! The lagging sessions have equal shares of the memory for reading ahead of their clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::num::NonZeroU16;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{Offset, Timestamp};
@@ -33,7 +36,6 @@ use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
 use crate::state::session::{Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
-use crate::telemetry::health::MemoryUsage;
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
@@ -42,6 +44,10 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 const MAX_OFFLINE_TARGETS: usize = 64;
 /// Any further one is unloaded after this many messages, so that a rare broadcast unloads none.
 const MISSED_BEFORE_UNLOAD: u8 = 32;
+/// The lagging sessions of a node read ahead by this fraction of its memory.
+const READ_AHEAD_FRACTION: u64 = 32;
+/// What a session may read from a shard, however many others lag.
+const MIN_READ_KIB: u64 = 2;
 
 /// How far a reactor's sessions have read the message log.
 #[derive(Debug)]
@@ -53,6 +59,8 @@ pub(crate) struct LogReader {
     uncovered: Vec<Vec<SessionHandle>>,
     recent_reads: CatchUpQueue<SessionKey>,
     backlog_reads: CatchUpQueue<SessionKey>,
+    /// The lagging sessions that wait for their clients. None of them is queued for a read.
+    paused: BTreeSet<SessionKey>,
     echoes: Echoes,
     /// Reused for routing each message.
     recipients: Recipients,
@@ -65,6 +73,7 @@ impl Default for LogReader {
             uncovered: Vec::new(),
             recent_reads: CatchUpQueue::new(ReadDepth::Recent),
             backlog_reads: CatchUpQueue::new(ReadDepth::All),
+            paused: BTreeSet::new(),
             echoes: Echoes::default(),
             recipients: Recipients::default(),
         }
@@ -99,6 +108,7 @@ impl LogReader {
     pub(crate) fn cancel_catch_up(&mut self, session: SessionKey) {
         self.recent_reads.remove(session);
         self.backlog_reads.remove(session);
+        self.paused.remove(&session);
     }
 
     /// Starts or resumes reading for a connected persistent session.
@@ -121,6 +131,7 @@ impl LogReader {
                 ReadDepth::Recent
             }
         };
+        self.paused.remove(&session);
         self.queue_read(session, depth, sessions);
     }
 
@@ -251,14 +262,32 @@ impl LogReader {
         self.cancel_catch_up(session);
         if let Some(persistent) = &mut sessions[session].persistent {
             persistent.pause(&self.dispatched);
+            self.paused.insert(session);
         }
+    }
+
+    /// The bytes that each lagging session may read ahead of its client. `None` if the node has no
+    /// memory limit.
+    fn read_ahead_share(&self, shared: &Shared) -> Option<u64> {
+        let limit = shared.metrics.health.memory()?.limit;
+        let budget = limit / READ_AHEAD_FRACTION / shared.mailboxes.len() as u64;
+        let lagging = self.recent_reads.len() + self.backlog_reads.len() + self.paused.len();
+        Some(budget / lagging.max(1) as u64)
     }
 
     /// Starts a round for each queue that is ready for one. Runs at the end of a turn, so that the
     /// sessions queued during the turn share a round.
     pub(crate) fn start_catch_up_reads(&mut self, reactor: ReactorNumber, shared: &Shared) {
+        if !self.recent_reads.is_round_due() && !self.backlog_reads.is_round_due() {
+            return;
+        }
+        let shard_count = self.dispatched.len().max(1) as u64;
+        let max_session_kib = self.read_ahead_share(shared).and_then(|share| {
+            let kib = MIN_READ_KIB.max((share / shard_count) >> 10);
+            NonZeroU16::new(u16::try_from(kib).ok()?)
+        });
         for queue in [&mut self.recent_reads, &mut self.backlog_reads] {
-            for read in queue.start_round(&self.dispatched) {
+            for read in queue.start_round(&self.dispatched, max_session_kib) {
                 shared.log.send_catch_up_read(reactor, read);
             }
         }
@@ -615,6 +644,8 @@ impl ReadHandler<'_> {
         shard: u8,
         response: Option<CatchUpBatch>,
     ) {
+        // The sessions of the round count only until it has ended.
+        let share = self.log_reader.read_ahead_share(self.shared);
         let Some(round) = self.log_reader.queue(depth).on_response(shard, response) else {
             return;
         };
@@ -632,7 +663,7 @@ impl ReadHandler<'_> {
                 self.log_reader.queue_read(session, depth, self.sessions);
                 continue;
             }
-            self.catch_up_session(session, reads, &messages);
+            self.catch_up_session(session, reads, &messages, share);
             let reader = &mut *self.log_reader;
             if reader.echoes.contains(session) {
                 reader.wake_if_acked(session, self.sessions, self.connections, self.shared);
@@ -640,12 +671,14 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Delivers what one session gets from a round, and decides how it reads on.
+    /// Delivers what one session gets from a round, and decides how it reads on. Its next read
+    /// waits until at most half of its `share` is queued.
     fn catch_up_session(
         &mut self,
         session: SessionKey,
         reads: MergedReads,
         messages: &BTreeMap<MessageId, LoggedMessage<'_>>,
+        share: Option<u64>,
     ) {
         let mut deferred = reads.messages.as_slice();
         while let [id, later @ ..] = deferred {
@@ -659,10 +692,9 @@ impl ReadHandler<'_> {
             // The cursor must also pass the messages that were skipped.
             self.checkpoints.schedule(session, self.sessions, self.turn);
         }
-        let memory = self.shared.metrics.health.memory();
-        let saves_memory = memory.is_some_and(MemoryUsage::limits_read_ahead);
+        let max_bytes = share.map_or(usize::MAX, |share| (share / 2) as usize);
         let awaits_client =
-            saves_memory && !reads.is_at_end && self.sessions[session].session.await_short_queue();
+            !reads.is_at_end && self.sessions[session].session.await_queue_within(max_bytes);
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
         };

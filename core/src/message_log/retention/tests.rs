@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -406,6 +407,7 @@ impl World {
         catch_up::Reader {
             next,
             subscriptions: Some(subscriptions),
+            max_kib: None,
         }
     }
 
@@ -631,6 +633,22 @@ fn large_backlog_does_not_crowd_a_small_one_out_of_a_read() {
     assert!(progress[1].oldest_unread.is_some());
     assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
     assert_eq!(progress[2].oldest_unread, None);
+}
+
+#[test]
+fn read_gives_a_session_no_more_than_its_node_has_room_for() {
+    let world = world_with_a_backlog();
+    let reader = catch_up::Reader {
+        max_kib: NonZeroU16::new(4),
+        ..world.reader_at("archiver", Offset::default())
+    };
+    let (_, progress) =
+        catch_up::plan(&world.index(), &[reader], ReadDepth::All, Vec::new()).unwrap();
+    let backlog = world.expected_backlog("archiver");
+    let count = progress[0].offsets.len();
+    assert!((1..=32).contains(&count), "{count} messages");
+    assert_eq!(progress[0].offsets, backlog[..count]);
+    assert_eq!(progress[0].next, backlog[count]);
 }
 
 /// The broadcasts lie in another session's backlog, whose postings exceed the cache.

@@ -505,6 +505,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
             min_revision: since,
             min_end: start,
             depth: ReadDepth::All,
+            max_session_kib: None,
             sessions,
         })
     };

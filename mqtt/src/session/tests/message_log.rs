@@ -467,13 +467,13 @@ fn rolled_back_session_releases_no_packet_id_that_is_in_use() {
 #[test]
 fn wait_for_a_short_queue_ends_although_other_messages_refill_it() {
     let mut client = persistent_client(v5());
-    assert!(!client.session_mut().await_short_queue());
+    assert!(!client.session_mut().await_queue_within(4_096));
     client.set_outbox_capacity(0);
     let message = test_message("t", 0).payload_len(3_000);
     for _ in 0..4 {
         client.deliver_message(&message);
     }
-    assert!(client.session_mut().await_short_queue());
+    assert!(client.session_mut().await_queue_within(4_096));
     let mut send_one = || {
         client.deliver_message(&message);
         client.set_outbox_capacity(1).contains("resume delivery")

@@ -23,7 +23,7 @@ pub(crate) struct OpenIndex {
 }
 
 impl OpenIndex {
-    /// The caller must check that it belongs to the segment file at `segment`.
+    /// Reads the index that is stored beside `segment`. The caller must check that the two match.
     pub(crate) fn load(segment: &Path) -> Option<Self> {
         frame::decode(FORMAT, &fs::read(path_beside(segment)).ok()?).ok()
     }
