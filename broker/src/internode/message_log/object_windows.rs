@@ -49,6 +49,8 @@ struct Window {
     used: u64,
     written: Arc<AtomicU64>,
     stage: Stage,
+    /// Publishers may be waiting for it. A larger `capacity` can open it between two reviews.
+    was_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,6 +124,7 @@ impl ObjectWindows {
             self.is_any_due.store(true, Ordering::Relaxed);
         }
         if window.is_closed() {
+            window.was_closed = true;
             self.is_any_closed.store(true, Ordering::Relaxed);
         }
         WindowCharge {
@@ -156,11 +159,11 @@ impl ObjectWindows {
             if let Stage::Releasing { bytes, until } = window.stage
                 && until <= now
             {
-                let was_closed = window.is_closed();
                 window.used -= bytes;
                 window.stage = Stage::Idle;
-                review.has_opened |= was_closed && !window.is_closed();
             }
+            review.has_opened |= window.was_closed && !window.is_closed();
+            window.was_closed = window.is_closed();
             if window.stage == Stage::Idle && window.is_half_full() {
                 let bytes = window.written.swap(0, Ordering::Acquire);
                 if bytes > 0 {
@@ -213,6 +216,15 @@ mod tests {
     const ID: ObjectId = ObjectId::new(1);
     const LIMIT: u32 = 32 << 20;
     const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
+
+    #[test]
+    fn window_that_a_higher_limit_opens_resumes_its_publishers() {
+        let windows = ObjectWindows::default();
+        let _small = windows.charge(ID, u64::from(LIMIT) / 16, 1, LIMIT / 256);
+        assert!(windows.is_closed(ID) && !windows.review(NOW).has_opened);
+        let _large = windows.charge(ID, u64::from(LIMIT), 1, 1);
+        assert!(windows.review(NOW).has_opened && !windows.is_any_closed());
+    }
 
     /// Fills the window of one of two nodes.
     fn fill(windows: &ObjectWindows) -> WindowCharge {

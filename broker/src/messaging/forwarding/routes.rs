@@ -28,6 +28,9 @@ use crate::util::content_hash;
 
 /// Number of topics for which a reactor caches the matching routes.
 const ROUTE_CACHE_CAPACITY: usize = 4096;
+/// An object that refuses several publishers may refuse the next for about this part of its limit.
+/// Its window shrinks accordingly, or a few bursts would take all the room that is left.
+const PART_AFTER_FLOODS: u64 = 16;
 
 /// Destination peers, each with the groups for which it was chosen.
 type Nodes = Vec<(NodeId, Vec<TopicFilter>)>;
@@ -129,7 +132,12 @@ impl MatchedObject {
             // On a small disk, it refuses at about this share of the objects' budget.
             let disks = view.log_limits().budget;
             let share = disks.map_or(u64::MAX, |disks| disks.objects / 3);
-            refusing.map(|spec| spec.max_bytes.min(share))
+            let part = if status.refused_keys.len() > 1 {
+                PART_AFTER_FLOODS
+            } else {
+                1
+            };
+            refusing.map(|spec| spec.max_bytes.min(share) / part)
         };
         Self {
             id,

@@ -206,6 +206,26 @@ impl Tally {
         Some((holder, client.map(|(key, _)| key)))
     }
 
+    /// The weight of each client that is not among `payers`, the largest first.
+    pub(super) fn other_clients(&self, payers: &Payers) -> Vec<(ClientKey, u64)> {
+        let clients = self.clients.0.iter();
+        let mut others: Vec<_> = clients.map(|(key, count)| (*key, count.weight)).collect();
+        others.retain(|(key, _)| {
+            !payers.clients.contains(key) && !payers.holders.contains(&key.holder)
+        });
+        others.sort_by_key(|(_, weight)| Reverse(*weight));
+        others
+    }
+
+    /// What each holder has besides what `payers` have, the largest first.
+    pub(super) fn other_holders(&self, payers: &Payers) -> Vec<(u64, u64)> {
+        let holders = self.holders.0.iter();
+        let rests = holders.map(|(key, count)| (*key, count.weight - self.paid_by(*key, payers)));
+        let mut others: Vec<_> = rests.collect();
+        others.sort_by_key(|(_, weight)| Reverse(*weight));
+        others
+    }
+
     /// How much of a holder's weight is that of `payers`.
     fn paid_by(&self, holder: u64, payers: &Payers) -> u64 {
         let whole = self.weight_of_holder(holder);

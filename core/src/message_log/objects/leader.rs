@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::accounts::{self, Accounts, Evictions, Part};
 use super::disk_share::DiskShares;
 use super::editions;
+use super::holders::Tally;
 use super::ledger::Ledger;
 use super::limits::{self, Removal};
 use super::rewinds;
@@ -169,7 +170,9 @@ impl Settings {
             let held_bytes = tables.waiting(id).bytes;
             let ledger = accounts.ledger(id, Part::Waiting);
             let counted = || ledger.map(Ledger::counted).unwrap_or_default();
-            let refusal = limits::refusal(held_bytes, object.spec.max_bytes, current, counted);
+            let newest = |bytes| ledger.map_or_else(Tally::default, |ledger| ledger.newest(bytes));
+            let max_bytes = object.spec.max_bytes;
+            let refusal = limits::refusal(held_bytes, max_bytes, current, counted, newest);
             status.fill = refusal.fill;
             status.refused_keys = refusal.keys;
         }

@@ -127,6 +127,19 @@ impl Ledger {
         total
     }
 
+    /// Adds up the last spans of [`Self::counted`], until they have at least `weight`.
+    pub(super) fn newest(&self, weight: u64) -> Tally {
+        let spans: Vec<&Span> = self.leading_spans().map(|(_, span)| span).collect();
+        let mut newest = Tally::default();
+        for span in spans.into_iter().rev() {
+            if newest.total() >= weight {
+                break;
+            }
+            newest.merge(&span.tally);
+        }
+        newest
+    }
+
     /// The total of [`Self::counted`], which takes much less work.
     pub(super) fn counted_weight(&self) -> u64 {
         self.leading_spans()

@@ -1,6 +1,8 @@
 //! Decides what an object's limits remove, and what its status is. Each decision depends only on
 //! that object's own settings and messages.
 
+use std::collections::BTreeMap;
+
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::limits::Resource;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
@@ -18,6 +20,12 @@ const MAX_AGE_SLACK_MS: u64 = 60_000;
 const MIN_RESERVE_BYTES: u64 = 64 << 20;
 /// A refusal changes only once a ledger has counted all but this part of its object.
 const MAX_UNCOUNTED_PART: u64 = 32;
+/// Bounds the clients, and the holders, that are refused for what they hold beyond the limit.
+const MAX_LATER_FLOODS: usize = 128;
+/// Floods beyond this many lower nobody's share of a full object's free room any further.
+const MAX_EARLIER_FLOODS: u64 = 7;
+/// A holder may have this many times a client's share, because it may be a whole fleet.
+const SHARES_PER_HOLDER: u64 = 3;
 /// Bounds the status of the delayed messages. The smaller principals meet only the ceiling.
 const MAX_REFUSED_PRINCIPALS: usize = 256;
 
@@ -231,12 +239,14 @@ pub(super) fn ceiling(held_bytes: u64, max_bytes: u64) -> Fill {
     }
 }
 
-/// `counted` returns what the object's ledger has counted.
+/// `counted` returns what the object's ledger has counted, and `newest` about so many bytes from
+/// the end of that.
 pub(super) fn refusal(
     held_bytes: u64,
     max_bytes: u64,
     current: &ObjectStatus,
     counted: impl FnOnce() -> Tally,
+    newest: impl FnOnce(u64) -> Tally,
 ) -> Refusal {
     if held_bytes < max_bytes - margin(current.is_refusing(), max_bytes) {
         return Refusal::default();
@@ -258,11 +268,17 @@ pub(super) fn refusal(
             keys: current.refused_keys.clone(),
         };
     }
-    refusal_of_largest(&tally, max_bytes, current.fill)
+    let beyond_limit = newest(tally.total().saturating_sub(max_bytes));
+    refusal_of_largest(&tally, &beyond_limit, max_bytes, current.fill)
 }
 
 /// The more the object holds, the more of its holders are refused.
-fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
+fn refusal_of_largest(
+    tally: &Tally,
+    beyond_limit: &Tally,
+    max_bytes: u64,
+    current: Fill,
+) -> Refusal {
     let excess = tally.total().max(max_bytes) - size_after_removal(max_bytes);
     let mut payers = tally.cuts(excess).payers();
     let first_bytes = tally.weight_of_payers(&payers);
@@ -276,10 +292,12 @@ fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
     };
     let room = room_for_others(max_bytes);
     let free_reserve = reserve(max_bytes).saturating_sub(used_reserve);
+    let free_room = |payers: &Payers| free_reserve.min(room.saturating_sub(used_room(payers)));
+    add_later_floods(&mut payers, beyond_limit, free_room);
     // The next largest is refused once the others have used as much as they have left.
     loop {
         let used = used_room(&payers);
-        if used < free_reserve.min(room.saturating_sub(used)) {
+        if used < free_room(&payers) {
             break;
         }
         match tally.next_payer(&payers, excess) {
@@ -314,6 +332,38 @@ fn refusal_of_largest(tally: &Tally, max_bytes: u64, current: Fill) -> Refusal {
     Refusal {
         fill: Fill::HasRoom,
         keys,
+    }
+}
+
+/// Adds the publishers that have more than their share of what an object holds beyond its limit.
+///
+/// The first may have as much as is still free, the second a quarter of that, the third a ninth,
+/// and so on. Equal shares would let a few floods take all the room. Another holder counts as one
+/// flood at most, so that a device cannot lower everyone's share by changing its client ID.
+fn add_later_floods(payers: &mut Payers, beyond_limit: &Tally, free_room: impl Fn(&Payers) -> u64) {
+    let share = |free: u64, earlier: u64| free / (1 + earlier.min(MAX_EARLIER_FLOODS)).pow(2);
+    let other_floods = |floods: &BTreeMap<u64, u64>, holder: u64| {
+        floods.len() as u64 - u64::from(floods.contains_key(&holder))
+    };
+    // The holders of the added floods, each with the number of its clients among them.
+    let mut floods: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut free = free_room(payers);
+    let clients = beyond_limit.other_clients(payers);
+    for (key, weight) in clients.into_iter().take(MAX_LATER_FLOODS) {
+        let own = floods.get(&key.holder).copied().unwrap_or(0);
+        if weight > share(free, own + other_floods(&floods, key.holder)) {
+            floods.insert(key.holder, own + 1);
+            payers.clients.insert(key);
+            free = free_room(payers);
+        }
+    }
+    let holders = beyond_limit.other_holders(payers);
+    for (holder, weight) in holders.into_iter().take(MAX_LATER_FLOODS) {
+        if weight > SHARES_PER_HOLDER * share(free, other_floods(&floods, holder)) {
+            floods.entry(holder).or_default();
+            payers.holders.insert(holder);
+            free = free_room(payers);
+        }
     }
 }
 
@@ -384,14 +434,60 @@ mod tests {
     use super::*;
 
     const MAX_BYTES: u64 = 1_000_000;
+    const MB: u64 = 1 << 20;
 
-    /// Each entry has a holder, a client and its bytes.
+    /// Each entry has a holder, a client and its bytes. The oldest comes first.
+    fn refusal_at(max_bytes: u64, held: &[(u64, u64, u64)], current: &ObjectStatus) -> Refusal {
+        let newest = |bytes: u64| {
+            let mut tally = Tally::default();
+            for &(holder, client, weight) in held.iter().rev() {
+                if tally.total() < bytes {
+                    tally.add(ClientKey { holder, client }, Offset::default(), weight);
+                }
+            }
+            tally
+        };
+        let all = newest(u64::MAX);
+        refusal(all.total(), max_bytes, current, || all, newest)
+    }
+
     fn refusal_of(held: &[(u64, u64, u64)], current: &ObjectStatus) -> Refusal {
-        let mut tally = Tally::default();
-        for &(holder, client, weight) in held {
-            tally.add(ClientKey { holder, client }, Offset::default(), weight);
+        refusal_at(MAX_BYTES, held, current)
+    }
+
+    /// Fills a queue of 1 GB, and lets each of `floods` add megabytes until it is refused. A flood
+    /// is a holder and its client, or `None` for ever new ones. Nobody else may be refused.
+    fn assert_floods_spare_bystanders(floods: impl Iterator<Item = (u64, Option<u64>)>) {
+        let bystanders = [(1, 11, 20 * MB), (2, 20, 1_000)];
+        let mut held = [&bystanders[..], &[(3, 30, 1_004 * MB)]].concat();
+        for (holder, fixed_client) in floods {
+            loop {
+                let refusal = refusal_at(1_024 * MB, &held, &ObjectStatus::default());
+                let status = ObjectStatus {
+                    fill: refusal.fill,
+                    refused_keys: refusal.keys,
+                    ..ObjectStatus::default()
+                };
+                for (holder, client, _) in bystanders {
+                    assert_eq!(status.fill_for([holder, client]), Fill::HasRoom, "{held:?}");
+                }
+                let client = fixed_client.unwrap_or(1_000 + held.len() as u64);
+                if status.fill_for([holder, client]) != Fill::HasRoom {
+                    break;
+                }
+                match held.last_mut() {
+                    Some((_, last, bytes)) if *last == client => *bytes += MB,
+                    _ => held.push((holder, client, MB)),
+                }
+            }
         }
-        refusal(tally.total(), MAX_BYTES, current, || tally)
+    }
+
+    #[test]
+    fn floods_one_after_the_other_leave_room_for_bystanders() {
+        assert_floods_spare_bystanders((100..110).map(|client| (1, Some(client))));
+        assert_floods_spare_bystanders((100..140).map(|holder| (holder, Some(holder + 100))));
+        assert_floods_spare_bystanders((100..106).map(|holder| (holder, None)));
     }
 
     fn refused(held: &[(u64, u64, u64)]) -> Vec<u64> {
@@ -467,7 +563,8 @@ mod tests {
             refused_keys: vec![10],
             ..ObjectStatus::default()
         };
-        let uncounted = refusal(MAX_BYTES, MAX_BYTES, &current, Tally::default);
+        let newest = |_| Tally::default();
+        let uncounted = refusal(MAX_BYTES, MAX_BYTES, &current, Tally::default, newest);
         assert_eq!(uncounted.keys, [10]);
         assert_eq!(refusal_of(&[(1, 10, 900_000)], &current).keys, [10]);
         assert_eq!(
