@@ -407,6 +407,11 @@ pub enum Command {
     AdjustPlacement(Box<Adjustment>),
     /// Needs cluster version 4.
     UpdateLogLimits(Box<LogLimitsUpdate>),
+    /// Clears a retained message, unless another principal has replaced that of `user`.
+    ClearRetainedOf {
+        topic: TopicName,
+        user: UserName,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -433,6 +438,7 @@ impl Command {
             Self::CommitCursorsWithHolds { .. }
             | Self::TransferSession { .. }
             | Self::UpdateLogLimits(_)
+            | Self::ClearRetainedOf { .. }
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
@@ -468,7 +474,9 @@ impl Command {
             | Self::RecordAlarms { .. }
             | Self::Barrier => Reach::Proposers,
             _ if self.is_cursor_commit() => Reach::Proposers,
-            Self::Retain { .. } | Self::ClearRetained { .. } => Reach::Views,
+            Self::Retain { .. } | Self::ClearRetained { .. } | Self::ClearRetainedOf { .. } => {
+                Reach::Views
+            }
             _ => Reach::Watermark,
         }
     }

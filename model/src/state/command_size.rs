@@ -88,6 +88,7 @@ fn heap_bytes(command: &Command) -> usize {
         Command::ClearRetained { topic, publisher } => {
             topic.as_str().len() + client_bytes(publisher.as_ref())
         }
+        Command::ClearRetainedOf { topic, user } => topic.as_str().len() + user.as_str().len(),
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
         Command::CreateLog { .. }

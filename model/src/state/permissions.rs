@@ -57,6 +57,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::OfferWills { .. }
         | Command::ExpireSessions
         | Command::DropSessions { .. }
+        | Command::ClearRetainedOf { .. }
         | Command::AdvanceCursors { .. }
         | Command::CommitReportedCursors { .. }
         | Command::SuspendLease(_)

@@ -17,7 +17,6 @@ use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
 use quorate_model::object::ObjectKind;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_model::state::view::ClusterView;
 use quorate_model::topic::name::TopicName;
 use tokio::time::timeout;
 use utoipa_axum::routes;
@@ -205,26 +204,15 @@ async fn retained_topics(node: &LocalNode, name: &UserName) -> Result<Vec<TopicN
 }
 
 async fn clear_retained(node: &LocalNode, name: &UserName) -> Result<u64, Problem> {
-    let mut count = 0;
-    for topics in retained_topics(node, name).await?.chunks(TOPICS_PER_ENTRY) {
-        // Other clients may have replaced some of the messages since.
-        let list = node.view(ClusterView::retained_list)?;
-        let mut commands = Vec::new();
-        for topic in topics {
-            let owner = list.get(topic).and_then(|retained| retained.owner.user());
-            if owner == Some(name.as_str()) {
-                commands.push(Command::ClearRetained {
-                    topic: topic.clone(),
-                    publisher: None,
-                });
-            }
-        }
-        if !commands.is_empty() {
-            count += commands.len() as u64;
-            node.propose(commands).await?;
-        }
+    let topics = retained_topics(node, name).await?;
+    let clear = |topic: &TopicName| Command::ClearRetainedOf {
+        topic: topic.clone(),
+        user: name.clone(),
+    };
+    for chunk in topics.chunks(TOPICS_PER_ENTRY) {
+        node.propose(chunk.iter().map(clear).collect()).await?;
     }
-    Ok(count)
+    Ok(topics.len() as u64)
 }
 
 /// Applies `action` to the messages of `name` in the object shard.

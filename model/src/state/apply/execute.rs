@@ -102,6 +102,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             clients::check_publisher(tx, publisher.as_ref())
                 .and_then(|()| routes_and_retained::clear_retained(tx, topic))
         }
+        Command::ClearRetainedOf { topic, user } => {
+            routes_and_retained::clear_retained_of(tx, topic, user)
+        }
         Command::Barrier => Ok(Reply::Done),
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),

@@ -1,5 +1,6 @@
 //! Command handlers for routes and retained messages.
 
+use crate::access::UserName;
 use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
@@ -50,6 +51,18 @@ pub(super) fn clear_retained(tx: &mut Transaction<'_>, topic: &TopicName) -> Com
         keep_if_unacknowledged(tx, topic);
         let topic = topic.clone();
         tx.emit(Change::RetainedCleared { topic });
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn clear_retained_of(
+    tx: &mut Transaction<'_>,
+    topic: &TopicName,
+    user: &UserName,
+) -> CommandResult {
+    let retained = tx.view.retained(topic);
+    if retained.is_some_and(|retained| retained.owner.user() == Some(user.as_str())) {
+        return clear_retained(tx, topic);
     }
     Ok(Reply::Done)
 }

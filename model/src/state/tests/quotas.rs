@@ -48,6 +48,20 @@ fn session_of(user: &str, expected: Option<Epoch>) -> SessionRequest {
 }
 
 #[test]
+fn purge_spares_a_retained_message_that_another_principal_has_replaced() {
+    let mut cluster = TestCluster::formed();
+    for (owner, is_kept) in [(Some("bob"), true), (None, true), (Some("ann"), false)] {
+        cluster.accepts(retain_as(owner, 1, "t", 10));
+        cluster.accepts(Command::ClearRetainedOf {
+            topic: topic("t"),
+            user: UserName::new("ann").unwrap(),
+        });
+        let retained = cluster.state.view().retained(&topic("t"));
+        assert_eq!(retained.is_some(), is_kept, "{owner:?}");
+    }
+}
+
+#[test]
 fn neither_a_client_nor_a_principal_can_fill_the_retained_store() {
     let mut cluster = cluster_with(|quotas| quotas.retained_bytes = MIB);
     // Each message is charged 20,480 bytes, about 2 % of the ceiling.
