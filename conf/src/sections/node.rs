@@ -95,8 +95,9 @@ fn memory_limit(value: &Value) -> Result<(MemoryLimit, Value), ConfigError> {
     }
 }
 
+/// Two spellings of one zone would overstate what the cluster survives.
 fn zone(text: &str) -> Result<Zone, Problem> {
-    Zone::new(text).map_err(to_problem)
+    Zone::new(text.to_ascii_lowercase()).map_err(to_problem)
 }
 
 fn roles(value: &Value) -> Result<(Roles, Value), ConfigError> {
@@ -119,4 +120,14 @@ fn roles(value: &Value) -> Result<(Roles, Value), ConfigError> {
         _ => Roles::Both,
     };
     Ok((roles, Value::from(names)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_that_differ_only_in_case_are_one_zone() {
+        assert_eq!(zone("EU-West-1a").ok(), Zone::new("eu-west-1a").ok());
+    }
 }
