@@ -160,6 +160,7 @@ static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
     full_in_secs: None,
     largest: Vec::new(),
     largest_in_dead_letters: Vec::new(),
+    cap_bytes: None,
 };
 
 impl ObjectStatus {
@@ -553,6 +554,7 @@ impl Schema for Usages {
     fn hash(id: &ObjectId, usage: &ObjectUsage, hasher: &mut RowHasher) {
         hasher.write_u64(id.get());
         hasher.write_option(usage.full_in_secs);
+        hasher.write_option(usage.cap_bytes);
         for holdings in [&usage.largest, &usage.largest_in_dead_letters] {
             hasher.write_u64(holdings.len() as u64);
             for holding in holdings {

@@ -35,6 +35,8 @@ pub struct ObjectUsage {
     pub largest: Vec<Holding>,
     /// The same for the dead letters, however few they are.
     pub largest_in_dead_letters: Vec<Holding>,
+    /// About the size at which the cores' disks hold the object, if that is below its own limit.
+    pub cap_bytes: Option<u64>,
 }
 
 impl Publisher {

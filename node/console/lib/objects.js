@@ -278,12 +278,18 @@ function oldestAge(stats) {
 }
 
 /** @param {Api.ObjectInfo} object */
-function usage({ stats, max_bytes }) {
-  const percent = Math.min((100 * (stats?.bytes ?? 0)) / max_bytes, 100);
+function sizeLimit({ cap_bytes, max_bytes }) {
+  return cap_bytes ? `${bytes(cap_bytes)} (disk)` : bytes(max_bytes);
+}
+
+/** @param {Api.ObjectInfo} object */
+function usage(object) {
+  const { stats, cap_bytes, max_bytes } = object;
+  const percent = Math.min((100 * (stats?.bytes ?? 0)) / (cap_bytes ?? max_bytes), 100);
   const tone = percent >= NEARLY_FULL_PERCENT ? 'warn' : 'info';
   return h(
     'span.usage',
-    h('span', bytes(stats?.bytes), muted(` of ${bytes(max_bytes)}`)),
+    h('span', bytes(stats?.bytes), muted(` of ${sizeLimit(object)}`)),
     h('span.usage-bar', { class: tone }, h('i', { style: { width: `${percent}%` } })),
   );
 }
@@ -294,7 +300,7 @@ function usage({ stats, max_bytes }) {
  * @param {OwnTile} ownTile
  */
 export function keyFigures(object, messagesLabel, ownTile) {
-  const { stats, max_bytes } = object;
+  const { stats } = object;
   if (!stats) return notice('warn', 'No statistics', 'The message log did not respond.');
   const deadLetterBudget = stats.dead_letters > 0 ? ', and as much for dead letters' : '';
   return tiles([
@@ -309,7 +315,7 @@ export function keyFigures(object, messagesLabel, ownTile) {
       value: bytes(stats.bytes),
       detail: object.connector?.stream
         ? 'in its stream'
-        : `of ${bytes(max_bytes)}${deadLetterBudget}`,
+        : `of ${sizeLimit(object)}${deadLetterBudget}`,
     },
     { label: 'Oldest', value: oldestAge(stats), detail: 'message age' },
     { label: 'Dropped', value: count(stats.dropped), detail: 'by the size limit' },

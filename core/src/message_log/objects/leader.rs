@@ -441,11 +441,20 @@ impl Leader<'_> {
             .filter(|object| !changed.contains(&object.id));
         let mut commands = Vec::from_iter(delayed);
         for object in urgent.chain(others) {
-            if object.spec.kind() == ObjectKind::Source {
-                continue;
+            if commands.len() >= USAGES_PER_STEP {
+                break;
             }
             let id = object.id;
             let old = catalog.usage(id);
+            let cap_bytes = self.shares.caps.get(&id).copied();
+            if object.spec.kind() == ObjectKind::Source {
+                let new = ObjectUsage {
+                    cap_bytes,
+                    ..ObjectUsage::default()
+                };
+                commands.extend(usage_change(id, old, new));
+                continue;
+            }
             let status = catalog.status(id);
             let full_in_secs = self.reporter.seconds_left(object, status, &tables, now);
             let is_urgent = changed.contains(&id);
@@ -464,11 +473,9 @@ impl Leader<'_> {
                 largest_in_dead_letters: self
                     .name(dead_letters, &old.largest_in_dead_letters)
                     .await?,
+                cap_bytes,
             };
             commands.extend(usage_change(id, old, new));
-            if commands.len() >= USAGES_PER_STEP {
-                break;
-            }
         }
         self.reporter.retain(|id| catalog.contains(id));
         if !commands.is_empty() {

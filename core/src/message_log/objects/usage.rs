@@ -1,5 +1,6 @@
-//! Decides what the leader reports to operators about an object: the time until it is full, and its
-//! largest holders. Each report is a command to the metadata group, so only material changes count.
+//! Decides what the leader reports to operators about an object: the time until it is full, its
+//! largest holders and its cap. Each report is a command to the metadata group, so only material
+//! changes count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,7 +109,12 @@ pub(super) fn is_material(old: &ObjectUsage, new: &ObjectUsage) -> bool {
         (Some(old), Some(new)) => old.abs_diff(new) <= (old / 5).max(INTERVAL.as_secs()),
         (old, new) => old == new,
     };
+    let is_same_cap = match (old.cap_bytes, new.cap_bytes) {
+        (Some(old), Some(new)) => old.abs_diff(new) <= old / 16,
+        (old, new) => old == new,
+    };
     !is_same_time
+        || !is_same_cap
         || !are_alike(&old.largest, &new.largest)
         || !are_alike(&old.largest_in_dead_letters, &new.largest_in_dead_letters)
 }
@@ -118,4 +124,20 @@ fn are_alike(old: &[Holding], new: &[Holding]) -> bool {
         old.publisher == new.publisher && old.percent.abs_diff(new.percent) < MATERIAL_PERCENT
     };
     old.len() == new.len() && old.iter().zip(new).all(is_alike)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cap_is_reported_when_it_starts_ends_or_changes_materially() {
+        let [none, low, similar, high] =
+            [None, Some(100), Some(105), Some(120)].map(|cap_bytes| ObjectUsage {
+                cap_bytes,
+                ..ObjectUsage::default()
+            });
+        assert!(is_material(&none, &low) && is_material(&low, &none));
+        assert!(is_material(&low, &high) && !is_material(&low, &similar));
+    }
 }

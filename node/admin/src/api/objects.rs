@@ -119,6 +119,8 @@ pub struct ObjectInfo {
     pub topics: Vec<String>,
     /// Size limit, in bytes.
     pub max_bytes: u64,
+    /// The lower limit, in bytes, at which the cores' disks hold it; null if `max_bytes` applies.
+    pub cap_bytes: Option<u64>,
     /// Age at which a message is removed, such as `7d`, or `off`.
     pub max_age: String,
     /// What happens at the size limit.

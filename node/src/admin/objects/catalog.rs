@@ -290,6 +290,8 @@ fn object_info(
         created: node.cluster.clock_offset().format(object.created),
         topics: spec.topics.iter().map(ToString::to_string).collect(),
         max_bytes: spec.max_bytes,
+        // The report may be from before the limit was lowered.
+        cap_bytes: usage.cap_bytes.filter(|cap| *cap < spec.max_bytes),
         max_age: settings::format_age(spec.max_age_ms),
         overflow: settings::overflow_info(spec.overflow),
         original_topics: spec.original_topics(),

@@ -311,7 +311,7 @@ fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
             )
             .right("LIMIT", |info| {
                 let has_limit = stream_of(info).is_none();
-                Cell::optional(has_limit.then(|| HumanBytes(info.max_bytes).to_string()))
+                Cell::optional(has_limit.then(|| size_limit(info)))
             })
             .right("OLDEST", statistic(oldest_age));
     }
@@ -370,6 +370,13 @@ fn oldest_age(stats: &ObjectStatistics) -> String {
     rough_duration(age_ms / 1_000)
 }
 
+fn size_limit(info: &ObjectInfo) -> String {
+    match info.cap_bytes {
+        Some(cap) => format!("{} (disk)", HumanBytes(cap)),
+        None => HumanBytes(info.max_bytes).to_string(),
+    }
+}
+
 fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
     let mut lines = vec![
         ("name", info.name.clone()),
@@ -389,6 +396,13 @@ fn setting_lines(info: &ObjectInfo) -> Vec<(&str, String)> {
             ("max age", info.max_age.clone()),
             ("overflow", info.overflow.to_string()),
         ]);
+    }
+    if let Some(cap) = info.cap_bytes {
+        let cap = HumanBytes(cap);
+        lines.push((
+            "capped at",
+            format!("{cap}, until the cores have more disk space"),
+        ));
     }
     if info.kind == ObjectType::Source {
         return lines;
