@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use quorate_mqtt::time::MonotonicTime;
 use rustls_pki_types::CertificateDer;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::bridge::{self, BridgeLimits};
@@ -21,6 +21,7 @@ use super::flood::close_on_flood;
 use super::handshakes::{HandshakeId, Handshakes};
 use super::host::{QuicHost, QuicRefusal};
 use super::listener::ListenerCommand;
+use super::suspects::{Standing, Suspects};
 use crate::socket::Socket;
 use crate::tls::ClientNames;
 
@@ -29,6 +30,8 @@ use crate::tls::ClientNames;
 const RETRY_THRESHOLD: usize = 64;
 /// Bounds the memory of connections without a stream, which use no file descriptor.
 const MAX_HANDSHAKES: usize = 16_384;
+/// Paused handshakes take room from those that wait to be accepted, so further ones start at once.
+const MAX_PAUSED_HANDSHAKES: usize = 64;
 /// The two ends of a connection's socket pair.
 const DESCRIPTORS_PER_CONNECTION: usize = 2;
 /// How often, and for how long each time, a connection waits for others to be shed.
@@ -41,6 +44,8 @@ pub(super) struct AcceptState {
     /// The permit of each connection that has not opened its first stream. Dropping the sender
     /// beside it closes the connection.
     handshakes: Mutex<Handshakes<(ConnectionPermit, oneshot::Sender<()>)>>,
+    suspects: Mutex<Suspects>,
+    paused_handshakes: Semaphore,
 }
 
 /// Counts a connection against the listener's connection limit until dropped.
@@ -137,6 +142,8 @@ impl AcceptState {
         Self {
             host,
             handshakes: Mutex::default(),
+            suspects: Mutex::default(),
+            paused_handshakes: Semaphore::new(MAX_PAUSED_HANDSHAKES),
         }
     }
 
@@ -146,6 +153,19 @@ impl AcceptState {
         let handshakes = self.handshakes.lock().count();
         let is_under_load = handshakes >= RETRY_THRESHOLD || self.host.listener().is_full();
         is_under_load && !incoming.remote_address_validated()
+    }
+
+    /// Returns once a handshake from `address` may start. It waits for at most `max_wait`.
+    async fn await_turn(&self, address: IpAddr, max_wait: Duration) -> Standing {
+        let now = self.host.now();
+        let standing = self.suspects.lock().standing(address, now);
+        if let Standing::Suspect { until } = standing
+            && now < until
+            && let Ok(_permit) = self.paused_handshakes.try_acquire()
+        {
+            sleep(Duration::from_millis(now.millis_until(until)).min(max_wait)).await;
+        }
+        standing
     }
 
     /// Hands `reactor_socket` to the host. CONNECT must arrive by `deadline`. The returned receiver
@@ -181,8 +201,15 @@ pub(super) async fn serve(
     let first_packet_timeout = listener.config().common.first_packet_timeout.get();
     let now = state.host.now();
     let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
+    let establishing = async {
+        let standing = state.await_turn(peer.ip(), first_packet_timeout / 4).await;
+        let (connection, streams) = establish(incoming, &*state.host, standing).await?;
+        Ok::<_, ConnectionError>((connection, streams, standing))
+    };
+    // The handshake proves this address, unlike one to which the connection may claim to migrate.
+    let on_flood = || state.suspects.lock().on_flood(peer.ip(), state.host.now());
     let result = tokio::select! {
-        result = timeout(first_packet_timeout, establish(incoming, &*state.host)) => result,
+        result = timeout(first_packet_timeout, establishing) => result,
         _ = &mut handshake.shed => return state.host.on_refused(peer, &QuicRefusal::Shed),
         // Abandon the handshake if the listener stops accepting connections.
         _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return,
@@ -190,13 +217,13 @@ pub(super) async fn serve(
     let Some(_permit) = handshake.finish() else {
         return state.host.on_refused(peer, &QuicRefusal::Shed);
     };
-    let (connection, streams) = match result {
+    let (connection, streams, standing) = match result {
         Ok(Ok(established)) => established,
         Ok(Err(error @ (ConnectionError::ApplicationClosed(_) | ConnectionError::TimedOut))) => {
             return tracing::debug!(%peer, %error, "QUIC client left before its first stream");
         }
         // `close_on_flood` has reported it.
-        Ok(Err(ConnectionError::LocallyClosed)) => return,
+        Ok(Err(ConnectionError::LocallyClosed)) => return on_flood(),
         Ok(Err(error)) => return state.host.on_refused(peer, &QuicRefusal::Handshake(error)),
         Err(_) => return state.host.on_refused(peer, &QuicRefusal::Timeout),
     };
@@ -231,7 +258,10 @@ pub(super) async fn serve(
     tokio::select! {
         () = &mut relay => {}
         // The permits are held until the reactor has noticed the close.
-        () = close_on_flood(&connection, &*state.host, &bytes_read) => relay.await,
+        () = close_on_flood(&connection, &*state.host, standing, &bytes_read) => {
+            on_flood();
+            relay.await;
+        }
     }
 }
 
@@ -239,12 +269,13 @@ pub(super) async fn serve(
 async fn establish(
     incoming: Incoming,
     host: &dyn QuicHost,
+    standing: Standing,
 ) -> Result<(Connection, (SendStream, RecvStream)), ConnectionError> {
     let connection = incoming.accept()?.await?;
     let bytes_read = AtomicU64::new(0);
     let control = tokio::select! {
         control = connection.accept_bi() => control?,
-        () = close_on_flood(&connection, host, &bytes_read) => {
+        () = close_on_flood(&connection, host, standing, &bytes_read) => {
             return Err(ConnectionError::LocallyClosed);
         }
     };

@@ -12,10 +12,14 @@ use tokio::time::sleep;
 
 use super::config::CONNECTION_WINDOW_BYTES;
 use super::host::{QuicHost, QuicRefusal};
+use super::suspects::Standing;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits a listener to 2,000 checks per second, so that idle connections stay cheap.
 const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(500);
+/// A connection from a suspect address starts with these checks, which are cheap.
+const QUICK_CHECKS: u32 = 50;
+const QUICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The datagrams that a client may send without any stream data.
 const FREE_DATAGRAMS_PER_MS: u64 = 1;
 /// Allows for acks, window updates and retransmissions.
@@ -65,16 +69,27 @@ impl FloodDetector {
 pub(super) async fn close_on_flood(
     connection: &Connection,
     host: &dyn QuicHost,
+    standing: Standing,
     bytes_read: &AtomicU64,
 ) {
     let mut detector = FloodDetector {
         previous: traffic(connection, bytes_read),
         ..FloodDetector::default()
     };
+    let mut quick_checks = match standing {
+        Standing::Trusted => 0,
+        Standing::Suspect { .. } => QUICK_CHECKS,
+    };
     loop {
         let started_at = Instant::now();
-        let connections = host.listener().connection_count() as u32;
-        sleep(MIN_INTERVAL.max(INTERVAL_PER_CONNECTION * connections)).await;
+        let interval = if quick_checks > 0 {
+            quick_checks -= 1;
+            QUICK_INTERVAL
+        } else {
+            let connections = host.listener().connection_count() as u32;
+            MIN_INTERVAL.max(INTERVAL_PER_CONNECTION * connections)
+        };
+        sleep(interval).await;
         if detector.is_flood(traffic(connection, bytes_read), started_at.elapsed()) {
             break;
         }

@@ -19,6 +19,7 @@
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
 //! - `handshakes`: shedding connections that open no stream.
 //! - `pacer`, `flood`: slowing down or closing a client that would saturate its thread.
+//! - `suspects`: slowing down the return of a client that has been closed for that.
 //! - `demux`, `subscriptions`: routing packets to streams.
 //! - `boundary`, `split`, `packet_head`: minimal MQTT parsing.
 
@@ -38,6 +39,7 @@ mod packet_head;
 mod split;
 mod stream_queues;
 mod subscriptions;
+mod suspects;
 mod uplink;
 
 pub use host::{QuicHost, QuicRefusal};
