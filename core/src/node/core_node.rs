@@ -15,6 +15,7 @@ use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, ObjectId, Offset, Revision, Timestamp, TokenId};
+use quorate_model::limits::Resource;
 use quorate_model::message_log::MessageBatch;
 use quorate_model::message_log::objects::{ObjectTables, PendingAction};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
@@ -52,6 +53,7 @@ use crate::membership::operation::{
 };
 use crate::message_log::Shard;
 use crate::message_log::retention::accountant;
+use crate::message_log::retention::disk_space;
 use crate::message_log::retention::drops::{BacklogLoss, DropCause};
 use crate::message_log::retention::limits;
 use crate::message_log::retention::lost::LostMessages;
@@ -60,6 +62,7 @@ use crate::metrics::{RaftLatencies, ReplicaProgress, ShardMetrics, VoterHealth};
 use crate::scrub::discard::{self, DiscardError, DiscardMode};
 use crate::scrub::status::ScrubStatus;
 use crate::sessions::list::measure_backlogs;
+use crate::sessions::quotas;
 use crate::state::core::Core;
 use crate::state::members;
 use crate::state::observer::ApplyObserver;
@@ -261,6 +264,16 @@ impl CoreNode {
     /// `None` while the node is not in a cluster.
     pub fn disk_state(&self) -> Option<DiskState> {
         Some(self.active()?.control.health.disk())
+    }
+
+    /// The automatic quotas that this core's disk will lower to less than is in use once the
+    /// cluster is at version 4, each with its new ceiling.
+    pub fn quotas_exceeded_on_disk(&self) -> Vec<(Resource, u64)> {
+        let Some(core) = self.core() else {
+            return Vec::new();
+        };
+        let usable = disk_space::usable_bytes(&core, &*self.context.platform);
+        usable.map_or_else(Vec::new, |usable| quotas::exceeded_on_disk(&core, usable))
     }
 
     /// When this node's lease to serve clients expires; `None` before its first lease.

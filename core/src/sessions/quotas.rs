@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_conf::QuotasConfig;
 use quorate_model::cluster::memory::SmallestMemory;
+use quorate_model::limits::Resource;
 use quorate_model::quota::Quotas;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -55,6 +56,10 @@ fn fit_to_disks(quotas: &mut Quotas, config: &QuotasConfig, view: &ClusterView) 
     let Some(usable) = disks.map(|disk| disk.usable).min() else {
         return;
     };
+    fit_to_disk(quotas, config, usable);
+}
+
+fn fit_to_disk(quotas: &mut Quotas, config: &QuotasConfig, usable: u64) {
     // These add up to a quarter, because the disk holds the state up to three times: in the last
     // snapshot, in the log since then, and in the next snapshot.
     for (quota, configured, divisor) in [
@@ -67,6 +72,40 @@ fn fit_to_disks(quotas: &mut Quotas, config: &QuotasConfig, view: &ClusterView) 
             *quota = (usable / divisor).min(*quota);
         }
     }
+}
+
+/// The automatic quotas that a disk of `usable` bytes would lower to less than is in use, each with
+/// that lower ceiling.
+pub(crate) fn exceeded_on_disk(core: &Core, usable: u64) -> Vec<(Resource, u64)> {
+    let config = core.config().storage.read().quotas.clone();
+    core.read_local(|state| {
+        let view = state.view();
+        let usage = [
+            (Resource::RouteBytes, view.route_bytes()),
+            (Resource::SessionBytes, state.session_bytes()),
+            (Resource::WillBytes, state.will_bytes()),
+            (Resource::RetainedBytes, view.retained_bytes()),
+        ];
+        lowered_below(&usage, view.quotas(), &config, usable)
+    })
+}
+
+fn lowered_below(
+    usage: &[(Resource, u64)],
+    current: &Quotas,
+    config: &QuotasConfig,
+    usable: u64,
+) -> Vec<(Resource, u64)> {
+    let mut fitted = *current;
+    fit_to_disk(&mut fitted, config, usable);
+    let mut exceeded = Vec::new();
+    for &(resource, used) in usage {
+        let ceiling = fitted.ceiling(resource);
+        if ceiling < current.ceiling(resource) && ceiling < used {
+            exceeded.push((resource, ceiling));
+        }
+    }
+    exceeded
 }
 
 /// Names the nodes whose memory puts the quota on routes below what is in use.
@@ -87,5 +126,22 @@ fn warn_of_small_nodes(core: &Core, view: &ClusterView) {
                  give it more, remove it, or set quotas.max_route_bytes"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quota_that_a_small_disk_lowers_below_its_usage_is_named() {
+        let usage = [
+            (Resource::SessionBytes, 2_000),
+            (Resource::RetainedBytes, 2_000),
+        ];
+        let config = QuotasConfig::default();
+        let exceeded = |usable| lowered_below(&usage, &Quotas::DEFAULT, &config, usable);
+        assert_eq!(exceeded(32_000), [(Resource::RetainedBytes, 1_000)]);
+        assert!(exceeded(64_000).is_empty());
     }
 }

@@ -126,7 +126,7 @@ function cancelRebalance() {
 }
 
 /** @param {Api.UpgradeStatus} status */
-function upgradeView({ cluster_version: current, target_version: target, state, nodes }) {
+function upgradeView({ cluster_version: current, target_version: target, state, nodes, warnings }) {
   const remaining = plural(nodes.filter((node) => node.is_blocking).length, 'node');
   /** @type {Record<Api.UpgradeState, [label: string, tone: Tone, blocked?: string]>} */
   const states = {
@@ -139,18 +139,22 @@ function upgradeView({ cluster_version: current, target_version: target, state, 
     table(RELEASES, nodes),
     tableFooter(
       inline(`Cluster version ${current}`, status(label, tone)),
-      button('Finalize', () => finalize(target), { admin: true, blocked }),
+      button('Finalize', () => finalize(target, warnings ?? []), { admin: true, blocked }),
     ),
   ];
 }
 
-/** @param {number} target */
-function finalize(target) {
+/**
+ * @param {number} target
+ * @param {string[]} warnings
+ */
+function finalize(target, warnings) {
   confirmDialog({
     title: 'Finalize upgrade',
     text: [
       `Raise the cluster version to ${target}? This rules out a rollback: the previous release `,
       'can no longer join. The only way back is to restore a backup that was taken before.',
+      ...warnings.map((warning) => ` Warning: ${warning}.`),
     ],
     action: 'Finalize',
     submit: () => api.post('cluster/upgrade/finalize'),

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{Code, Problem, UpgradeNode, UpgradeState, UpgradeStatus};
+use quorate_model::limits::Resource;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use utoipa_axum::routes;
@@ -22,7 +23,23 @@ pub(super) fn router() -> Router {
     responses((status = OK, body = UpgradeStatus), Problem)
 )]
 async fn upgrade_status(State(node): HandlerState) -> Result<Json<UpgradeStatus>, Problem> {
-    node.view(status).map(Json)
+    let mut current = node.view(status)?;
+    if current.state != UpgradeState::Current
+        && let Ok(core) = node.core()
+    {
+        let exceeded = core.quotas_exceeded_on_disk();
+        current.warnings = exceeded.into_iter().map(quota_warning).collect();
+    }
+    Ok(Json(current))
+}
+
+fn quota_warning((resource, ceiling): (Resource, u64)) -> String {
+    let key = format!("quotas.max_{}", resource.name());
+    format!(
+        "finalizing lowers {key} to {} MB to fit this core's disk; more is in use, so new data \
+         will be refused. Add disk space, or set {key} on the cores",
+        ceiling >> 20
+    )
 }
 
 /// Raise the cluster version once all cores and running replicants support a newer one. This cannot
@@ -81,5 +98,6 @@ fn status(view: &ClusterView) -> UpgradeStatus {
         target_version,
         state,
         nodes,
+        warnings: Vec::new(),
     }
 }

@@ -29,6 +29,9 @@ pub(super) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     let status = client.upgrade_status().await?;
+    for warning in &status.warnings {
+        output.warning(warning);
+    }
     match command {
         UpgradeCommand::Status { json: true } => output.json(&status),
         UpgradeCommand::Status { json: false } => {

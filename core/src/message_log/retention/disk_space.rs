@@ -96,16 +96,25 @@ impl Disk {
         }
     }
 
+    const fn usable(self) -> u64 {
+        self.space.size - self.reserve
+    }
+
     fn room(self, usage: DiskUsage) -> CoreDisk {
         // The next snapshot of the cluster state is written before the last one is deleted.
         let kept = self.reserve + usage.ballast + 2 * usage.metadata;
         let own = usage.messages + usage.metadata + usage.ballast;
         CoreDisk {
-            usable: self.space.size - self.reserve,
+            usable: self.usable(),
             capacity: self.space.size.saturating_sub(kept),
             available: self.space.free.saturating_add(own).saturating_sub(kept),
         }
     }
+}
+
+/// This core's [`CoreDisk::usable`], which it does not report before cluster version 4.
+pub(crate) fn usable_bytes(core: &Core, platform: &dyn Platform) -> Option<u64> {
+    Disk::measure(core, platform).map(Disk::usable)
 }
 
 pub(crate) async fn monitor(

@@ -14,6 +14,9 @@ pub struct UpgradeStatus {
     pub state: UpgradeState,
     /// All members, sorted by name.
     pub nodes: Vec<UpgradeNode>,
+    /// What finalizing will make the cluster refuse, as far as the answering core's own disk shows.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Whether there is nothing to finalize (`current`), some nodes have yet to be upgraded
