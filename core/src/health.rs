@@ -12,16 +12,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_model::ids::Timestamp;
 use quorate_model::protocol::control::DiskState;
+use quorate_transport::aligned_delay;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::metrics::{CoreMetrics, Role};
 use crate::peers::client::Peers;
 use crate::raft::group::{Group, LogPosition};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Applies to a replica that has nothing to do, until it gets an entry.
+/// Applies to a replica that has nothing to do, until it learns of an entry. The metadata group's is
+/// sampled sooner, when it could first count as cut off.
 const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that takes this long to receive a committed entry, or to respond, is lagging.
 const LAG_THRESHOLD: Duration = Duration::from_millis(200);
@@ -53,7 +56,7 @@ struct State {
     is_disk_low: bool,
     is_hung: bool,
     may_be_cut_off: bool,
-    followed_at: Option<Instant>,
+    followed_until: Option<Instant>,
     slow_until: Option<Instant>,
     lagging_until: Option<Instant>,
     stalled_until: Option<Instant>,
@@ -95,17 +98,20 @@ impl Health {
         self.0.lock().may_be_cut_off
     }
 
-    /// When this core was last seen to be in touch with another core that leads the metadata group.
-    pub(crate) fn followed_at(&self) -> Option<Instant> {
-        self.0.lock().followed_at
+    /// Until when this core counts as in touch with another core that leads the metadata group.
+    /// That is in the future while it follows one.
+    pub(crate) fn followed_until(&self) -> Option<Instant> {
+        self.0.lock().followed_until
     }
 
-    fn record_contact(&self, metrics: &CoreMetrics, may_be_cut_off: bool) {
+    /// Without further contact, this core may be cut off once `time_left` has passed.
+    fn record_contact(&self, metrics: &CoreMetrics, time_left: Duration) {
+        let may_be_cut_off = time_left.is_zero();
         let mut state = self.0.lock();
         state.may_be_cut_off = may_be_cut_off;
         let has_other_leader = metrics.role != Role::Leader && metrics.leader.is_some();
         if has_other_leader && !may_be_cut_off {
-            state.followed_at = Some(Instant::now());
+            state.followed_until = Some(Instant::now() + time_left);
         }
     }
 
@@ -137,18 +143,18 @@ impl Health {
         let mut previous_synced: Option<u64> = None;
         let mut blocked_for = Duration::ZERO;
         let mut next_handover = Instant::now();
-        // Set while the replica has nothing to do, to the position at which it stands.
-        let mut idle_at: Option<LogPosition> = None;
+        // Set while the replica has nothing to do: where it stands, and the time to its next sample.
+        let mut idle: Option<(LogPosition, Duration)> = None;
         loop {
-            if let Some(position) = idle_at.take() {
+            if let Some((position, delay)) = idle.take() {
                 let first_entry = async {
                     group.wait_for_entry_after(position.synced).await;
-                    tokio::time::sleep(SAMPLE_INTERVAL).await;
+                    peers.core().sleep_aligned(SAMPLE_INTERVAL).await;
                 };
                 tokio::select! {
                     biased;
                     () = first_entry => {}
-                    () = peers.core().sleep_aligned(IDLE_SAMPLE_INTERVAL) => {}
+                    () = sleep(delay) => {}
                 }
             } else {
                 peers.core().sleep_aligned(SAMPLE_INTERVAL).await;
@@ -158,17 +164,22 @@ impl Health {
                     tracing::trace!(node = %group.node(), is_metadata, ?position, "sampled the log");
                     let was_blocked_for = mem::take(&mut blocked_for);
                     // Losing contact with the majority shows in no log index.
-                    let mut watches_contact = false;
+                    let mut contact_left = None;
                     if is_metadata {
                         let metrics = peers.core().metrics();
-                        watches_contact = !is_sole_voter(&metrics);
                         let silence = silence(&metrics, position.leader_silence);
-                        let may_be_cut_off = silence >= timing.with_latency(CUT_OFF_THRESHOLD);
-                        self.record_contact(&metrics, may_be_cut_off);
+                        let threshold = timing.with_latency(CUT_OFF_THRESHOLD);
+                        let time_left = threshold.saturating_sub(silence);
+                        self.record_contact(&metrics, time_left);
+                        if !is_sole_voter(&metrics) {
+                            contact_left = Some(time_left);
+                        }
                     }
                     let indexes = [position.committed, position.received, position.synced];
-                    let is_idle = indexes == [previous_synced; 3];
-                    idle_at = (is_idle && !watches_contact).then_some(position);
+                    if indexes == [previous_synced; 3] {
+                        let now = peers.core().replica().entry_time();
+                        idle = Some((position, idle_delay(now, contact_left)));
+                    }
                     previous_synced = position.synced;
                     // Entries that were committed at the first sample may predate this process.
                     synced = position.synced.max(synced.or(position.received));
@@ -212,6 +223,19 @@ impl Health {
             tracing::warn!(delay_ms, "disk is slow; avoiding Raft leadership");
         }
     }
+}
+
+/// The time until an idle replica is sampled again. One that counts as cut off after `contact_left`
+/// skips only the samples that could not show this yet.
+fn idle_delay(now: Timestamp, contact_left: Option<Duration>) -> Duration {
+    let longest = aligned_delay(now, IDLE_SAMPLE_INTERVAL);
+    let Some(contact_left) = contact_left else {
+        return longest;
+    };
+    // An aligned delay is at least a quarter of its interval.
+    let skipped_ms = contact_left.saturating_sub(SAMPLE_INTERVAL / 4).as_millis() as u64;
+    let rest = aligned_delay(now.plus_millis(skipped_ms), SAMPLE_INTERVAL);
+    longest.min(Duration::from_millis(skipped_ms) + rest)
 }
 
 /// The time since a follower last heard from its leader, or a leader from a majority.
@@ -275,6 +299,23 @@ impl Delay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_replica_is_sampled_as_soon_as_it_could_be_cut_off() {
+        for (contact_left_ms, expected_ms) in [
+            (Some(0), 100),
+            (Some(100), 100),
+            (Some(300), 300),
+            (Some(301), 400),
+            (Some(400), 400),
+            (Some(4_000), 1_000),
+            (None, 1_000),
+        ] {
+            let contact_left = contact_left_ms.map(Duration::from_millis);
+            let delay = idle_delay(Timestamp::new(5_000), contact_left);
+            assert_eq!(delay.as_millis(), expected_ms, "{contact_left:?}");
+        }
+    }
 
     #[test]
     fn blocked_time_counts_until_the_replica_has_caught_up() {

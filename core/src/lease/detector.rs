@@ -97,8 +97,8 @@ impl FailureDetector {
             return;
         }
         let now = Instant::now();
-        let followed_at = self.health.followed_at().unwrap_or(self.led_at);
-        let without_quorum = now - followed_at.max(self.led_at);
+        let followed_until = self.health.followed_until().unwrap_or(self.led_at);
+        let without_quorum = now.saturating_duration_since(followed_until.max(self.led_at));
         let is_restarting = self.service.supporter.lock().is_restarting();
         if is_restarting || without_quorum > OUTAGE_HEARTBEATS * self.timing.heartbeat_interval {
             self.grace_until = now + self.timing.with_latency(OUTAGE_GRACE);

@@ -255,12 +255,16 @@ impl Group {
         reached.await.is_ok()
     }
 
-    /// Waits until this replica's log no longer ends at `index`, or openraft has stopped.
+    /// Waits until this replica's log, or what it knows to be committed, no longer ends at `index`.
+    /// Also returns if openraft has stopped.
     pub(crate) async fn wait_for_entry_after(&self, index: Option<u64>) {
-        let mut metrics = self.raft.metrics();
-        let _ = metrics
-            .wait_until(|metrics| metrics.last_log_index != index)
-            .await;
+        let mut metrics = self.raft.data_metrics();
+        let has_moved = metrics.wait_until(|metrics| {
+            let last = metrics.last_log.map(|id| id.index);
+            let committed = metrics.cluster_committed.map(|id| id.index);
+            last != index || committed != index
+        });
+        let _ = has_moved.await;
     }
 
     /// Hands the leadership to `successor`, and waits for at most a leader lease until another node
