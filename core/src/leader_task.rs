@@ -19,10 +19,11 @@ pub(crate) async fn leader_task<S: Default, F: Future<Output = S>>(
     let mut state = S::default();
     loop {
         sleep_aligned(replica.entry_time(), interval).await;
-        state = if replica.leader_term().is_some() {
-            step(state).await
+        if replica.leader_term().is_some() {
+            state = step(state).await;
         } else {
-            S::default()
-        };
+            state = S::default();
+            replica.group().wait_for_leadership().await;
+        }
     }
 }

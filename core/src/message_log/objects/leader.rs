@@ -57,6 +57,7 @@ const DIVISION_PAUSE_FACTOR: u32 = 100;
 /// Does the work while this core leads the shard. Never returns.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
     loop {
+        shard.replica.group().wait_for_leadership().await;
         log.peers.core().sleep_aligned(CHECKPOINT_INTERVAL).await;
         let mut leader = Leader {
             log: &log,
