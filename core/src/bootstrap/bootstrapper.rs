@@ -35,6 +35,8 @@ use crate::membership::founding::founding_membership;
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while there is nothing to probe.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// Polling interval of a member that has a leader. It coincides with the node's other periodic work.
+const MEMBER_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after the discovery backend failed or refused to register the new cluster.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(30);
@@ -250,11 +252,12 @@ impl Bootstrapper {
     /// because all their addresses may have changed.
     async fn run_member_round(&mut self, cluster: ClusterId) -> Duration {
         let active = self.lifecycle.active_member();
-        let has_leader = |active: &Arc<ActiveMember>| active.core().metrics().leader.is_some();
+        let has_leader =
+            |active: &Arc<ActiveMember>| active.core().replica().group().leader().is_some();
         let Some(active) = active.filter(|active| !has_leader(active)) else {
             self.leaderless_since = None;
             self.check_for_duplicate_cluster(cluster).await;
-            return aligned_delay(self.context.cluster_clock.now(), IDLE_INTERVAL);
+            return aligned_delay(self.context.cluster_clock.now(), MEMBER_INTERVAL);
         };
         let since = *self.leaderless_since.get_or_insert_with(Instant::now);
         let addresses = self.discovery.addresses().borrow().clone();
