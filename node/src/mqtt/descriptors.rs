@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::num::NonZeroUsize;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use quorate_broker::Descriptors;
@@ -26,6 +27,10 @@ const PER_THREAD: u64 = 4;
 /// A shard has up to 9 files of its own: its writer, watermark, cached readers and new files. Each
 /// read in progress can hold another: 10 for clients and retention, and about one for each follower.
 const PER_SHARD: u64 = 24;
+
+/// Counted once, as for the reactors, because that reads several files of the cgroup.
+static CPUS: LazyLock<u64> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as u64);
 
 /// How many descriptors client connections may use at present.
 pub(super) fn for_clients(config: &Config, cluster: &ClusterHandle) -> usize {
@@ -74,11 +79,10 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
     let listeners = &config.listeners.enabled;
     let quic_listeners = listeners.iter();
     let quic_listeners = quic_listeners.filter(|listener| listener.id.kind == ListenerKind::Quic);
-    let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as u64;
     let reactors = config
         .broker
         .threads
-        .map_or(cpus, |count| count.get().into());
+        .map_or(*CPUS, |count| count.get().into());
     let threads = reactors * (1 + quic_listeners.count() as u64);
     // A listener has its socket, and one accepted connection that waits for room.
     let mut reserve = FIXED_RESERVE + PER_THREAD * threads + 2 * listeners.len() as u64;
