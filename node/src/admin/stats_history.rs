@@ -7,10 +7,13 @@ use parking_lot::Mutex;
 use quorate_admin::api::{FaultTolerance, Sample, Stats};
 use quorate_core::ShardBacklog;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// One hour.
 const MAX_SAMPLES: usize = 1_800;
+/// Outlasts the pause between two polls of the console.
+const READER_MEMORY: Duration = Duration::from_secs(5);
 
 /// What a core has noticed about other nodes while sampling them. Nodes are given by name.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,9 +26,16 @@ pub(super) struct Findings {
     pub(super) slow: Vec<String>,
 }
 
+impl Findings {
+    pub(super) fn is_empty(&self) -> bool {
+        self.unreachable.is_empty() && self.overflowing.is_empty() && self.slow.is_empty()
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct StatsHistory {
     samples: Mutex<VecDeque<Sample>>,
+    read_at: Mutex<Option<Instant>>,
     pub(super) findings: Mutex<Findings>,
     pub(super) fault_tolerance: Mutex<Option<FaultTolerance>>,
     /// The latest measurements of the shards that this core leads.
@@ -48,7 +58,13 @@ impl StatsHistory {
         samples.push_back(sample);
     }
 
+    pub(super) fn has_reader(&self) -> bool {
+        let read_at = *self.read_at.lock();
+        read_at.is_some_and(|at| at.elapsed() < READER_MEMORY)
+    }
+
     pub(super) fn after(&self, time_ms: u64) -> Stats {
+        *self.read_at.lock() = Some(Instant::now());
         let samples = self.samples.lock();
         let first = samples.partition_point(|sample| sample.time_ms <= time_ms);
         Stats {

@@ -164,15 +164,22 @@ impl Recorder {
     }
 }
 
+fn shorten(text: &str) -> String {
+    String::from_iter(text.chars().take(MAX_TEXT_CHARS))
+}
+
+pub(super) fn alarm_id(alarm: &Alarm) -> AlarmId {
+    AlarmId {
+        name: shorten(&alarm.name),
+        is_critical: alarm.severity == Severity::Critical,
+        node: alarm.node.clone(),
+        subject: alarm.subject.as_deref().map(shorten),
+    }
+}
+
 fn start_period(alarm: &Alarm, raised: Timestamp) -> AlarmPeriod {
-    let shorten = |text: &str| String::from_iter(text.chars().take(MAX_TEXT_CHARS));
     AlarmPeriod {
-        id: AlarmId {
-            name: shorten(&alarm.name),
-            is_critical: alarm.severity == Severity::Critical,
-            node: alarm.node.clone(),
-            subject: alarm.subject.as_deref().map(shorten),
-        },
+        id: alarm_id(alarm),
         summary: shorten(&alarm.summary),
         raised,
         cleared: None,

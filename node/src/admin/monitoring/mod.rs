@@ -4,6 +4,7 @@
 //! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
 //! every node's `report`. `expiry` adds the metrics and alarms for certificates, `objects` those
 //! for streams and queues, and `local_alarms` the other alarms that a node raises about itself.
+//! `pacer` skips the samples of an idle cluster.
 //! `alarm_history` records when each alarm was active. `backups` watches the last backup's age. `placement` covers zones and replication.
 
 mod alarm;
@@ -15,6 +16,7 @@ mod expiry;
 mod local_alarms;
 mod metrics;
 mod objects;
+mod pacer;
 mod placement;
 mod probes;
 pub(super) mod report;

@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use utoipa_axum::routes;
 
 use super::alarm_history::{self, Observation};
+use super::pacer::{Pacer, RaftStatus};
 use super::report::{Activity, Backlog, CoreReport, Report};
 use super::topology::Survey;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
@@ -87,6 +88,7 @@ async fn track_shard_backlogs(node: &LocalNode, core: &CoreNode) {
 
 async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>) {
     let mut sampler = Sampler::default();
+    let mut pacer = Pacer::default();
     let mut has_history = false;
     let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -98,6 +100,10 @@ async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>)
         if members.is_empty() {
             continue;
         }
+        let raft = node.cluster.report().as_ref().map(RaftStatus::new);
+        if !node.stats.has_reader() && pacer.try_skip(time_ms, raft) {
+            continue;
+        }
         if !std::mem::replace(&mut has_history, true) {
             adopt_history(node).await;
         }
@@ -105,7 +111,9 @@ async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>)
             .members
             .ask_all::<Report>(members, |_| Query::Report)
             .await;
+        let mut alarms = Vec::new();
         if let Ok(survey) = Survey::new(node, &all_members, &responses.received) {
+            alarms.extend(survey.alarms.iter().map(alarm_history::alarm_id));
             let topology = survey.topology;
             *node.stats.fault_tolerance.lock() = topology.survives;
             let _ = observations.try_send(Observation {
@@ -118,11 +126,18 @@ async fn take_samples(node: &LocalNode, observations: mpsc::Sender<Observation>)
             .received
             .into_iter()
             .map(|(member, report)| (member.name.to_string(), report));
+        let has_all_reports = responses.unreachable.is_empty();
         let (sample, findings) = sampler.sample(time_ms, reports.collect(), responses.unreachable);
+        let is_healthy = has_all_reports && findings.is_empty();
         *node.stats.findings.lock() = findings;
-        if let Some(sample) = sample {
-            node.stats.push(sample);
+        let Some(sample) = sample else {
+            pacer = Pacer::default();
+            continue;
+        };
+        for skipped in pacer.record(&sample, raft, alarms, is_healthy) {
+            node.stats.push(skipped);
         }
+        node.stats.push(sample);
     }
 }
 
