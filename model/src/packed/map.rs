@@ -314,6 +314,12 @@ impl<'a> Cursor<'a> {
         self.page.next_row()
     }
 
+    /// The next key, as a number of leading bytes of the key last read or sought, and the rest.
+    pub(crate) fn peek(&mut self) -> Option<(usize, &'a [u8])> {
+        self.move_to_next_row()?;
+        self.page.peek()
+    }
+
     /// If the next key starts with `prefix`, returns the byte after that, unless the key ends there.
     /// Unlike `next_row`, this does not copy the key, which may be an unrelated and very long one.
     pub(crate) fn peek_after(&mut self, prefix: &[u8]) -> Option<Option<u8>> {

@@ -326,6 +326,10 @@ impl<'a> PageCursor<'a> {
         true
     }
 
+    pub(super) fn peek(&self) -> Option<(usize, &'a [u8])> {
+        Row::read(self.remaining).map(|row| (row.shared, row.suffix))
+    }
+
     pub(super) fn peek_after(&self, prefix: &[u8]) -> Option<Option<u8>> {
         let row = Row::read(self.remaining)?;
         let shared = &self.key[..row.shared];

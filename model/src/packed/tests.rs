@@ -83,6 +83,8 @@ proptest! {
             let mut expected = reference.range(key.clone()..).map(|(key, _)| key.as_slice());
             let rest = expected.clone().next().and_then(|next| next.strip_prefix(key.as_slice()));
             assert_eq!(cursor.peek_after(&key), rest.map(|rest| rest.first().copied()));
+            let next = cursor.peek().map(|(shared, suffix)| [&key[..shared], suffix].concat());
+            assert_eq!(next.as_deref(), expected.clone().next());
             for _ in 0..rows_to_read {
                 assert_eq!(cursor.next_row().map(|(key, _)| key), expected.next());
             }

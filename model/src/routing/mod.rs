@@ -6,6 +6,7 @@
 //! `NodeId`, so the code often calls it `node`.
 //!
 //! - `route_table`: the replicated table of routes, which also matches topics.
+//! - `matcher`: decides which of the table's wildcard rows match a topic, and which to skip.
 //! - `holders`: the table's numbering of the holders, and their totals.
 //! - `route_list`: a point-in-time copy of the table for paginated listing.
 //! - `affinity`: hash-based selection of a shared subscription's node and member.
@@ -13,6 +14,7 @@
 
 pub mod affinity;
 pub(crate) mod holders;
+mod matcher;
 pub mod rotation;
 pub(crate) mod route_list;
 pub(crate) mod route_table;

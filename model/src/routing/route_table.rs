@@ -13,12 +13,11 @@ use crate::ids::{Digest, NodeId, Origin};
 use crate::packed::encoding::{Reader, Writer, well_formed};
 use crate::packed::{Cursor, PackedMap, Pages};
 use crate::routing::holders::Holders;
+use crate::routing::matcher::{GROUP_SEPARATOR, Matcher};
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::is_in_trie;
 use crate::topic::shape::DeepPatterns;
 
-/// Precedes the group in a key. No filter contains it, and it sorts before all that they do.
-const GROUP_SEPARATOR: u8 = 0;
 /// How many rows one sweep examines for dropped routes.
 const ROWS_PER_SWEEP: usize = 1_024;
 /// How many more it examines for each route added since the last, so that dropped routes cannot
@@ -375,8 +374,7 @@ impl RouteTable {
             exact.seek(pattern.as_bytes());
             self.visit_pattern(&mut exact, pattern.as_bytes(), visit);
         });
-        let mut trie = self.section(Section::Trie).seek(&[]);
-        self.walk_trie(&mut trie, &mut Writer::default(), Some(topic), visit);
+        self.walk_trie(topic, visit);
     }
 
     /// Visits the plain filter and the shared subscriptions with the pattern that `cursor` has sought.
@@ -393,50 +391,19 @@ impl RouteTable {
         }
     }
 
-    /// Visits the matches below the node at `path`, which `cursor` has sought, and which is empty or
-    /// ends with a slash. `remaining` is the part of the topic that `path` has not matched, if there
-    /// are more levels. The trie has no deep patterns, which bounds the recursion.
-    fn walk_trie(
-        &self,
-        cursor: &mut Cursor<'_>,
-        path: &mut Writer,
-        remaining: Option<&str>,
-        visit: &mut dyn FnMut(Row<'_>),
-    ) {
-        let Some(lowest_byte) = cursor.peek_after(path) else {
-            return;
-        };
-        // A leading wildcard does not match the `$` topics.
-        let is_reserved = path.is_empty() && remaining.is_some_and(|topic| topic.starts_with('$'));
-        // Wildcards sort before letters and digits, so the first child usually rules them out.
-        let may_have =
-            |wildcard: u8| !is_reserved && lowest_byte.is_none_or(|lowest| lowest <= wildcard);
-        let path_len = path.len();
-        if may_have(b'#') {
-            path.byte(b'#');
-            cursor.seek(path);
-            self.visit_pattern(cursor, path, visit);
-            path.truncate(path_len);
-        }
-        let Some(remaining) = remaining else {
-            return;
-        };
-        let (level, deeper) = match remaining.split_once('/') {
-            Some((level, deeper)) => (level, Some(deeper)),
-            None => (remaining, None),
-        };
-        // In this order, the cursor usually moves only forwards.
-        let wildcard = may_have(b'+').then_some("+");
-        for label in wildcard.into_iter().chain([level]) {
-            path.raw(label.as_bytes());
-            if deeper.is_none() {
-                cursor.seek(path);
-                self.visit_pattern(cursor, path, visit);
+    fn walk_trie(&self, topic: &str, visit: &mut dyn FnMut(Row<'_>)) {
+        let topic = Writer::concat(&[topic.as_bytes(), b"/"]);
+        let mut matcher = Matcher::new(&topic);
+        let mut cursor = self.section(Section::Trie).seek(&[]);
+        while let Some((shared, suffix)) = cursor.peek() {
+            if matcher.matches(shared, suffix) {
+                let (key, value) = well_formed(cursor.next_row());
+                visit(self.row(key, value));
+            } else if let Some(candidate) = matcher.next_candidate() {
+                cursor.seek(candidate);
+            } else {
+                return;
             }
-            path.byte(b'/');
-            cursor.seek(path);
-            self.walk_trie(cursor, path, deeper, visit);
-            path.truncate(path_len);
         }
     }
 
@@ -530,8 +497,9 @@ mod tests {
     }
 
     /// `!` sorts before both wildcards, and `$` between them. The optional prefix makes it deep.
-    const FILTER: &str = r"(\$share/[gh]/)?(a/\+/a/a/a/a/a/)?([a!$+]?/){0,3}[a!$+#]?";
-    const TOPIC: &str = r"(a/a/a/a/a/a/a/)?([a!$]?/){0,3}[a!$]?";
+    const FILTER: &str =
+        r"(\$share/[gh]/)?(a/\+/a/a/a/a/a/)?(([a!$+]|\+|a[a!]?)?/){0,3}([a!$+#]|#|a[a!]?)?";
+    const TOPIC: &str = r"(a/a/a/a/a/a/a/)?(([a!$]|a[a!]?)?/){0,3}([a!$]|a[a!]?)?";
 
     proptest! {
         #[test]
@@ -571,6 +539,41 @@ mod tests {
                 let expected = routes.iter().filter(|(_, filter)| filter.matches(&topic));
                 prop_assert_eq!(matches(&table, topic.as_str()), Vec::from_iter(expected.cloned()));
             }
+        }
+    }
+
+    #[test]
+    fn overlapping_filters_match_across_pages_and_long_keys() {
+        let long = "g".repeat(200);
+        let mut patterns = vec![String::new()];
+        let mut filters = vec![filter("#")];
+        for level in ["a", "", "bb", "!", "c", "dd", "e", "f"] {
+            let extend = |prefix: &String| [format!("{prefix}+/"), format!("{prefix}{level}/")];
+            patterns = patterns.iter().flat_map(extend).collect();
+            for prefix in &patterns {
+                filters.push(filter(&format!("{prefix}#")));
+                filters.push(filter(&format!("{prefix}+")));
+            }
+            filters.push(filter(&format!("$share/{long}1/{}#", patterns[0])));
+            filters.push(filter(&format!("$share/{long}2/{}#", patterns[0])));
+            filters.push(filter(&format!("{}{long}/#", patterns[0])));
+        }
+        filters.sort();
+        let mut table = RouteTable::default();
+        for filter in &filters {
+            table.insert(origin(1, 1), filter);
+        }
+        for text in [
+            "a//bb/!/c/dd/e/f",
+            "a//bb/!/c/dd/e/f/g/h",
+            "a//b/!/c/ddd/e/x",
+            "///////",
+            "$a//bb",
+        ] {
+            let topic = TopicName::new(text).unwrap();
+            let matching = filters.iter().filter(|filter| filter.matches(&topic));
+            let expected = matching.map(|filter| (1, filter.clone()));
+            assert_eq!(matches(&table, text), Vec::from_iter(expected), "{text}");
         }
     }
 
