@@ -86,7 +86,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
 /// from when all reactors have drained.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
-/// Bounds the search of a client's old connection for a DISCONNECT, in reads of up to 64 KiB.
+/// Bounds the search of a client's old connection for a DISCONNECT, in reads of about 64 KiB.
 const MAX_READS_BEFORE_TAKEOVER: usize = 16;
 /// The connections and sessions that one turn wakes after a change of the lease, in about 1 ms.
 const WAKE_UP_SLOTS_PER_TURN: u32 = 16_384;

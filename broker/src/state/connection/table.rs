@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
 use quorate_listener::{LayerCloseReason, WriteStatus, login_reserve};
-use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::packet::{ConnAck, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{NegotiatedLimits, Outbox};
@@ -44,8 +44,15 @@ use crate::util::{LogThrottle, Slab};
 
 /// Poll tokens below this value identify listeners; the rest identify connections.
 const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
-/// Size of the read buffer, which limits a single read from one connection.
+/// Limits a single read from one connection, unless its next packet is large.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// A *large* packet exceeds the room that the read buffer is sure to have. It is read up to its end,
+/// so that it can be handled in that buffer, and so that the next packet leaves a small remainder.
+const LARGE_PACKET_BYTES: usize = READ_BUFFER_BYTES - SMALL_REMAINDER_BYTES;
+/// How far the read buffer grows for a large packet.
+const MAX_READ_BUFFER_BYTES: usize = 2 * READ_BUFFER_BYTES;
+/// How much is read after a large packet: enough to learn whether another follows, and its size.
+const LOOKAHEAD_BYTES: usize = 1024;
 /// `read_ahead` stops once a connection has buffered this much, which is more than the largest
 /// receive buffer that Linux grants by default.
 const MAX_READ_AHEAD_BYTES: usize = 40 << 20;
@@ -722,18 +729,27 @@ impl Connections {
         let connection = lookup(&mut self.slots, key)?;
         let is_closing = connection.is_closing();
         let remainder_len = connection.input.len();
-        let (start, end) = match &mut connection.layers {
-            None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, raw.len()),
+        let (start, mut end) = match &mut connection.layers {
+            None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, READ_BUFFER_BYTES),
             // A closing connection's input is discarded, so the rate limit does not apply.
-            Some(layers) if !is_closing => (0, layers.read_budget(turn.now()).min(raw.len())),
-            _ => (0, raw.len()),
+            Some(layers) if !is_closing => {
+                (0, layers.read_budget(turn.now()).min(READ_BUFFER_BYTES))
+            }
+            _ => (0, READ_BUFFER_BYTES),
         };
+        // Layers hide the packets, and `read_ahead`, which pauses, counts on reads of the usual size.
+        let follows_packets = connection.layers.is_none()
+            && connection.session().is_some()
+            && !connection.is_paused();
+        if follows_packets && let Some(missing) = missing_of_large_packet(&connection.input) {
+            end = make_room(raw, start + missing);
+        }
         if end == 0 {
             // The rate limit is exhausted. Read again when its timer fires.
             connection.may_have_unread = true;
             return None;
         }
-        let filled = match connection.socket.read(&mut raw[start..end]) {
+        let mut filled = match connection.socket.read(&mut raw[start..end]) {
             Ok(bytes_read @ 1..) => {
                 turn.counters().bytes_received += bytes_read as u64;
                 start + bytes_read
@@ -745,6 +761,24 @@ impl Connections {
                 return None;
             }
         };
+        if start > 0 && !is_closing {
+            raw[..start].copy_from_slice(&mem::take(&mut connection.input));
+        }
+        // This read may have revealed a large packet, the rest of which has probably arrived too.
+        let starts_with_packet = follows_packets && connection.input.is_empty();
+        if starts_with_packet
+            && filled == end
+            && end < MAX_READ_BUFFER_BYTES
+            && let Some(missing) = missing_of_large_packet(&raw[..filled])
+        {
+            let new_end = make_room(raw, filled + missing);
+            // After an error or EOF, `filled` still equals `end`, so the next read finds it.
+            if let Ok(bytes_read @ 1..) = connection.socket.read(&mut raw[filled..new_end]) {
+                turn.counters().bytes_received += bytes_read as u64;
+                filled += bytes_read;
+                end = new_end;
+            }
+        }
         // Polling is edge-triggered, so no new event will report the rest of the input or an EOF
         // that is already pending. Schedule another read.
         if filled == end || connection.is_half_closed {
@@ -752,9 +786,6 @@ impl Connections {
         }
         if is_closing {
             return None;
-        }
-        if start > 0 {
-            raw[..start].copy_from_slice(&mem::take(&mut connection.input));
         }
         let fresh = match &mut connection.layers {
             None => &raw[..filled],
@@ -1354,6 +1385,25 @@ fn drop_queued(sequencer: &mut Sequencer, budget: &mut PacketQueueBudget, metric
     sequencer.clear(budget);
 }
 
+/// If `input` is the beginning of a large packet, returns how much more to read.
+fn missing_of_large_packet(input: &[u8]) -> Option<usize> {
+    match frame::split(input, usize::MAX) {
+        Ok(Split::Partial { total: Some(total) }) if total > LARGE_PACKET_BYTES => {
+            Some(total - input.len() + LOOKAHEAD_BYTES)
+        }
+        _ => None,
+    }
+}
+
+/// Grows the read buffer towards `wanted_end`, and returns where the read must end.
+fn make_room(buffer: &mut Vec<u8>, wanted_end: usize) -> usize {
+    let end = wanted_end.min(MAX_READ_BUFFER_BYTES);
+    if buffer.len() < end {
+        buffer.resize(MAX_READ_BUFFER_BYTES, 0);
+    }
+    end
+}
+
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -1396,6 +1446,52 @@ mod tests {
     use super::*;
     use crate::runtime::fixture::Fixture;
 
+    fn connect(connections: &mut Connections, turn: &mut Turn) -> (UnixStream, ConnectionKey) {
+        let (client, stream) = UnixStream::pair().unwrap();
+        let socket = Socket::Bridge {
+            stream,
+            client_names: None,
+            _drop_guard: tokio::sync::oneshot::channel().0,
+        };
+        let peer = ([127, 0, 0, 1], 1).into();
+        let connection = Connection::new(0, socket, peer, None, turn.now().plus_seconds(1));
+        connections.adopt(connection, turn);
+        (client, connections.key_at(0).unwrap())
+    }
+
+    #[test]
+    fn large_packets_are_handled_in_the_read_buffer() {
+        let Fixture {
+            mut connections,
+            mut turn,
+            ..
+        } = Fixture::new();
+        let (mut client, key) = connect(&mut connections, &mut turn);
+        connections.set_phase(key, Phase::Connected(SessionKey(0)));
+        // A PUBLISH with a remaining length of 64 KiB.
+        let mut packet = vec![0x30, 0x80, 0x80, 0x04];
+        packet.extend((0..1 << 16).map(|index: u32| (index % 251) as u8));
+        let mut buffers = connections.take_read_buffers();
+        // Reads once. Returns whether the packet was copied, if it is complete.
+        let mut read = || {
+            let received = connections.read(key, &mut buffers, &mut turn).unwrap();
+            let is_complete = received.bytes().starts_with(&packet);
+            let is_copied = matches!(received.bytes, Cow::Owned(_));
+            let consumed = if is_complete { packet.len() } else { 0 };
+            connections.keep_remainder(key, received, consumed);
+            is_complete.then_some(is_copied)
+        };
+        client.write_all(&packet.repeat(2)).unwrap();
+        assert_eq!([read(), read()], [Some(false); 2]);
+
+        // A packet that arrives in parts is copied, but the next one is not.
+        let (first, second) = packet.split_at(packet.len() / 2);
+        client.write_all(first).unwrap();
+        assert_eq!(read(), None);
+        client.write_all(&[second, &packet[..]].concat()).unwrap();
+        assert_eq!([read(), read()], [Some(true), Some(false)]);
+    }
+
     /// A DISCONNECT can be behind any amount of input, also on the bridge of a QUIC connection.
     #[test]
     fn read_ahead_takes_all_input_that_has_arrived() {
@@ -1404,16 +1500,7 @@ mod tests {
             mut turn,
             ..
         } = Fixture::new();
-        let (mut client, stream) = UnixStream::pair().unwrap();
-        let socket = Socket::Bridge {
-            stream,
-            client_names: None,
-            _drop_guard: tokio::sync::oneshot::channel().0,
-        };
-        let peer = ([127, 0, 0, 1], 1).into();
-        let connection = Connection::new(0, socket, peer, None, turn.now().plus_seconds(1));
-        connections.adopt(connection, &mut turn);
-        let key = connections.key_at(0).unwrap();
+        let (mut client, key) = connect(&mut connections, &mut turn);
         let input = vec![0; 1 << 20];
         let mut sent = 0;
         while sent < input.len() {
