@@ -50,7 +50,9 @@ pub struct MessageRef<'a> {
     /// MQTT 5 properties, as encoded by [`write_properties`](crate::codec::write_properties).
     pub properties: &'a [u8],
     pub payload: &'a [u8],
-    shared: OnceCell<Arc<Message>>,
+    /// The owned message that this one borrows from, if any.
+    owner: Option<&'a Arc<Message>>,
+    copy: OnceCell<Arc<Message>>,
 }
 
 impl Message {
@@ -120,7 +122,8 @@ impl<'a> MessageRef<'a> {
             topic,
             properties,
             payload,
-            shared: OnceCell::new(),
+            owner: None,
+            copy: OnceCell::new(),
         }
     }
 
@@ -131,14 +134,18 @@ impl<'a> MessageRef<'a> {
             topic: message.topic(),
             properties: message.properties(),
             payload: message.payload(),
-            shared: OnceCell::from(Arc::clone(message)),
+            owner: Some(message),
+            copy: OnceCell::new(),
         }
     }
 
     /// Returns the shared owned copy, creating it on the first call.
     pub fn to_shared(&self) -> Arc<Message> {
+        if let Some(owner) = self.owner {
+            return Arc::clone(owner);
+        }
         let copy = || Message::new(self.meta, self.topic, self.properties, self.payload);
-        Arc::clone(self.shared.get_or_init(|| Arc::new(copy())))
+        Arc::clone(self.copy.get_or_init(|| Arc::new(copy())))
     }
 
     /// Approximate memory that the owned copy would use.

@@ -60,7 +60,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::id_range::IdRange;
 use quorate_model::stable_hash::ClientHash;
 use timers::{Timer, Timers};
-use transmit::{OutboundAliases, SendContext};
+use transmit::SendContext;
 pub use will::Will;
 pub use window_budget::WindowBudget;
 
@@ -601,7 +601,7 @@ impl Session {
             Some(outbound) => outbound,
             // Fast path: most QoS 0 subscribers never need an `Outbound`.
             None if sender.can_send_statelessly(delivery) => {
-                let sent = sender.transmit(delivery, None, false, &mut OutboundAliases::default());
+                let sent = sender.transmit(delivery, None, false, None);
                 let outcome =
                     sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent);
                 return (outcome, 0);

@@ -205,7 +205,12 @@ impl Outbound {
         }
         let packet_id = self.assign_packet_id(delivery.qos, log_position, sender.id_range);
         let resumes_exchange = self.resumes_exchange(delivery);
-        let sent = sender.transmit(delivery, packet_id, resumes_exchange, &mut self.aliases);
+        let sent = sender.transmit(
+            delivery,
+            packet_id,
+            resumes_exchange,
+            Some(&mut self.aliases),
+        );
         if let Err(reason) = sent {
             return (DeliveryOutcome::Dropped(reason), 0);
         }
@@ -668,7 +673,7 @@ impl Outbound {
         let outbound = entry.outbound.clone();
         let message_ref = MessageRef::from_shared(&message);
         let delivery = outbound.to_delivery(&message_ref);
-        let sent = sender.transmit(&delivery, Some(packet_id), true, &mut self.aliases);
+        let sent = sender.transmit(&delivery, Some(packet_id), true, Some(&mut self.aliases));
         match sent {
             Ok(()) => self.inflight.mark_sent(),
             // The message exceeds the Maximum Packet Size of the new connection.
@@ -695,7 +700,12 @@ impl Outbound {
             self.assign_packet_id(outbound.qos, outbound.log_position(), sender.id_range);
         let delivery = outbound.to_delivery(&message_ref);
         let resumes_exchange = outbound.resumes_exchange;
-        let sent = sender.transmit(&delivery, packet_id, resumes_exchange, &mut self.aliases);
+        let sent = sender.transmit(
+            &delivery,
+            packet_id,
+            resumes_exchange,
+            Some(&mut self.aliases),
+        );
         match (sent, packet_id) {
             (Ok(()), Some(packet_id)) => self.push_inflight(packet_id, outbound),
             // Drop the lease without acking it: another group member may accept a packet of this

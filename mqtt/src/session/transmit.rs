@@ -57,7 +57,7 @@ impl<O: Outbox> SendContext<'_, O> {
         delivery: &Delivery<'_>,
         packet_id: Option<PacketId>,
         resumes_exchange: bool,
-        aliases: &mut OutboundAliases,
+        aliases: Option<&mut OutboundAliases>,
     ) -> Result<(), DropReason> {
         let negotiated = self.negotiated;
         let message = delivery.message;
@@ -85,7 +85,9 @@ impl<O: Outbox> SendContext<'_, O> {
         if !negotiated.fits_publish(&head) {
             return Err(DropReason::TooLarge);
         }
-        if negotiated.max_outbound_aliases > 0 {
+        if let Some(aliases) = aliases
+            && negotiated.max_outbound_aliases > 0
+        {
             apply_alias(&mut head, negotiated, aliases);
         }
         self.outbox.send_message(&head, message);
