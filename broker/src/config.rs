@@ -70,6 +70,12 @@ impl BrokerConfig {
         MIN_SESSIONS.max(by_memory as usize)
     }
 
+    /// 0 if nothing is to linger.
+    pub(crate) fn batch_interval_ms(&self) -> u64 {
+        let interval = self.broker.batch_interval;
+        interval.map_or(0, |interval| interval.get().as_millis() as u64)
+    }
+
     /// Resolves `broker.threads = "auto"` to the number of CPUs available to this process.
     pub(crate) fn threads(&self) -> usize {
         match self.broker.threads {

@@ -180,7 +180,7 @@ impl LogClient {
 
     /// Sends the next queued batch of each shard that has no write in flight. Returns the time at
     /// which to call this again for the batches that linger.
-    pub(crate) fn write(self: &Arc<Self>) -> MonotonicTime {
+    pub(crate) fn write(self: &Arc<Self>, interval_ms: u64) -> MonotonicTime {
         let shards = self.all_shards();
         if shards.is_empty() {
             return MonotonicTime::NEVER;
@@ -189,16 +189,17 @@ impl LogClient {
         let cluster_time = || self.control.cluster_time();
         let mut retry_at = MonotonicTime::NEVER;
         for (shard_index, shard) in (0..).zip(shards) {
-            if let Some(mut batch) = shard.writer.start_write(now, cluster_time, &mut retry_at) {
+            let writer = &shard.writer;
+            let started = writer.start_write(now, interval_ms, cluster_time, &mut retry_at);
+            if let Some((mut batch, urgency)) = started {
                 let bytes = batch.bytes;
                 let waiters = std::mem::take(&mut batch.waiters);
                 let client = Arc::clone(self);
                 let charges = std::mem::take(&mut batch.charges);
                 let done = move |outcome| {
                     drop(charges);
-                    client.on_written(shard_index, bytes, waiters, outcome);
+                    client.on_written(shard_index, bytes, waiters, outcome, interval_ms);
                 };
-                let urgency = batch.urgency();
                 let received_at = batch.ids_received_at;
                 let mut commands = batch.into_commands();
                 commands.extend(received_at.map(|time| self.received_at_command(time)));
@@ -257,6 +258,7 @@ impl LogClient {
         mut bytes: usize,
         mut waiters: LogWaiters,
         outcome: Result<Vec<ShardReply>, LogError>,
+        interval_ms: u64,
     ) {
         let is_rejected = |reply: &ShardReply| matches!(reply, ShardReply::MalformedMessage { .. });
         let is_written = match &outcome {
@@ -277,8 +279,11 @@ impl LogClient {
         }
         for reply in outcome.iter().flatten() {
             if let ShardReply::Appended { end } = reply {
-                log_shard.appended.store(end.get(), Ordering::Release);
-                log_shard.writer.record_end(*end, self.clock.now());
+                let previous = log_shard.appended.swap(end.get(), Ordering::AcqRel);
+                let count = end.get().saturating_sub(previous);
+                log_shard
+                    .writer
+                    .record_arrivals(count, self.clock.now(), interval_ms);
             }
         }
         for (reactor, mailbox) in self.mailboxes.iter().enumerate() {
@@ -298,7 +303,7 @@ impl LogClient {
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
         // The reactors that appended lingering messages come back for them.
-        self.write();
+        self.write(interval_ms);
     }
 
     pub(crate) fn check_overfull(&self, shard: u8) {

@@ -102,8 +102,8 @@ pub(crate) struct Reactor {
     forwarder: Forwarder,
     replays: Replays,
     appender: Appender,
-    /// When the messages that linger in the log's writers are due. Too soon for a timer.
-    log_write_due: MonotonicTime,
+    /// Until when the queues for the cores linger. Too soon for a timer.
+    lingers_until: MonotonicTime,
     checkpoints: Checkpoints,
     log_reader: LogReader,
     groups: GroupConsumers,
@@ -171,7 +171,7 @@ impl Reactor {
             forwarder: Forwarder::new(),
             replays: Replays::default(),
             appender: Appender::default(),
-            log_write_due: MonotonicTime::NEVER,
+            lingers_until: MonotonicTime::NEVER,
             checkpoints: Checkpoints::default(),
             log_reader: LogReader::default(),
             groups: GroupConsumers::default(),
@@ -345,8 +345,9 @@ impl Reactor {
             return Some(Duration::ZERO);
         }
         let now = self.shared.clock.now();
-        let log_write = Some(self.log_write_due).filter(|due| *due != MonotonicTime::NEVER);
-        let next_timer = self.turn.next_deadline().into_iter().chain(log_write).min();
+        let lingers_until = self.lingers_until.min(self.forwarder.next_poll());
+        let batch_due = Some(lingers_until).filter(|due| *due != MonotonicTime::NEVER);
+        let next_timer = self.turn.next_deadline().into_iter().chain(batch_due).min();
         let next_timer =
             next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
         // No event signals that the other reactors have drained, that a replay is unblocked, or
@@ -816,10 +817,18 @@ impl Reactor {
 
     /// Sends what the turn has queued for the cluster state, the log, other reactors and peers.
     fn send_queued(&mut self) {
+        // A draining reactor may exit before anything that lingers would be due.
+        let interval_ms = if self.turn.is_draining() {
+            0
+        } else {
+            self.shared.config.batch_interval_ms()
+        };
         self.shared.proposer.submit();
-        self.log_write_due = self.shared.log.write();
+        self.lingers_until = self.shared.log.write(interval_ms);
         self.delivery.dispatches().flush(&self.shared.mailboxes);
         self.forward_handler().send_batches();
+        self.forwarder
+            .poll_links(&self.shared, self.turn.now(), interval_ms);
         self.run_effects();
         self.sessions.drops.flush_to(&self.shared.metrics);
     }

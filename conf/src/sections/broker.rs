@@ -1,12 +1,16 @@
 //! The `[broker]` section.
 
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use toml::Value;
 
 use super::declare::section;
-use crate::diagnostics::ConfigError;
-use crate::value::syntax::{Syntax, ValueType, parse_integer, text_of};
+use crate::diagnostics::{ConfigError, Problem};
+use crate::value::human_duration::HumanDuration;
+use crate::value::syntax::{Syntax, ValueType, parse_integer, string, text_of, to_problem};
+
+const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 section! {
     /// The threads that serve MQTT clients.
@@ -14,7 +18,21 @@ section! {
         /// Number of threads that serve MQTT clients (1 to 64), or "auto" for one per CPU.
         #[key(Syntax::new(ValueType::Number, threads), default = "auto")]
         pub threads: Option<NonZeroU16>,
+
+        /// How long a message may wait to share a write to the message log with others, up to 50ms,
+        /// or "off". It waits only under load, and not if its client waits for it. A lower value
+        /// reduces latency and takes more CPU. Use the same value on all nodes.
+        #[key(string(batch_interval).or_off(), default = "10ms")]
+        pub batch_interval: Option<HumanDuration>,
     }
+}
+
+fn batch_interval(text: &str) -> Result<HumanDuration, Problem> {
+    let interval: HumanDuration = text.parse().map_err(to_problem)?;
+    if interval.get() > MAX_BATCH_INTERVAL {
+        return Err(Problem::new(format!("{interval} is longer than 50ms")));
+    }
+    Ok(interval)
 }
 
 /// Gives `None`, meaning one thread per CPU, for `auto` and 0.

@@ -1,4 +1,4 @@
-//! Tests for the defaults, accepted forms and limits of `[mqtt]` keys and `broker.threads`.
+//! Tests for the defaults, accepted forms and limits of `[mqtt]` and `[broker]` keys.
 
 use std::num::NonZeroU16;
 
@@ -206,6 +206,20 @@ fn threads_accepts_auto_or_a_count() {
              `auto` uses one thread per CPU"
         ]
     );
+}
+
+#[test]
+fn batch_interval_is_short_or_off() {
+    let with_interval = |text: &str| fixture().set(&format!("broker.batch_interval={text}"));
+    assert_eq!(with_interval("off").config().broker.batch_interval, None);
+    assert!(
+        with_interval("50ms")
+            .config()
+            .broker
+            .batch_interval
+            .is_some()
+    );
+    assert_eq!(with_interval("51ms").problems().len(), 1);
 }
 
 #[test]

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Fuse, FutureExt};
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::state::command::Command;
@@ -18,7 +17,7 @@ use tokio::sync::oneshot;
 use super::PeersInner;
 use crate::cluster::PeerContext;
 use crate::internode::peers::{
-    BatchKey, BatchStatus, Frame, LINGER, PeerReceiver, PeerSender, ReceivedBatch,
+    BatchKey, BatchStatus, Frame, PeerReceiver, PeerSender, ReceivedBatch,
 };
 use crate::state::mailbox::ReactorEvent;
 use crate::telemetry::metrics::RelayGuard;
@@ -212,18 +211,11 @@ async fn send_frames(inner: &PeersInner, sender: &PeerSender, mut stream: OneWay
     *sender.meter.lock() = Some(stream.meter());
     let mut lost = std::pin::pin!(stream.closed());
     let mut frames = vec![Frame::encode_open(sender.link_id, sender.peer.incarnation)];
-    let mut linger = std::pin::pin!(Fuse::terminated());
     while !sender.is_closed() {
-        if sender.take_frames(&mut frames) {
-            linger.set(tokio::time::sleep(LINGER).fuse());
-        }
+        sender.take_frames(&mut frames);
         if frames.is_empty() {
             tokio::select! {
                 () = sender.changed.notified() => continue,
-                () = &mut linger => {
-                    sender.stop_lingering();
-                    continue;
-                }
                 () = &mut lost => return tracing::debug!("stream to peer closed"),
             }
         }

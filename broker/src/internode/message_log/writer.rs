@@ -1,9 +1,5 @@
 //! Batches this node's writes to one shard of the message log. One batch is in flight while the
-//! next ones accumulate.
-//!
-//! While the shard is busy, a batch *lingers* until the next *tick*, unless one of its clients
-//! cannot publish more before its acknowledgement. All nodes tick at the same time, so that their
-//! batches share one Raft entry. See `docs/design/durable-delivery.md`.
+//! next ones accumulate. A [`Batcher`] decides when the next is due.
 //!
 //! A write appends a message, or concerns the ID by which the log deduplicates a QoS 2 publish: it
 //! *releases* that ID before a PUBCOMP or an error PUBREC, or *looks it up*. The ID carries the
@@ -14,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_model::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
+use quorate_model::ids::{Epoch, Revision, SessionId, Timestamp};
 use quorate_model::message_log::{
     MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage, Urgency,
 };
@@ -24,6 +20,7 @@ use quorate_mqtt::session::AckToken;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::object_windows::WindowCharge;
+use crate::internode::batching::{Batcher, Patience};
 use crate::internode::queue_load::QueueLoad;
 use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
@@ -36,16 +33,6 @@ const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
 /// How much one release or lookup counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
 const ID_BYTES: usize = 64;
-
-/// The ticks are the multiples of this in cluster time.
-const TICK_MS: u64 = 10;
-/// A shard is busy from this many messages per tick, counting those of all nodes.
-const BUSY_MESSAGES_PER_TICK: u64 = 2;
-/// The shortest time over which that rate is measured.
-const RATE_WINDOW_MS: u64 = 100;
-/// A batch with this many messages or bytes would gain little from lingering.
-const MAX_LINGERING_MESSAGES: usize = 256;
-const MAX_LINGERING_BYTES: usize = 256 * 1024;
 
 /// What a reactor has to complete once a write has finished.
 #[derive(Clone, Copy, Debug)]
@@ -129,8 +116,7 @@ struct Queue {
     bytes: usize,
     /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
     is_in_flight: bool,
-    /// When the measurement of the shard's rate began, and the shard's end at that time.
-    rate_window: Option<(MonotonicTime, Offset)>,
+    batcher: Batcher,
     /// The reactors that have yet to learn that some of their messages have failed, each with the
     /// publishes that have been refused since. The event that reports the failure ends this.
     refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
@@ -148,10 +134,6 @@ pub(crate) struct LogBatch {
     /// Nothing more may be added, because the batch has enough commands, or the next message could
     /// conflict with a release in it.
     is_closed: bool,
-    /// Holds something that may not linger, or is not the only batch in the queue.
-    is_urgent: bool,
-    /// The first tick after the batch was started.
-    due_at: Option<MonotonicTime>,
     /// The sessions with a release in this batch, each with the epoch of its latest one.
     release_epochs: BTreeMap<SessionId, Epoch>,
     /// When the oldest packet behind its QoS 2 IDs was received. `None` if it has had no ID.
@@ -173,7 +155,7 @@ impl LogWriter {
         view_revision: Revision,
         received_at: MonotonicTime,
         waiter: Option<(ReactorNumber, LogWaiter)>,
-        urgency: Urgency,
+        patience: Patience,
         charges: Vec<WindowCharge>,
     ) -> bool {
         let mut queue = self.queue.lock();
@@ -202,7 +184,7 @@ impl LogWriter {
         }
         batch.waiters.extend(waiter);
         batch.charges.extend(charges);
-        batch.is_urgent |= !self.may_linger(batch, urgency);
+        queue.batcher.add(patience, bytes);
         queue.bytes += bytes;
         queue.is_full()
     }
@@ -213,9 +195,9 @@ impl LogWriter {
         &self,
         id: PublishId,
         waiter: (ReactorNumber, LogWaiter),
-        urgency: Urgency,
+        patience: Patience,
     ) -> bool {
-        self.add_id_operation(waiter, urgency, |batch| {
+        self.add_id_operation(waiter, patience, |batch| {
             batch.released_ids.push(id);
             batch.release_epochs.insert(id.unreleased.session, id.epoch);
         })
@@ -226,9 +208,9 @@ impl LogWriter {
         &self,
         id: PublishId,
         waiter: (ReactorNumber, LogWaiter),
-        urgency: Urgency,
+        patience: Patience,
     ) -> bool {
-        self.add_id_operation(waiter, urgency, |batch| {
+        self.add_id_operation(waiter, patience, |batch| {
             batch.looked_up_ids.push(id);
             batch.is_closed |= batch.looked_up_ids.len() >= MAX_LOOKUP_COMMANDS;
         })
@@ -237,7 +219,7 @@ impl LogWriter {
     fn add_id_operation(
         &self,
         waiter: (ReactorNumber, LogWaiter),
-        urgency: Urgency,
+        patience: Patience,
         add_to: impl FnOnce(&mut LogBatch),
     ) -> bool {
         let mut queue = self.queue.lock();
@@ -248,16 +230,9 @@ impl LogWriter {
         }
         batch.bytes += ID_BYTES;
         batch.waiters.push(waiter);
-        batch.is_urgent |= !self.may_linger(batch, urgency);
+        queue.batcher.add(patience, ID_BYTES);
         queue.bytes += ID_BYTES;
         queue.is_full()
-    }
-
-    /// Decided when something is added, because only the reactor that adds it comes back for it.
-    fn may_linger(&self, batch: &LogBatch, urgency: Urgency) -> bool {
-        let is_small =
-            batch.waiters.len() < MAX_LINGERING_MESSAGES && batch.bytes < MAX_LINGERING_BYTES;
-        urgency == Urgency::Lingering && is_small && self.is_shard_busy()
     }
 
     /// Whether the shard gets enough messages for lingering to save Raft entries.
@@ -265,18 +240,13 @@ impl LogWriter {
         self.is_shard_busy.load(Ordering::Relaxed)
     }
 
-    /// Records that the shard ended at `end` after one of this node's appends.
-    pub(crate) fn record_end(&self, end: Offset, now: MonotonicTime) {
+    /// Records how many messages the shard has stored since this node's previous append.
+    pub(crate) fn record_arrivals(&self, count: u64, now: MonotonicTime, interval_ms: u64) {
         let mut queue = self.queue.lock();
-        let (since, start) = *queue.rate_window.get_or_insert((now, end));
-        let elapsed_ms = since.millis_until(now);
-        if elapsed_ms < RATE_WINDOW_MS {
-            return;
-        }
-        let messages = end.get().saturating_sub(start.get());
-        let is_busy = messages >= BUSY_MESSAGES_PER_TICK * elapsed_ms / TICK_MS;
+        let batcher = &mut queue.batcher;
+        batcher.record_arrivals(count, now);
+        let is_busy = batcher.is_worth_lingering(Patience::Commit, interval_ms);
         self.is_shard_busy.store(is_busy, Ordering::Relaxed);
-        queue.rate_window = Some((now, end));
     }
 
     /// Returns the next batch to write, unless one is in flight or it lingers. In the latter case,
@@ -284,26 +254,24 @@ impl LogWriter {
     pub(crate) fn start_write(
         &self,
         now: MonotonicTime,
+        interval_ms: u64,
         cluster_time: impl FnOnce() -> Timestamp,
         retry_at: &mut MonotonicTime,
-    ) -> Option<LogBatch> {
+    ) -> Option<(LogBatch, Urgency)> {
         let mut queue = self.queue.lock();
-        let front = queue.batches.front_mut()?;
-        if !front.is_urgent {
-            let next_tick = || now.plus_millis(TICK_MS - cluster_time().get() % TICK_MS);
-            let due_at = *front.due_at.get_or_insert_with(next_tick);
-            if now < due_at {
-                *retry_at = due_at.min(*retry_at);
-                return None;
-            }
-        }
+        let lingers_until = queue.batcher.poll(now, interval_ms, cluster_time);
+        *retry_at = lingers_until.min(*retry_at);
+        let urgency = queue.batcher.due()?;
         if queue.is_in_flight {
             return None;
         }
         let mut batch = queue.batches.pop_front()?;
+        if queue.batches.is_empty() {
+            queue.batcher.clear();
+        }
         queue.is_in_flight = true;
         self.remove_from_load(&mut batch);
-        Some(batch)
+        Some((batch, urgency))
     }
 
     pub(crate) fn is_shard_overfull(&self) -> bool {
@@ -348,6 +316,9 @@ impl LogWriter {
             );
         }
         queue.batches.retain(|batch| batch.bytes > 0);
+        if queue.batches.is_empty() {
+            queue.batcher.clear();
+        }
         for (reactor, _) in waiters.iter().filter(|(_, waiter)| waiter.is_message()) {
             queue.refused.entry(*reactor).or_default();
         }
@@ -392,15 +363,10 @@ impl Queue {
             !last.is_closed && (last.bytes == 0 || last.bytes + bytes <= MAX_BATCH_BYTES)
         });
         if !fits {
-            let previous = self.batches.back_mut();
-            let is_urgent = previous.is_some();
-            if let Some(previous) = previous {
-                previous.is_urgent = true;
+            if !self.batches.is_empty() {
+                self.batcher.hurry();
             }
-            self.batches.push_back(LogBatch {
-                is_urgent,
-                ..LogBatch::default()
-            });
+            self.batches.push_back(LogBatch::default());
         }
         let last = self.batches.len() - 1;
         &mut self.batches[last]
@@ -408,14 +374,6 @@ impl Queue {
 }
 
 impl LogBatch {
-    pub(crate) const fn urgency(&self) -> Urgency {
-        if self.is_urgent {
-            Urgency::Immediate
-        } else {
-            Urgency::Lingering
-        }
-    }
-
     fn record_id(&mut self, received_at: MonotonicTime) {
         let oldest = self.ids_received_at.get_or_insert(received_at);
         *oldest = received_at.min(*oldest);
@@ -456,13 +414,13 @@ impl LogBatch {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::message_log::Urgency::{Immediate, Lingering};
     use quorate_model::message_log::{Addressees, LoggedFor, UnreleasedId};
 
     use super::*;
 
     const RECEIVED_AT: MonotonicTime = MonotonicTime::from_millis(0);
 
+    const INTERVAL_MS: u64 = 10;
     const CLUSTER_TIME_AT_START_MS: u64 = 5_003;
 
     fn publish_id(packet_id: u16, epoch: u64) -> PublishId {
@@ -488,7 +446,7 @@ mod tests {
             Revision::default(),
             RECEIVED_AT,
             None,
-            Immediate,
+            Patience::None,
             Vec::new(),
         );
     }
@@ -514,7 +472,8 @@ mod tests {
         let now = MonotonicTime::from_millis(now_ms);
         let cluster_time = || Timestamp::new(CLUSTER_TIME_AT_START_MS + now_ms);
         let mut retry_at = MonotonicTime::NEVER;
-        writer.start_write(now, cluster_time, &mut retry_at)
+        let started = writer.start_write(now, INTERVAL_MS, cluster_time, &mut retry_at);
+        started.map(|(batch, _)| batch)
     }
 
     #[test]
@@ -528,37 +487,38 @@ mod tests {
             addressees: Addressees::default(),
         };
         // Appends a message, and returns how many are written.
-        let write = |(now_ms, urgency)| {
+        let write = |(now_ms, patience)| {
             writer.append(
                 &message,
                 Revision::default(),
                 RECEIVED_AT,
                 None,
-                urgency,
+                patience,
                 Vec::new(),
             );
             let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
             writer.finish_write(bytes);
             bytes / message.encoded_len()
         };
-        let record_end =
-            |end, now_ms| writer.record_end(Offset::new(end), MonotonicTime::from_millis(now_ms));
-        record_end(1_000, 0);
-        record_end(1_019, 100);
-        assert_eq!(write((100, Lingering)), 1);
+        let record_arrivals = |count, now_ms| {
+            writer.record_arrivals(count, MonotonicTime::from_millis(now_ms), INTERVAL_MS);
+        };
+        record_arrivals(1_000, 0);
+        record_arrivals(19, 100);
+        assert_eq!(write((100, Patience::Commit)), 1);
 
-        record_end(1_039, 200);
+        record_arrivals(20, 200);
         let appends = [
-            (200, Lingering),
-            (206, Lingering),
-            (207, Lingering),
-            (208, Lingering),
-            (209, Immediate),
+            (200, Patience::Commit),
+            (206, Patience::Commit),
+            (207, Patience::Commit),
+            (208, Patience::Commit),
+            (209, Patience::None),
         ];
         assert_eq!(appends.map(write), [0, 0, 3, 0, 2]);
 
-        record_end(1_100, 1_200);
-        assert_eq!(write((1_200, Lingering)), 1);
+        record_arrivals(61, 1_200);
+        assert_eq!(write((1_200, Patience::Commit)), 1);
     }
 
     #[test]
@@ -577,7 +537,7 @@ mod tests {
                 Revision::new(revision),
                 RECEIVED_AT,
                 None,
-                Immediate,
+                Patience::None,
                 Vec::new(),
             );
         }
@@ -593,11 +553,11 @@ mod tests {
     fn appends_and_releases_share_a_batch_unless_they_conflict() {
         let writer = LogWriter::default();
         append(&writer, publish_id(2, 5));
-        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Patience::None);
         append(&writer, publish_id(3, 5));
         assert_eq!(count_batches(&writer), 1);
         // In the same batch, the message's newer epoch would invalidate the release.
-        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Patience::None);
         append(&writer, publish_id(2, 6));
         assert_eq!(count_batches(&writer), 2);
     }
@@ -617,7 +577,7 @@ mod tests {
             Revision::default(),
             RECEIVED_AT,
             waiter(),
-            Immediate,
+            Patience::None,
             Vec::new(),
         );
         let mut failed = start_write(&writer, 0).unwrap();
@@ -628,7 +588,7 @@ mod tests {
             Revision::default(),
             RECEIVED_AT,
             waiter(),
-            Immediate,
+            Patience::None,
             Vec::new(),
         );
         assert!(writer.is_empty());
@@ -638,7 +598,7 @@ mod tests {
             Revision::default(),
             RECEIVED_AT,
             waiter(),
-            Immediate,
+            Patience::None,
             Vec::new(),
         );
         assert_eq!(count_batches(&writer), 1);
@@ -662,11 +622,11 @@ mod tests {
                 Revision::default(),
                 RECEIVED_AT,
                 waiter(),
-                Immediate,
+                Patience::None,
                 Vec::new(),
             );
         }
-        writer.release(publish_id(1, 5), waiter().unwrap(), Immediate);
+        writer.release(publish_id(1, 5), waiter().unwrap(), Patience::None);
         let failed = start_write(&writer, 0).unwrap();
         assert!(writer.is_congested(reactor));
         let mut waiters = Vec::new();

@@ -35,6 +35,8 @@ use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
 
+use crate::internode::batching::Patience;
+
 const KIND_OPEN: u8 = 0;
 const KIND_BATCH: u8 = 1;
 const KIND_ACKS: u8 = 2;
@@ -125,8 +127,8 @@ pub(crate) enum BatchError {
 #[derive(Default)]
 pub(crate) struct BatchWriter {
     bytes: Vec<u8>,
-    /// See `Turn::may_linger`.
-    pub(crate) may_linger: bool,
+    /// Unless this is `None`, the sender of the batch must poll the link.
+    pub(crate) patience: Patience,
 }
 
 /// A message borrowed from a batch, with the filters of the shared subscriptions that it is for.

@@ -30,5 +30,5 @@ pub(crate) use batch::{
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub use sender::LinkFault;
-pub(crate) use sender::{LINGER, Load, PeerEvents, PeerSender, Queued, UnackedBatch};
+pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, UnackedBatch};
 pub(crate) use window::{BATCHES_PER_WINDOW, MIN_BATCH_BYTES};

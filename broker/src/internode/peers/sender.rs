@@ -13,13 +13,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Bound;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::cluster::hints::HintStatus;
-use quorate_model::ids::{Incarnation, Origin};
+use quorate_model::ids::{Incarnation, Origin, Timestamp};
 use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::time::MonotonicTime;
 use quorate_transport::SendMeter;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -28,6 +28,7 @@ use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES, without_qos0};
 use super::hints::{Condition, HintRecord};
 use super::member_counts::MemberCounts;
 use super::window::LinkWindow;
+use crate::internode::batching::Batcher;
 use crate::util::ids::{PendingAckId, ReactorNumber};
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
@@ -46,8 +47,6 @@ const SUSPENDED_STALL_TICKS: u8 = 2;
 /// A tick in which a busy link has sent this much does not count: its batches are large, and still
 /// on their way.
 const PROGRESS_BYTES: u64 = 16 * 1024;
-/// The minimum interval between two writes of batches that may linger.
-pub(crate) const LINGER: Duration = Duration::from_millis(3);
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
@@ -162,10 +161,10 @@ struct State {
     incarnation: Incarnation,
     /// The last lane that `take_frames` served.
     last_served: Option<ReactorNumber>,
-    /// Batches have been sent within the last `LINGER`, so further ones wait if they may.
-    is_lingering: bool,
-    /// An unsent batch may not linger.
-    is_urgent: bool,
+    /// Decides when the unsent batches are due.
+    batcher: Batcher,
+    /// The batches that have been queued since the last `poll`.
+    arrivals: u64,
     is_closed: bool,
 }
 
@@ -242,7 +241,7 @@ impl PeerSender {
             lane.last_hint = lane.last_seq;
             confirmed = mem::take(&mut waiters);
         }
-        let may_linger = batch.may_linger;
+        let patience = batch.patience;
         let bytes = batch.into_frame(reactor.0, lane.last_seq);
         let size = bytes.len();
         lane.batches.push_back(Batch {
@@ -253,7 +252,8 @@ impl PeerSender {
         });
         state.bytes += size;
         state.update_window();
-        state.is_urgent |= !may_linger;
+        state.batcher.add(patience, size);
+        state.arrivals += 1;
         let load = state.load();
         let is_due = state.are_batches_due();
         drop(state);
@@ -318,7 +318,7 @@ impl PeerSender {
     /// Marks all unacknowledged batches as unsent, to resend them on a new connection.
     pub(crate) fn rewind(&self) {
         let mut state = self.state.lock();
-        state.is_lingering = false;
+        state.batcher.hurry();
         for lane in state.lanes.values_mut() {
             lane.sent = 0;
         }
@@ -350,13 +350,24 @@ impl PeerSender {
             || lanes.any(|lane| lane.sent < lane.batches.len())
     }
 
-    pub(crate) fn stop_lingering(&self) {
-        self.state.lock().is_lingering = false;
+    /// Has the lingering batches sent if they are due. Otherwise returns when to call this again.
+    pub(crate) fn poll(&self, now: MonotonicTime, interval_ms: u64) -> MonotonicTime {
+        let mut state = self.state.lock();
+        let arrivals = mem::take(&mut state.arrivals);
+        state.batcher.record_arrivals(arrivals, now);
+        // No other node shares this link's packets, so its ticks need not be in cluster time.
+        let local_time = || Timestamp::new(now.millis());
+        let lingers_until = state.batcher.poll(now, interval_ms, local_time);
+        let is_due = state.are_batches_due();
+        drop(state);
+        if is_due {
+            self.changed.notify_one();
+        }
+        lingers_until
     }
 
-    /// Appends the next frames to send, if any, to `frames`. Returns whether the link has begun to
-    /// linger, in which case the caller must call `stop_lingering` after `LINGER`.
-    pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) -> bool {
+    /// Appends the next frames to send, if any, to `frames`.
+    pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) {
         let mut state = self.state.lock();
         let acks = mem::take(&mut state.outgoing_acks);
         if !acks.lanes.is_empty() {
@@ -369,7 +380,7 @@ impl PeerSender {
             ));
         }
         if !state.are_batches_due() {
-            return false;
+            return;
         }
         let mut taken_bytes = 0;
         while taken_bytes < MAX_SEND_BYTES
@@ -378,10 +389,9 @@ impl PeerSender {
             taken_bytes += bytes.len();
             frames.push(bytes);
         }
-        let has_more = taken_bytes >= MAX_SEND_BYTES;
-        let was_urgent = mem::replace(&mut state.is_urgent, has_more);
-        state.is_lingering = taken_bytes > 0 && !was_urgent;
-        state.is_lingering
+        if taken_bytes < MAX_SEND_BYTES {
+            state.batcher.clear();
+        }
     }
 
     /// Handles the peer's cumulative acks: frees the batches and returns their waiters.
@@ -524,7 +534,7 @@ impl PeerSender {
 
 impl State {
     const fn are_batches_due(&self) -> bool {
-        self.is_urgent || !self.is_lingering
+        self.batcher.due().is_some()
     }
 
     const fn update_window(&mut self) {
@@ -620,6 +630,7 @@ mod tests {
     use quorate_mqtt::time::MonotonicTime;
 
     use super::*;
+    use crate::internode::batching::Patience;
     use crate::internode::peers::read_entries;
     use crate::runtime::fixture::message;
 
@@ -627,20 +638,27 @@ mod tests {
     const REACTOR_1: ReactorNumber = ReactorNumber(1);
 
     #[test]
-    fn batches_linger_only_behind_others_and_only_if_they_may() {
+    fn batches_linger_only_on_a_busy_link_and_only_if_they_may() {
         let sender = new_sender();
-        let send = |may_linger| {
+        // Returns how many batches are sent.
+        let send = |(now_ms, patience)| {
             let mut batch = batch(1);
-            batch.may_linger = may_linger;
+            batch.patience = patience;
             sender.send(REACTOR_0, batch, Vec::new()).unwrap();
+            sender.poll(MonotonicTime::from_millis(now_ms), 10);
             let mut frames = Vec::new();
             sender.take_frames(&mut frames);
             frames.len()
         };
-        assert_eq!([true, true, true, false].map(send), [1, 0, 0, 3]);
-        assert_eq!([true, true].map(send), [1, 0]);
-        sender.stop_lingering();
-        assert_eq!(send(true), 2);
+        assert!((0..100).all(|now_ms| send((now_ms, Patience::Packet)) == 1));
+        let batches = [
+            (100, Patience::Packet),
+            (101, Patience::Packet),
+            (102, Patience::Packet),
+            (103, Patience::Packet),
+            (104, Patience::None),
+        ];
+        assert_eq!(batches.map(send), [0, 0, 3, 0, 2]);
     }
 
     #[test]

@@ -36,9 +36,11 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
 use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::session::{DeliverySource, GroupNumber};
+use quorate_mqtt::time::MonotonicTime;
 use routes::Routes;
 pub(crate) use routes::{Destinations, MatchedObject};
 
+use crate::internode::batching::Patience;
 use crate::internode::peers::{
     BATCHES_PER_WINDOW, BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage,
     TailMarker, TailPosition, UnackedBatch, read_entries,
@@ -62,6 +64,8 @@ pub(crate) struct Forwarder {
     routes: Routes,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
+    /// The links on which this reactor's batches may linger, each with when to poll it.
+    lingering: BTreeMap<NodeId, MonotonicTime>,
     /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
     shares: LinkShares,
@@ -89,6 +93,7 @@ impl Forwarder {
         Self {
             routes: Routes::new(),
             batches: Vec::new(),
+            lingering: BTreeMap::new(),
             congested: Vec::new(),
             shares: LinkShares::default(),
             batch_bytes: BTreeMap::new(),
@@ -102,6 +107,23 @@ impl Forwarder {
 
     pub(crate) const fn shares(&mut self) -> &mut LinkShares {
         &mut self.shares
+    }
+
+    /// Lets the links send the lingering batches that are due.
+    pub(crate) fn poll_links(&mut self, shared: &Shared, now: MonotonicTime, interval_ms: u64) {
+        self.lingering.retain(|node, poll_at| {
+            if *poll_at <= now || interval_ms == 0 {
+                let sender = shared.peers.sender(*node);
+                *poll_at = sender.map_or(MonotonicTime::NEVER, |link| link.poll(now, interval_ms));
+            }
+            *poll_at != MonotonicTime::NEVER
+        });
+    }
+
+    /// When to call `poll_links` again.
+    pub(crate) fn next_poll(&self) -> MonotonicTime {
+        let times = self.lingering.values().copied();
+        times.min().unwrap_or(MonotonicTime::NEVER)
     }
 
     pub(crate) fn has_busy_link(&self) -> bool {
@@ -322,7 +344,10 @@ impl ForwardHandler<'_> {
             let node = peer_batch.node;
             let mut writer = peer_batch.writer;
             let ack_ids = peer_batch.ack_ids;
-            writer.may_linger = self.turn.may_linger();
+            writer.patience = self.turn.forward_patience();
+            if writer.patience != Patience::None {
+                self.forwarder.lingering.insert(node, self.turn.now());
+            }
             let sent = match self.shared.peers.sender(node) {
                 Some(sender) => sender.send(self.turn.reactor(), writer, ack_ids),
                 None => Err(UnackedBatch::new(writer, ack_ids)),

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
     Addressees, AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage,
-    UnreleasedId, Urgency,
+    UnreleasedId,
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
@@ -31,6 +31,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::internode::batching::Patience;
 use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter, WindowCharge};
 use crate::internode::proposals::AppendSlot;
 use crate::messaging::forwarding::Forwarder;
@@ -400,8 +401,7 @@ impl AppendHandler<'_> {
         self.appender.queue(shard).is_full() || self.shared.log.shard(shard).writer.is_full()
     }
 
-    /// A shard that is not busy acknowledges so soon that any fast client seems to wait for it, so
-    /// its messages say nothing about their publishers.
+    /// Tells the publisher's `Pace` if its message goes to a busy shard.
     pub(crate) fn record_pace(&mut self, sources: [Option<AppendSource>; 2]) {
         let is_busy =
             |source: &AppendSource| self.shared.log.shard(source.shard).writer.is_shard_busy();
@@ -409,14 +409,14 @@ impl AppendHandler<'_> {
             && let Some(session) = source.session
             && let Some(entry) = self.sessions.resolve_mut(session)
         {
-            entry.pace.record_publish(self.turn.now());
+            entry.pace.record_busy_append();
         }
     }
 
     /// A write without a session, such as a will or a publish over HTTP, does not linger.
-    fn urgency(&self, session: Option<SessionHandle>) -> Urgency {
+    fn patience(&self, session: Option<SessionHandle>) -> Patience {
         let entry = session.and_then(|session| self.sessions.resolve(session));
-        entry.map_or(Urgency::Immediate, |entry| entry.pace.urgency())
+        entry.map_or(Patience::None, |entry| entry.pace.append_patience())
     }
 
     /// Passes the message to the shard's writer. Returns whether the publisher should be paused.
@@ -475,7 +475,7 @@ impl AppendHandler<'_> {
             view_revision,
             source.received_at,
             waiter,
-            self.urgency(source.session),
+            self.patience(source.session),
             charges,
         )
     }
@@ -695,7 +695,7 @@ impl AppendHandler<'_> {
     /// Passes the operation to the shard's writer. Returns whether the client should be paused.
     fn write_id_operation(&self, shard: u8, id: PublishId, waiter: IdWaiter) -> bool {
         let id = self.with_current_epoch(id, Some(waiter.session));
-        let urgency = self.urgency(Some(waiter.session));
+        let patience = self.patience(Some(waiter.session));
         let reactor = self.turn.reactor();
         let log_waiter = LogWaiter::Id {
             waiter,
@@ -703,8 +703,8 @@ impl AppendHandler<'_> {
         };
         let writer = &self.shared.log.shard(shard).writer;
         match waiter.operation {
-            IdOperation::Release { .. } => writer.release(id, (reactor, log_waiter), urgency),
-            IdOperation::Lookup { .. } => writer.look_up(id, (reactor, log_waiter), urgency),
+            IdOperation::Release { .. } => writer.release(id, (reactor, log_waiter), patience),
+            IdOperation::Lookup { .. } => writer.look_up(id, (reactor, log_waiter), patience),
         }
     }
 

@@ -210,8 +210,8 @@ impl PublishHandler<'_> {
         authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
             rules.publish(client, topic, publish.qos, publish.retain)
         });
-        self.turn
-            .record_publish(mem::replace(&mut entry.published_at, self.turn.now()));
+        entry.pace.record_publish(self.turn.now());
+        self.turn.record_publish(entry.pace.forward_patience());
         let client = entry.session.client_id();
         let is_authorized = entry
             .access

@@ -40,6 +40,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 use quorate_model::session::replay::{ReplayCheckpoint, ReplayKey};
 use quorate_model::session::will::WillId;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::SessionNumber;
@@ -95,9 +96,7 @@ pub(crate) struct SessionEntry {
     pub(crate) connect_seq: u64,
     /// When the client connected or, if it is offline, disconnected.
     pub(crate) since: Timestamp,
-    /// When the client last published. `NEVER` before its first publish.
-    pub(crate) published_at: MonotonicTime,
-    /// Whether the client's messages may linger on their way to the message log.
+    /// How long the client's messages may linger.
     pub(crate) pace: Pace,
     pub(crate) traffic: ClientTraffic,
     /// Why the latest connection ended. `None` while it lasts.
@@ -348,13 +347,13 @@ impl Sessions {
             self.find(session.client_id()).is_none(),
             "client already has a session"
         );
+        let pace = Pace::new(ClientHash::from_client(session.client_id()));
         let key = self.entries.insert(SessionEntry {
             session,
             connection: None,
             connect_seq: 0,
             since: Timestamp::default(),
-            published_at: MonotonicTime::NEVER,
-            pace: Pace::default(),
+            pace,
             traffic: ClientTraffic::default(),
             disconnect_cause: None,
             access: SessionAccess::new(identity),
@@ -528,6 +527,7 @@ impl Sessions {
             session,
             connection,
             persistent,
+            pace,
             traffic,
             access,
             window_charge,
@@ -551,7 +551,12 @@ impl Sessions {
         }
         let outbox = connection.and_then(|key| connections.outbox(key, format));
         let meter = &mut traffic.delivered;
-        let outbox = outbox.map(|inner| MeteredOutbox { inner, meter, now });
+        let outbox = outbox.map(|inner| MeteredOutbox {
+            inner,
+            meter,
+            pace,
+            now,
+        });
         // `input` and `output` are large. Passing them through a closure would copy both.
         let output = match outbox {
             Some(outbox) if self.tracer.is_active() => {

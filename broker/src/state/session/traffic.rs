@@ -6,6 +6,7 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::session::Outbox;
 use quorate_mqtt::time::MonotonicTime;
 
+use super::pace::Pace;
 use crate::state::connection::ConnectionOutbox;
 use crate::telemetry::traffic::Meter;
 
@@ -20,6 +21,7 @@ pub(crate) struct ClientTraffic {
 pub(super) struct MeteredOutbox<'a> {
     pub(super) inner: ConnectionOutbox<'a>,
     pub(super) meter: &'a mut Meter,
+    pub(super) pace: &'a mut Pace,
     pub(super) now: MonotonicTime,
 }
 
@@ -34,6 +36,7 @@ impl Outbox for MeteredOutbox<'_> {
 
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         self.meter.record(message.payload, self.now);
+        self.pace.record_delivery(message.meta.publisher, self.now);
         self.inner.send_message(head, message);
     }
 }

@@ -14,14 +14,13 @@ use quorate_mqtt::time::MonotonicTime;
 use timer::Deadlines;
 pub(crate) use timer::Timer;
 
+use crate::internode::batching::Patience;
 use crate::internode::proposals::{Continuation, Proposals};
 use crate::telemetry::metrics::LocalCounters;
 use crate::util::PreciseTime;
 use crate::util::ids::{ReactorNumber, SessionAddr, SessionKey};
 
 const RETRY_DELAY_MS: u64 = 200;
-/// A client is an occasional publisher if its previous publish was at least this long ago.
-const OCCASIONAL_INTERVAL_MS: u64 = 200;
 /// The *work* after which a turn should end, about 20 ms. One unit is the delivery of a message to
 /// one session. A smaller budget would cost throughput, because each turn writes to every socket.
 const WORK_BUDGET: usize = 128 * 1024;
@@ -47,9 +46,8 @@ pub(crate) struct Turn {
     proposals: Arc<Proposals>,
     proposed_cost: usize,
     work: usize,
-    /// Whether all publishes of this turn have come from occasional publishers. `None` before the
-    /// first.
-    are_publishes_occasional: Option<bool>,
+    /// The least patience among the publishes of this turn. `None` before the first.
+    forward_patience: Option<Patience>,
     counters: LocalCounters,
 }
 
@@ -72,7 +70,7 @@ impl Turn {
             proposals,
             proposed_cost: 0,
             work: 0,
-            are_publishes_occasional: None,
+            forward_patience: None,
             counters: LocalCounters::default(),
         }
     }
@@ -231,20 +229,20 @@ impl Turn {
 
     pub(crate) const fn start(&mut self) {
         self.work = 0;
-        self.are_publishes_occasional = None;
+        self.forward_patience = None;
     }
 
-    /// Records a publish from a client whose previous one was at `previous`.
-    pub(crate) fn record_publish(&mut self, previous: MonotonicTime) {
-        let is_occasional = previous.millis_until(self.now) >= OCCASIONAL_INTERVAL_MS;
-        *self.are_publishes_occasional.get_or_insert(true) &= is_occasional;
+    pub(crate) fn record_publish(&mut self, forward_patience: Patience) {
+        let least = self.forward_patience.get_or_insert(forward_patience);
+        *least = forward_patience.min(*least);
     }
 
-    /// Whether the messages of this turn may *linger*: wait a few milliseconds for others, with
-    /// which they share a packet to a peer. A client that waits for each acknowledgement
-    /// publishes too often for that, so its throughput does not suffer.
-    pub(crate) fn may_linger(&self) -> bool {
-        self.are_publishes_occasional == Some(true)
+    /// How long this turn's batches for peers may linger.
+    pub(crate) fn forward_patience(&self) -> Patience {
+        if self.is_draining {
+            return Patience::None;
+        }
+        self.forward_patience.unwrap_or_default()
     }
 
     pub(crate) const fn add_work(&mut self, work: usize) {
