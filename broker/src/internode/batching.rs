@@ -15,6 +15,8 @@ const RATE_WINDOW_MS: u64 = 100;
 /// A batch with this many items or bytes would gain little from more.
 const FULL_ITEMS: usize = 256;
 const FULL_BYTES: usize = 256 * 1024;
+/// The ticks of a follow-up are this many batch intervals apart.
+const FOLLOW_UP_INTERVALS: u64 = 5;
 
 /// How long an item may linger, from the shortest time to the longest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,12 +28,16 @@ pub(crate) enum Patience {
     Packet,
     /// Up to the batch interval.
     Commit,
+    /// Five to ten batch intervals, so that it can ride on the commit of a later message. For a step
+    /// of a QoS 2 exchange that follows the transfer of the message.
+    FollowUp,
 }
 
-/// An item lingers until the next *tick*: a multiple of `tick_ms` in cluster time. All nodes thus
-/// send at the same time, and their requests share an entry.
+/// An item lingers for `min_ms`, and then until the next *tick*: a multiple of `tick_ms` in cluster
+/// time. All nodes thus send at the same time, and their requests share an entry.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
+    min_ms: u64,
     tick_ms: u64,
 }
 
@@ -41,18 +47,23 @@ impl Patience {
             Self::None => 0,
             Self::Packet => interval_ms / 3,
             Self::Commit => interval_ms,
+            Self::FollowUp => FOLLOW_UP_INTERVALS * interval_ms,
         };
-        Wait { tick_ms }
+        let min_ms = match self {
+            Self::None | Self::Packet | Self::Commit => 0,
+            Self::FollowUp => tick_ms,
+        };
+        Wait { min_ms, tick_ms }
     }
 }
 
 impl Wait {
     const fn longest_ms(self) -> u64 {
-        self.tick_ms
+        self.min_ms + self.tick_ms
     }
 
     const fn delay_ms(self, cluster_time: Timestamp) -> u64 {
-        self.tick_ms - cluster_time.get() % self.tick_ms
+        self.longest_ms() - (cluster_time.get() + self.min_ms) % self.tick_ms
     }
 }
 
@@ -207,6 +218,8 @@ mod tests {
             (Patience::Packet, 667, Some(1_003)),
             (Patience::Commit, 199, None),
             (Patience::Commit, 200, Some(1_007)),
+            (Patience::FollowUp, 19, None),
+            (Patience::FollowUp, 20, Some(1_097)),
         ] {
             let mut batcher = with_rate(per_second);
             assert_eq!(add(&mut batcher, patience, 1_000), until, "{patience:?}");
@@ -232,6 +245,16 @@ mod tests {
         assert_eq!(add(&mut batcher, Patience::None, 1_001), None);
         assert_eq!(add(&mut batcher, Patience::Commit, 1_002), None);
         assert_eq!(batcher.due(), Some(Urgency::Immediate));
+    }
+
+    #[test]
+    fn follow_up_rides_on_the_next_message() {
+        for (per_second, until) in [(25, None), (1_000, Some(1_047))] {
+            let mut batcher = with_rate(per_second);
+            assert_eq!(add(&mut batcher, Patience::FollowUp, 1_000), Some(1_097));
+            assert_eq!(add(&mut batcher, Patience::Commit, 1_040), until);
+            assert_eq!(add(&mut batcher, Patience::FollowUp, 1_041), until);
+        }
     }
 
     #[test]

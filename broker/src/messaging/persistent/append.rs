@@ -695,7 +695,10 @@ impl AppendHandler<'_> {
     /// Passes the operation to the shard's writer. Returns whether the client should be paused.
     fn write_id_operation(&self, shard: u8, id: PublishId, waiter: IdWaiter) -> bool {
         let id = self.with_current_epoch(id, Some(waiter.session));
-        let patience = self.patience(Some(waiter.session));
+        let patience = match (waiter.operation, self.sessions.resolve(waiter.session)) {
+            (IdOperation::Release { refusal: None }, Some(entry)) => entry.pace.release_patience(),
+            _ => self.patience(Some(waiter.session)),
+        };
         let reactor = self.turn.reactor();
         let log_waiter = LogWaiter::Id {
             waiter,

@@ -137,6 +137,15 @@ impl Pace {
         }
     }
 
+    /// For the release that precedes a PUBCOMP. A frequent publisher may need the packet ID again.
+    pub(crate) const fn release_patience(&self) -> Patience {
+        if self.is_publish_occasional && !self.is_waiting() {
+            Patience::FollowUp
+        } else {
+            self.append_patience()
+        }
+    }
+
     /// For its messages to other nodes. A frequent publisher may wait without having been scored.
     pub(crate) const fn forward_patience(&self) -> Patience {
         if self.is_publish_occasional && !self.is_waiting() {
@@ -239,6 +248,23 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn only_the_release_of_an_occasional_message_is_a_follow_up() {
+        let mut pace = Pace::new(CLIENT);
+        let patience = [0, OCCASIONAL_MS - 1, 1_000].map(|now_ms| {
+            publish(&mut pace, now_ms);
+            pace.release_patience()
+        });
+        assert_eq!(
+            patience,
+            [Patience::FollowUp, Patience::Commit, Patience::FollowUp]
+        );
+        for round in 2..6 {
+            refill(&mut pace, round * 1_000, 1, 1);
+        }
+        assert_eq!(pace.release_patience(), Patience::None);
     }
 
     #[test]
