@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn new_session_overtakes_a_draining_fleet_in_three_of_four_rounds() {
-        const FLEET: usize = 5_000;
+        const FLEET: usize = 10_000;
         let mut queue = queue(FLEET, "fleet");
         for expected in ["new", "new", "new", "fleet", "new"] {
             let cursor = CatchUpCursor {
