@@ -21,7 +21,8 @@ section! {
 
         /// How long a message may wait to share a write to the message log with others, up to 50ms,
         /// or "off". It waits only under load, and not if its client waits for it. A lower value
-        /// reduces latency and takes more CPU. Use the same value on all nodes.
+        /// reduces latency and takes more CPU. The PUBCOMP of an occasional QoS 2 message can wait
+        /// ten times as long. Use the same value on all nodes.
         #[key(string(batch_interval).or_off(), default = "10ms")]
         pub batch_interval: Option<HumanDuration>,
     }

@@ -32,6 +32,8 @@ pub(crate) struct Pace {
     is_acked: bool,
     received: Received,
     is_publish_occasional: bool,
+    /// Whether the latest publish came within `OCCASIONAL_MS` of an acknowledgement.
+    follows_recent_ack: bool,
     /// About the number of publishes in a row that were in step.
     score: u8,
 }
@@ -62,6 +64,7 @@ impl Pace {
             is_acked: false,
             received: Received::Nothing,
             is_publish_occasional: false,
+            follows_recent_ack: false,
             score: 0,
         }
     }
@@ -91,6 +94,7 @@ impl Pace {
     #[inline]
     pub(crate) fn record_publish(&mut self, now: MonotonicTime) {
         self.is_publish_occasional = !is_within(OCCASIONAL_MS, self.published_at, now);
+        self.follows_recent_ack = is_within(OCCASIONAL_MS, self.acked_at, now);
         self.published_at = now;
         if self.is_publish_occasional {
             self.update_score();
@@ -138,8 +142,9 @@ impl Pace {
     }
 
     /// For the release that precedes a PUBCOMP. A frequent publisher may need the packet ID again.
+    /// So may a distant one that is occasional only because its last PUBCOMP was late.
     pub(crate) const fn release_patience(&self) -> Patience {
-        if self.is_publish_occasional && !self.is_waiting() {
+        if self.is_publish_occasional && !self.follows_recent_ack && !self.is_waiting() {
             Patience::FollowUp
         } else {
             self.append_patience()
@@ -265,6 +270,15 @@ mod tests {
             refill(&mut pace, round * 1_000, 1, 1);
         }
         assert_eq!(pace.release_patience(), Patience::None);
+    }
+
+    #[test]
+    fn late_pubcomp_does_not_keep_a_distant_publisher_occasional() {
+        let mut pace = Pace::new(CLIENT);
+        pace.record_publish(at(0));
+        pace.record_ack(at(180));
+        pace.record_publish(at(260));
+        assert_eq!(pace.release_patience(), Patience::Commit);
     }
 
     #[test]
