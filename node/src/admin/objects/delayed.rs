@@ -10,7 +10,7 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_model::access::UserName;
 use quorate_model::access::command::Edit;
 use quorate_model::ids::ObjectId;
-use quorate_model::message_log::objects::{PendingAction, Selection};
+use quorate_model::message_log::objects::{BulkAction, MessageFilter, PendingAction, Selection};
 use utoipa_axum::routes;
 
 use super::{bulk, held_back, loss, messages};
@@ -49,7 +49,7 @@ async fn list_delayed(
     Ok(Json(page))
 }
 
-/// Cancel all delayed messages that are not due yet.
+/// Cancel all delayed messages that have not been published.
 #[utoipa::path(
     delete, path = "/api/v1/delayed", tag = "streams and queues",
     params(DiscardOptions),
@@ -64,7 +64,27 @@ async fn cancel_all_delayed(
         return Err(Problem::usage("this request cancels all delayed messages")
             .with_hint("to select some, use the path `delayed/matching`"));
     }
-    cancel(&node, &caller, None).await.map(Json)
+    let mut cancelled = cancel(&node, &caller, None).await?;
+    cancelled.count += cancel_due(&node, &caller).await?;
+    Ok(Json(cancelled))
+}
+
+/// Removes what [`cancel`] spares. A held-back message is due during each of its checks, and would
+/// otherwise be published once its hold ends.
+async fn cancel_due(node: &LocalNode, caller: &Caller) -> Result<u64, Problem> {
+    if node.view(|view| view.cluster_version() < messages::SEARCH_VERSION)? {
+        return Ok(0);
+    }
+    let all = MessageFilter::default();
+    let object = ObjectId::DELAYED;
+    let count =
+        messages::resolve_matching(node, object, Selection::Waiting, BulkAction::Purge, &all)
+            .await?;
+    if count > 0 {
+        let target = format!("$delayed: all that were due, count: {count}");
+        node.audit(caller, "delayed.cancel", target).await;
+    }
+    Ok(count)
 }
 
 /// Cancel one publisher's delayed messages.

@@ -31,7 +31,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A listing starts no further search after this time.
 const SEARCH_TIME_LIMIT: Duration = Duration::from_secs(2);
 /// The cluster version from which the cores search by publisher and reason.
-const SEARCH_VERSION: u16 = 4;
+pub(super) const SEARCH_VERSION: u16 = 4;
 
 pub(super) async fn read(
     node: &LocalNode,
