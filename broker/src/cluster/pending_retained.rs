@@ -235,6 +235,18 @@ impl PendingRetained {
         })
     }
 
+    /// Like [`Self::contains_topic`], but first removes the oldest messages if they are resolved.
+    pub(crate) fn may_be_pending(
+        &self,
+        topic: &TopicName,
+        control: &dyn ControlPlane,
+        now: MonotonicTime,
+    ) -> bool {
+        self.contains_topic(topic)
+            && self.oldest_pending_seq(control, now) != u64::MAX
+            && self.contains_topic(topic)
+    }
+
     /// Returns whether a message is recorded for `topic`. Does not read the view, so the message
     /// may already be resolved.
     pub(crate) fn contains_topic(&self, topic: &TopicName) -> bool {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_model::ids::Revision;
+use quorate_mqtt::time::MonotonicTime;
 
 use super::Peers;
 use crate::internode::control_plane::{Committed, ControlPlane, Unavailable};
@@ -63,7 +64,20 @@ impl Proposer {
         self.commit_count.load(Ordering::Relaxed)
     }
 
-    /// Proposes the queued commands, as far as the limit on proposals in flight allows.
+    /// Like [`Self::submit`], but first decides whether the commands linger. If so, returns when to
+    /// call this again.
+    pub(crate) fn submit_if_due(
+        self: &Arc<Self>,
+        now: MonotonicTime,
+        interval_ms: u64,
+    ) -> MonotonicTime {
+        let cluster_time = || self.control.cluster_time();
+        let lingers_until = self.proposals.poll(now, interval_ms, cluster_time);
+        self.submit();
+        lingers_until
+    }
+
+    /// Proposes the commands that are due, as far as the limit on proposals in flight allows.
     pub(crate) fn submit(self: &Arc<Self>) {
         let is_unblocked = self.proposals.submit_ready(|commands, waiters| {
             let proposer = Arc::clone(self);
@@ -79,7 +93,9 @@ impl Proposer {
     /// per command.
     fn on_proposal_done(&self, waiters: Vec<Waiter>, outcome: Result<Committed, Unavailable>) {
         self.proposals.complete(&waiters, outcome.is_ok());
-        if outcome.is_ok() {
+        if let Ok(committed) = &outcome {
+            self.proposals
+                .record_commit(committed.revision, waiters.len());
             self.commit_count.fetch_add(1, Ordering::Relaxed);
         }
         let (revision, mut replies) = match outcome {

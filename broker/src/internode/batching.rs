@@ -15,8 +15,8 @@ const RATE_WINDOW_MS: u64 = 100;
 /// A batch with this many items or bytes would gain little from more.
 const FULL_ITEMS: usize = 256;
 const FULL_BYTES: usize = 256 * 1024;
-/// The ticks of a follow-up are this many batch intervals apart.
-const FOLLOW_UP_INTERVALS: u64 = 5;
+/// The ticks of a background item are this many batch intervals apart.
+const BACKGROUND_INTERVALS: u64 = 5;
 
 /// How long an item may linger, from the shortest time to the longest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +29,8 @@ pub(crate) enum Patience {
     /// Up to the batch interval.
     Commit,
     /// Five to ten batch intervals, so that it can ride on the commit of a later message. For a step
-    /// of a QoS 2 exchange that follows the transfer of the message.
-    FollowUp,
+    /// that no delivery waits for: the release of a QoS 2 message, or an update of a retained one.
+    Background,
 }
 
 /// An item lingers for `min_ms`, and then until the next *tick*: a multiple of `tick_ms` in cluster
@@ -47,11 +47,11 @@ impl Patience {
             Self::None => 0,
             Self::Packet => interval_ms / 3,
             Self::Commit => interval_ms,
-            Self::FollowUp => FOLLOW_UP_INTERVALS * interval_ms,
+            Self::Background => BACKGROUND_INTERVALS * interval_ms,
         };
         let min_ms = match self {
             Self::None | Self::Packet | Self::Commit => 0,
-            Self::FollowUp => tick_ms,
+            Self::Background => tick_ms,
         };
         Wait { min_ms, tick_ms }
     }
@@ -101,6 +101,14 @@ impl Batcher {
         }
         let least = self.unscheduled.get_or_insert(patience);
         *least = patience.min(*least);
+    }
+
+    /// Records that an item which has been added has become `bytes` larger.
+    pub(crate) const fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.bytes >= FULL_BYTES {
+            self.hurry();
+        }
     }
 
     /// Makes the queue due now.
@@ -218,8 +226,8 @@ mod tests {
             (Patience::Packet, 667, Some(1_003)),
             (Patience::Commit, 199, None),
             (Patience::Commit, 200, Some(1_007)),
-            (Patience::FollowUp, 19, None),
-            (Patience::FollowUp, 20, Some(1_097)),
+            (Patience::Background, 19, None),
+            (Patience::Background, 20, Some(1_097)),
         ] {
             let mut batcher = with_rate(per_second);
             assert_eq!(add(&mut batcher, patience, 1_000), until, "{patience:?}");
@@ -248,12 +256,12 @@ mod tests {
     }
 
     #[test]
-    fn follow_up_rides_on_the_next_message() {
+    fn background_item_rides_on_the_next_message() {
         for (per_second, until) in [(25, None), (1_000, Some(1_047))] {
             let mut batcher = with_rate(per_second);
-            assert_eq!(add(&mut batcher, Patience::FollowUp, 1_000), Some(1_097));
+            assert_eq!(add(&mut batcher, Patience::Background, 1_000), Some(1_097));
             assert_eq!(add(&mut batcher, Patience::Commit, 1_040), until);
-            assert_eq!(add(&mut batcher, Patience::FollowUp, 1_041), until);
+            assert_eq!(add(&mut batcher, Patience::Background, 1_041), until);
         }
     }
 

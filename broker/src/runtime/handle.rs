@@ -154,6 +154,7 @@ fn flush(shared: &Shared) {
     let mut committed_at = Instant::now();
     let mut is_cut_off = false;
     // Wait for queued commands, so that retained messages are not lost at shutdown.
+    shared.proposals.hurry();
     let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
         settle_failed_retains(shared);
         shared.proposer.submit();

@@ -47,8 +47,10 @@ use crate::clients::presence;
 use crate::clients::revocation::{RevocationHandler, SWEEP_SLOTS_PER_TURN};
 use crate::clients::shedding::Shedder;
 use crate::internode::message_log::{LogWaiter, TailBatch};
-use crate::internode::peers::{ReceivedBatch, read_entries_while, split_marker};
-use crate::internode::proposals::{Continuation, FailedRetains, ProposalResult};
+use crate::internode::peers::{BatchKey, Marker, ReceivedBatch, read_entries_while, split_marker};
+use crate::internode::proposals::{
+    CommitQuery, Continuation, FailedRetains, ProposalResult, Writer,
+};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
 use crate::messaging::objects::{
@@ -59,7 +61,7 @@ use crate::messaging::persistent::{
     LogReader, ReadHandler,
 };
 use crate::messaging::publish::{PublishHandler, Publishes};
-use crate::messaging::retained::{ReplayHandler, Replays};
+use crate::messaging::retained::{RepeatHandler, Repeats, ReplayHandler, Replays};
 use crate::messaging::subscribe::{self, SubscribeHandler, Subscriptions};
 use crate::shared::Shared;
 use crate::state::connection::{Connections, PauseReason, Received, Resource, key_for_token};
@@ -101,6 +103,7 @@ pub(crate) struct Reactor {
     delivery: LocalDelivery,
     forwarder: Forwarder,
     replays: Replays,
+    repeats: Repeats,
     appender: Appender,
     /// Until when the queues for the cores linger. Too soon for a timer.
     lingers_until: MonotonicTime,
@@ -170,6 +173,7 @@ impl Reactor {
             delivery: LocalDelivery::new(number, shared.mailboxes.len()),
             forwarder: Forwarder::new(),
             replays: Replays::default(),
+            repeats: Repeats::default(),
             appender: Appender::default(),
             lingers_until: MonotonicTime::NEVER,
             checkpoints: Checkpoints::default(),
@@ -823,8 +827,9 @@ impl Reactor {
         } else {
             self.shared.config.batch_interval_ms()
         };
-        self.shared.proposer.submit();
-        self.lingers_until = self.shared.log.write(interval_ms);
+        let proposer = &self.shared.proposer;
+        let commands_due = proposer.submit_if_due(self.turn.now(), interval_ms);
+        self.lingers_until = commands_due.min(self.shared.log.write(interval_ms));
         self.delivery.dispatches().flush(&self.shared.mailboxes);
         self.forward_handler().send_batches();
         self.forwarder
@@ -1024,6 +1029,7 @@ impl Reactor {
             Timer::Subscribe => self.subscribe_handler().on_timer(),
             Timer::DeferredBatches => self.inbox.on_timer(&self.shared, &mut self.turn),
             Timer::TailQueries => self.publish_handler().on_tail_query_timer(),
+            Timer::Contests => self.repeat_handler().on_timer(),
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
@@ -1172,6 +1178,7 @@ impl Reactor {
             ReactorEvent::Notice(notice) => self.on_notice(notice),
             ReactorEvent::MembersChanged => {
                 self.forwarder.forget_closed_links(&self.shared);
+                self.repeat_handler().forget_closed_links();
                 self.queue_handler().review_delayed();
                 self.claim_handler().review_handovers();
                 self.claim_handler().on_log_changed();
@@ -1367,6 +1374,9 @@ impl Reactor {
                     self.replay_handler().advance(session.key);
                 }
             }
+            Continuation::CommitQuery(query) => {
+                self.repeat_handler().on_barrier_result(query, is_granted);
+            }
             Continuation::Retain {
                 append_slots,
                 publisher,
@@ -1397,7 +1407,9 @@ impl Reactor {
         {
             let message = MessageRef::from_shared(&message);
             match recipient {
-                Recipient::Subscribers => self.delivery_handler().deliver_dispatched(&message),
+                Recipient::Subscribers(path) => {
+                    self.delivery_handler().deliver_dispatched(&message, path);
+                }
                 Recipient::GroupMember {
                     target,
                     session_number,
@@ -1416,13 +1428,13 @@ impl Reactor {
     fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
         if let Some(marker) = split_marker(&batch.messages).0 {
-            self.publish_handler().on_tail_marker(&batch.key, marker);
+            self.on_marker(&batch.key, marker);
             self.run_effects();
         }
         // A batch that has arrived during this turn must not get a longer expiry interval.
         batch.received_at = batch.received_at.min(self.turn.now());
         let result = read_entries_while(&batch.messages, batch.received_at, |received| {
-            self.forward_handler().receive(from, &received);
+            self.forward_handler().receive(&batch.key, &received);
             self.settle();
             !self.turn.is_over_budget()
         });
@@ -1437,6 +1449,25 @@ impl Reactor {
         // Ack without waiting for messages passed on to a third node: two nodes waiting for each
         // other would deadlock.
         self.shared.peers.ack_batch(&batch.key);
+    }
+
+    fn on_marker(&mut self, batch: &BatchKey, marker: Marker) {
+        let peer = batch.receiver.node;
+        match marker {
+            // The inbox has deferred the batch.
+            Marker::Barrier(_) => {}
+            Marker::Query(position) => self.publish_handler().on_tail_query(batch, position),
+            Marker::Report(position) => self.publish_handler().on_tail_report(peer, position),
+            Marker::CommitQuery { id } => self.repeat_handler().on_query(CommitQuery {
+                asker: Writer::Peer(peer),
+                lane: ReactorNumber(batch.lane),
+                id,
+            }),
+            Marker::CommitReport { id, revision } => {
+                self.repeat_handler()
+                    .on_report(Writer::Peer(peer), id, revision);
+            }
+        }
     }
 
     /// Disconnects the subscribers that may have missed messages, so that they notice. Persistent
@@ -1463,7 +1494,8 @@ impl Reactor {
             }
             let addressed = self.read_handler().deliver_tail_message(batch, &fetched);
             if let Some(AddressedMessage { message, groups }) = addressed {
-                self.forward_handler().receive_addressed(&message, &groups);
+                self.forward_handler()
+                    .receive_addressed(&message, fetched.view_revision, &groups);
             }
             self.settle();
         }
@@ -1903,6 +1935,10 @@ impl Reactor {
         handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
     }
 
+    fn repeat_handler(&mut self) -> RepeatHandler<'_> {
+        handler!(self => RepeatHandler { shared, turn, connections, sessions, delivery, repeats })
+    }
+
     fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {
         CheckpointHandler {
             turn: &mut self.turn,
@@ -2043,7 +2079,7 @@ mod tests {
         // These messages take 1.5 times one turn's work budget to deliver.
         let dispatches = (0..3 * 1024).map(|_| Dispatch {
             message: message(QoS::AtMostOnce, b"x").to_shared(),
-            recipient: Recipient::Subscribers,
+            recipient: Recipient::Subscribers(reactor.delivery.own_path()),
         });
         shared.mailboxes[0].push(ReactorEvent::Dispatches(dispatches.collect()));
         shared.mailboxes[0].push(ReactorEvent::Drain);

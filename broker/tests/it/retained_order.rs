@@ -9,12 +9,16 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_broker::ControlPlane;
-use quorate_model::retained::QoS;
+use quorate_model::retained::{Message, QoS, RetainedOwner};
+use quorate_model::state::command::Command;
+use quorate_model::topic::name::TopicName;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, retained_message, to_packet_id};
+use crate::support::{
+    Client, TestBroker, persistent_connect, retained_message, to_packet_id, wait_until,
+};
 
 /// Sends a SUBSCRIBE with packet ID 1, without waiting for the SUBACK.
 fn send_subscribe(client: &mut Client, filter: &str) {
@@ -66,6 +70,103 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         let expected: &[&[u8]] = if newer.is_empty() { &[] } else { &[newer] };
         assert_eq!(pending_payloads(&mut late_subscriber), expected);
     }
+}
+
+/// Retains `payload` on `t`, or clears it, as a client of another node would.
+fn foreign_write(payload: &[u8]) -> Command {
+    let topic = TopicName::new("t").unwrap();
+    if payload.is_empty() {
+        return Command::ClearRetained {
+            topic,
+            publisher: None,
+        };
+    }
+    Command::Retain {
+        topic,
+        message: Message {
+            qos: QoS::AtLeastOnce,
+            payload: payload.to_vec(),
+            properties: Vec::new(),
+            expires: None,
+        },
+        owner: RetainedOwner::default(),
+        publisher: None,
+    }
+}
+
+/// The QoS 0 copy overtakes the earlier QoS 1 one, which comes from the log after its commit.
+#[test]
+fn persistent_subscriber_ends_with_the_retained_value_although_it_came_first() {
+    for last in [&b"last"[..], b""] {
+        let broker = TestBroker::start();
+        broker.control_plane.enable_message_log();
+        let connect = persistent_connect(Version::V5, "subscriber");
+        let mut subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+        let mut publisher = broker.client(Version::V5, "publisher");
+        broker.control_plane.pause_commits();
+        publisher.send_publish(&retained_message("t", QoS::AtLeastOnce, b"first"));
+        publisher.send_publish(&retained_message("t", QoS::AtMostOnce, last));
+        subscriber.expect_message("t", last);
+        broker.control_plane.resume_commits();
+        subscriber.expect_and_ack("t", b"first");
+        assert!(subscriber.expect_message("t", last).as_publish().retain);
+    }
+}
+
+/// While the commit is slow, the view holds the value that the subscriber has had before.
+#[test]
+fn slow_commit_does_not_set_a_subscriber_back() {
+    let broker = TestBroker::start();
+    broker.control_plane.commit(foreign_write(b"old"));
+    let mut subscriber = broker.subscriber(Version::V5, "subscriber", "t", QoS::AtMostOnce);
+    subscriber.expect_message("t", b"old");
+    let mut publisher = broker.client(Version::V5, "publisher");
+    broker.control_plane.pause_commits();
+    publisher.publish_and_ping(&retained_message("t", QoS::AtMostOnce, b"new"));
+    subscriber.expect_message("t", b"new");
+    // The second proposal is the barrier of the reactor's query.
+    broker.control_plane.wait_for_pending_proposals(2);
+    subscriber.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"newest"));
+    subscriber.expect_message("t", b"newest");
+}
+
+/// An update lingers only in a busy group, so the race is repeated until it has made the group busy.
+#[test]
+fn lingering_update_commits_by_itself_and_spares_a_later_value_of_another_writer() {
+    let broker = TestBroker::start();
+    let control_plane = &broker.control_plane;
+    let mut device = broker.client(Version::V5, "device");
+    let topic = TopicName::new("t").unwrap();
+    let is_retained = |payload: &[u8]| {
+        control_plane
+            .read(|state| state.view().retained(&topic).unwrap().message.payload == payload)
+    };
+    wait_until(|| {
+        device.publish(&retained_message("t", QoS::AtLeastOnce, b"first"));
+        (0..20).for_each(|_| control_plane.commit(Command::Barrier));
+        control_plane.pause_commits();
+        device.publish_and_ping(&retained_message("t", QoS::AtMostOnce, b"update"));
+        control_plane.wait_for_pending_proposals(1);
+        control_plane.commit_now(foreign_write(b"answer"));
+        control_plane.resume_commits();
+        is_retained(b"answer")
+    });
+    // The device's own deletion, like any uncommitted change of writer, voids no later value.
+    device.publish(&retained_message("t", QoS::AtLeastOnce, b"first"));
+    control_plane.pause_commits();
+    for payload in [&b""[..], b"again"] {
+        device.publish_and_ping(&retained_message("t", QoS::AtMostOnce, payload));
+    }
+    control_plane.resume_commits();
+    device.publish(&retained_message("other", QoS::AtLeastOnce, b"follows"));
+    assert!(is_retained(b"again"));
+    for payload in [b"1", b"2", b"3"] {
+        device.publish_and_ping(&retained_message("t", QoS::AtMostOnce, payload));
+    }
+    let mut subscriber = broker.subscriber(Version::V5, "subscriber", "t", QoS::AtMostOnce);
+    assert!(subscriber.expect_message("t", b"3").as_publish().retain);
 }
 
 /// Pauses commits. A publisher then retains three messages, of which the first is proposed, and a

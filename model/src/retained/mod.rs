@@ -1,9 +1,11 @@
 //! Retained messages as stored in the cluster state. For each topic the message with the highest
-//! revision (Raft log index) wins; wall clocks play no part.
+//! revision (Raft log index) wins.
 //!
 //! `scan` finds the messages that match a filter, `list` pages through them, and `totals` tracks
 //! their size and expiry. `replaced` has the former messages that are still being delivered.
+//! `handovers` orders the QoS 0 updates that have lingered.
 
+pub(crate) mod handovers;
 pub mod list;
 pub(crate) mod replaced;
 pub mod scan;
@@ -15,6 +17,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
+use crate::stable_hash::ClientHash;
 use crate::table::Schema;
 use crate::text::Text;
 use crate::topic::name::TopicName;
@@ -51,7 +54,7 @@ pub struct Retained {
 
 /// The client that stored a retained message, against whose quotas the message counts.
 #[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize,
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
 )]
 pub struct RetainedOwner {
     /// The name of the client's principal, or empty if the client is anonymous.
@@ -65,6 +68,10 @@ impl RetainedOwner {
     pub fn new(user: Option<&str>, client_hash: u64) -> Self {
         let user = user.unwrap_or_default().into();
         Self { user, client_hash }
+    }
+
+    pub const fn client(&self) -> ClientHash {
+        ClientHash(self.client_hash)
     }
 
     pub fn user(&self) -> Option<&str> {

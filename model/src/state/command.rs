@@ -412,6 +412,20 @@ pub enum Command {
         topic: TopicName,
         user: UserName,
     },
+    /// Like `Retain`, for a message that has lingered on its node. If another client has taken over
+    /// or cleared the topic since `published_at`, it succeeds without a change, as if it had
+    /// committed at once.
+    UpdateRetained {
+        topic: TopicName,
+        #[rkyv(with = AsBox)]
+        message: Message,
+        #[rkyv(with = AsBox)]
+        owner: RetainedOwner,
+        #[rkyv(with = AsBox)]
+        publisher: Option<ClientId>,
+        #[rkyv(with = AsBox)]
+        published_at: Timestamp,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -439,6 +453,7 @@ impl Command {
             | Self::TransferSession { .. }
             | Self::UpdateLogLimits(_)
             | Self::ClearRetainedOf { .. }
+            | Self::UpdateRetained { .. }
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
@@ -474,9 +489,10 @@ impl Command {
             | Self::RecordAlarms { .. }
             | Self::Barrier => Reach::Proposers,
             _ if self.is_cursor_commit() => Reach::Proposers,
-            Self::Retain { .. } | Self::ClearRetained { .. } | Self::ClearRetainedOf { .. } => {
-                Reach::Views
-            }
+            Self::Retain { .. }
+            | Self::ClearRetained { .. }
+            | Self::ClearRetainedOf { .. }
+            | Self::UpdateRetained { .. } => Reach::Views,
             _ => Reach::Watermark,
         }
     }

@@ -79,6 +79,13 @@ fn heap_bytes(command: &Command) -> usize {
             message,
             owner,
             publisher,
+        }
+        | Command::UpdateRetained {
+            topic,
+            message,
+            owner,
+            publisher,
+            ..
         } => {
             let owner_bytes = size_of_val(owner) + owner.user().map_or(0, str::len);
             topic.as_str().len() + message.bytes() + owner_bytes + client_bytes(publisher.as_ref())

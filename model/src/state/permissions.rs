@@ -27,6 +27,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::TakeWill { .. }
         | Command::RemoveWill { .. }
         | Command::Retain { .. }
+        | Command::UpdateRetained { .. }
         | Command::ClearRetained { .. }
         | Command::Barrier
         | Command::ClaimSession { .. }

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | tail? | message*
+//! batch    1 | lane: 1 | seq: 8 | (tail or commit)? | message*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //! members  3 | (group filter: 2+n | connected members: 4)*
 //!
@@ -16,6 +16,7 @@
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
 //! tail     15 (barrier), 47 (query) or 79 (report) | shard: 1 | end offset: 8
+//! commit   111 (query) | ID: 8, or 143 (report) | ID: 8 | revision: 8
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
@@ -27,7 +28,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_model::ids::{Incarnation, Offset};
+use quorate_model::ids::{Incarnation, Offset, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -50,6 +51,8 @@ const SEQ_OFFSET: usize = 2;
 const TAG_BARRIER: u8 = 0b1111;
 const TAG_QUERY: u8 = 0b10_1111;
 const TAG_REPORT: u8 = 0b100_1111;
+const TAG_COMMIT_QUERY: u8 = 0b110_1111;
+const TAG_COMMIT_REPORT: u8 = 0b1000_1111;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
@@ -88,14 +91,22 @@ pub(crate) struct TailPosition {
     pub(crate) end: Offset,
 }
 
-/// What a batch says about the tail of the log. Queries and reports need cluster version 4.
+/// What a batch says besides its messages. Queries and reports need cluster version 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TailMarker {
+pub(crate) enum Marker {
     /// The receiver defers this batch, and the peer's later ones, until it reaches the position.
     Barrier(TailPosition),
     /// The receiver defers nothing, and sends a report once it reaches the position.
     Query(TailPosition),
     Report(TailPosition),
+    /// The receiver sends a report once the retain commands that it has queued have their results.
+    CommitQuery {
+        id: u64,
+    },
+    CommitReport {
+        id: u64,
+        revision: Revision,
+    },
 }
 
 /// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
@@ -158,16 +169,24 @@ impl BatchAcks {
 }
 
 impl BatchWriter {
-    pub(crate) fn with_marker(marker: TailMarker) -> Self {
-        let (tag, position) = match marker {
-            TailMarker::Barrier(position) => (TAG_BARRIER, position),
-            TailMarker::Query(position) => (TAG_QUERY, position),
-            TailMarker::Report(position) => (TAG_REPORT, position),
-        };
+    pub(crate) fn with_marker(marker: Marker) -> Self {
         let mut writer = Self::default();
         writer.reserve_header();
-        writer.bytes.extend([tag, position.shard]);
-        writer.bytes.extend(position.end.get().to_le_bytes());
+        let bytes = &mut writer.bytes;
+        match marker {
+            Marker::Barrier(position) => put_position(bytes, TAG_BARRIER, position),
+            Marker::Query(position) => put_position(bytes, TAG_QUERY, position),
+            Marker::Report(position) => put_position(bytes, TAG_REPORT, position),
+            Marker::CommitQuery { id } => {
+                bytes.push(TAG_COMMIT_QUERY);
+                bytes.extend(id.to_le_bytes());
+            }
+            Marker::CommitReport { id, revision } => {
+                bytes.push(TAG_COMMIT_REPORT);
+                bytes.extend(id.to_le_bytes());
+                bytes.extend(revision.get().to_le_bytes());
+            }
+        }
         writer
     }
 
@@ -330,7 +349,7 @@ pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
 }
 
 /// Splits a batch into its marker, if any, and its entries.
-pub(crate) fn split_marker(bytes: &[u8]) -> (Option<TailMarker>, &[u8]) {
+pub(crate) fn split_marker(bytes: &[u8]) -> (Option<Marker>, &[u8]) {
     let mut reader = Reader(bytes);
     match reader.read_marker() {
         Ok(marker) => (Some(marker), reader.0),
@@ -362,6 +381,11 @@ pub(crate) fn read_entries_while(
     let mut reader = Reader(split_marker(bytes).1);
     while !reader.0.is_empty() && on_entry(reader.read_entry(now)?) {}
     Ok(bytes.len() - reader.0.len())
+}
+
+fn put_position(bytes: &mut Vec<u8>, tag: u8, position: TailPosition) {
+    bytes.extend([tag, position.shard]);
+    bytes.extend(position.end.get().to_le_bytes());
 }
 
 fn put_u16_prefixed(bytes: &mut Vec<u8>, data: &[u8]) {
@@ -412,17 +436,27 @@ impl<'a> Reader<'a> {
         self.take(length as usize)
     }
 
-    fn read_marker(&mut self) -> Result<TailMarker, BatchError> {
-        let marker: fn(TailPosition) -> TailMarker = match self.read_u8()? {
-            TAG_BARRIER => TailMarker::Barrier,
-            TAG_QUERY => TailMarker::Query,
-            TAG_REPORT => TailMarker::Report,
+    fn read_marker(&mut self) -> Result<Marker, BatchError> {
+        Ok(match self.read_u8()? {
+            TAG_BARRIER => Marker::Barrier(self.read_position()?),
+            TAG_QUERY => Marker::Query(self.read_position()?),
+            TAG_REPORT => Marker::Report(self.read_position()?),
+            TAG_COMMIT_QUERY => Marker::CommitQuery {
+                id: self.read_u64()?,
+            },
+            TAG_COMMIT_REPORT => Marker::CommitReport {
+                id: self.read_u64()?,
+                revision: Revision::new(self.read_u64()?),
+            },
             flags => return Err(BatchError::InvalidFlags(flags)),
-        };
-        Ok(marker(TailPosition {
+        })
+    }
+
+    fn read_position(&mut self) -> Result<TailPosition, BatchError> {
+        Ok(TailPosition {
             shard: self.read_u8()?,
             end: Offset::new(self.read_u64()?),
-        }))
+        })
     }
 
     #[inline]
@@ -587,14 +621,23 @@ mod tests {
             end: Offset::new(9),
         };
         for (tag, marker) in [
-            (15_u8, TailMarker::Barrier(position)),
-            (47, TailMarker::Query(position)),
-            (79, TailMarker::Report(position)),
+            (15_u8, Marker::Barrier(position)),
+            (47, Marker::Query(position)),
+            (79, Marker::Report(position)),
         ] {
             let bytes = BatchWriter::with_marker(marker).into_messages();
             assert_eq!(bytes[..], [tag, 2, 9, 0, 0, 0, 0, 0, 0, 0]);
             assert_eq!(split_marker(&bytes).0, Some(marker));
             read_entries(&bytes, NOW, |entry| panic!("{entry:?}")).unwrap();
+        }
+        let (id, revision) = (7, Revision::new(9));
+        for (tag, marker) in [
+            (111, Marker::CommitQuery { id }),
+            (143, Marker::CommitReport { id, revision }),
+        ] {
+            let bytes = BatchWriter::with_marker(marker).into_messages();
+            assert_eq!(bytes[..2], [tag, 7]);
+            assert_eq!(split_marker(&bytes), (Some(marker), &[][..]));
         }
     }
 

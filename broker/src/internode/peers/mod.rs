@@ -24,7 +24,7 @@ mod sender;
 mod window;
 
 pub(crate) use batch::{
-    BatchWriter, Frame, MAX_HOPS, ReceivedMessage, TailMarker, TailPosition, read_entries,
+    BatchWriter, Frame, MAX_HOPS, Marker, ReceivedMessage, TailPosition, read_entries,
     read_entries_while, split_marker,
 };
 pub(crate) use member_counts::MemberCounts;

@@ -16,7 +16,7 @@ use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
 use crate::util::PreciseTime;
-use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle};
+use crate::util::ids::{ConnectionKey, PendingAckId, ReactorNumber, SessionHandle};
 
 /// Held by each unfinished step of a resync. Nothing is sent on the channel: the task that
 /// requested the resync waits for it to close, which happens when all clones are dropped.
@@ -62,6 +62,8 @@ pub(crate) enum Continuation {
     },
     /// The cursor that this reactor's caught-up sessions share is being committed.
     ReactorCursor,
+    /// The barrier that a report waits for.
+    CommitQuery(CommitQuery),
     /// A retained message is set or cleared.
     Retain {
         /// Present if the message also goes to the message log. Identifies that append, which is
@@ -182,6 +184,22 @@ pub(crate) struct Unsubscription {
 pub(crate) struct AppendSlot {
     pub(crate) shard: u8,
     pub(crate) sequence: u64,
+}
+
+/// A node that proposes retain commands, as seen from this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Writer {
+    Local,
+    Peer(NodeId),
+}
+
+/// Asks for a revision by which this node's retain commands so far have committed or failed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommitQuery {
+    pub(crate) asker: Writer,
+    /// A report in the lane of the query reaches the reactor that has asked.
+    pub(crate) lane: ReactorNumber,
+    pub(crate) id: u64,
 }
 
 /// The nodes to which a message was forwarded before it was committed as retained. After the

@@ -11,6 +11,9 @@
 //! The retain command of a client's QoS 1 or 2 publish is *ordered*: if it fails, the client's later
 //! ones must not commit before its retransmission. Only one proposal with ordered commands is in
 //! flight, so the later ones are then still in the queue, where the reactor cancels them.
+//!
+//! Commands with patience may *linger* (see `batching`), but only while the queue has no others. A
+//! lingering `UpdateRetained` is replaced by its client's next one for that topic.
 
 mod continuation;
 mod in_flight;
@@ -18,20 +21,24 @@ mod in_flight;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::BuildHasher;
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 pub(crate) use continuation::{
-    AppendSlot, ClientWill, Continuation, DueWill, FilterSlot, ForwardedTo, ProposalResult,
-    Publisher, Reclaim, ResyncGuard, Unsubscription,
+    AppendSlot, ClientWill, CommitQuery, Continuation, DueWill, FilterSlot, ForwardedTo,
+    ProposalResult, Publisher, Reclaim, ResyncGuard, Unsubscription, Writer,
 };
 use foldhash::fast::RandomState;
 use in_flight::InFlightCommands;
 use parking_lot::Mutex;
+use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::retained::RetainedOwner;
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+use quorate_mqtt::time::MonotonicTime;
 
+use crate::internode::batching::{Batcher, Patience};
 use crate::internode::queue_load::QueueLoad;
 use crate::util::ids::{ReactorNumber, SessionHandle};
 
@@ -80,18 +87,32 @@ pub(crate) struct Proposals {
     load: QueueLoad,
     /// Topics with an uncommitted command that sets or clears their retained message.
     pending_retains: InFlightCommands<TopicName>,
+    /// Those among these commands that set a message, by topic and owner.
+    pending_owners: InFlightCommands<OwnerHash>,
     /// The filters of the `AddRoute` commands whose reply the proposing reactor has not yet
     /// handled. They are stored as hashes because there can be very many; a collision only causes a
     /// harmless extra `AddRoute`.
     pending_routes: InFlightCommands<RouteHash>,
     hasher: RandomState,
+    /// The latest revision at which a proposal has committed.
+    revision: AtomicU64,
+    /// The commands of all nodes that are known to have committed since the last `poll`, and those
+    /// that have been merged.
+    arrivals: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct RouteHash(u32);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct OwnerHash(u64);
+
 #[derive(Debug, Default)]
 struct Queue {
+    /// Stays due until the queue is empty.
+    batcher: Batcher,
+    /// The index in `commands` of each topic's update. Valid only while the queue is not due.
+    updates: BTreeMap<TopicName, usize>,
     commands: VecDeque<QueuedCommand>,
     /// How many commands have left `commands`, which is the position of its front.
     submitted: u64,
@@ -119,6 +140,8 @@ pub(crate) struct Waiter {
     pub(crate) continuation: Continuation,
     /// The command's entry in `pending_retains`, to be removed on completion.
     retained_topic: Option<TopicName>,
+    /// Likewise in `pending_owners`.
+    owner: Option<OwnerHash>,
 }
 
 impl Proposals {
@@ -150,9 +173,29 @@ impl Proposals {
         reactor: ReactorNumber,
         continuation: Continuation,
     ) -> usize {
+        self.add_with_patience(command, cost, reactor, continuation, Patience::None)
+    }
+
+    /// Like [`Self::add_with_cost`], for a command that may linger. The caller must then `poll`. If
+    /// a later update replaces the command, its continuation is dropped.
+    pub(crate) fn add_with_patience(
+        &self,
+        command: Command,
+        cost: usize,
+        reactor: ReactorNumber,
+        continuation: Continuation,
+        patience: Patience,
+    ) -> usize {
         let bytes = command_bytes(&command);
+        let mut owner_hash = None;
         let retained_topic = match &command {
-            Command::Retain { topic, .. } | Command::ClearRetained { topic, .. } => {
+            Command::Retain { topic, owner, .. } | Command::UpdateRetained { topic, owner, .. } => {
+                self.pending_retains.add(topic);
+                self.pending_owners
+                    .add(owner_hash.insert(self.hash_owner(topic, owner)));
+                Some(topic.clone())
+            }
+            Command::ClearRetained { topic, .. } => {
                 self.pending_retains.add(topic);
                 Some(topic.clone())
             }
@@ -166,6 +209,7 @@ impl Proposals {
             reactor,
             continuation,
             retained_topic,
+            owner: owner_hash,
         };
         let cost = bytes + cost;
         let queued = QueuedCommand {
@@ -177,6 +221,15 @@ impl Proposals {
         let mut queue = self.queue.lock();
         let is_congested = self.is_congested(reactor);
         self.load.add(reactor, cost);
+        // A congested queue holds up clients, so it does not linger.
+        if is_congested || patience == Patience::None {
+            queue.batcher.hurry();
+        }
+        if let Some(index) = queue.find_merge(&queued) {
+            self.merge(&mut queue, index, queued);
+            return cost;
+        }
+        queue.batcher.add(patience, cost);
         // A later command for the same route makes a postponed removal obsolete.
         if let Command::AddRoute { filter }
         | Command::AddGroupRoute { filter, .. }
@@ -196,6 +249,53 @@ impl Proposals {
             self.is_full.store(true, Ordering::Relaxed);
         }
         cost
+    }
+
+    /// Puts `update` in the place of the command at `index`.
+    fn merge(&self, queue: &mut Queue, index: usize, update: QueuedCommand) {
+        let (bytes, cost) = (update.bytes, update.cost);
+        let replaced = mem::replace(&mut queue.commands[index], update);
+        queue.bytes = queue.bytes + bytes - replaced.bytes;
+        queue.batcher.grow(cost.saturating_sub(replaced.cost));
+        self.load.remove(replaced.waiter.reactor, replaced.cost);
+        self.clear_pending_retain(&replaced.waiter);
+        self.arrivals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Ends the lingering, so that the next submission takes the queued commands.
+    pub(crate) fn hurry(&self) {
+        self.queue.lock().batcher.hurry();
+    }
+
+    /// Returns until when the queued commands linger, or `NEVER` if they do not.
+    pub(crate) fn poll(
+        &self,
+        now: MonotonicTime,
+        interval_ms: u64,
+        cluster_time: impl FnOnce() -> Timestamp,
+    ) -> MonotonicTime {
+        let mut queue = self.queue.lock();
+        // The other nodes' commands become known only with a commit of this one's.
+        let arrivals = self.arrivals.swap(0, Ordering::Relaxed);
+        if arrivals > 0 {
+            queue.batcher.record_arrivals(arrivals, now);
+        }
+        queue.batcher.poll(now, interval_ms, cluster_time)
+    }
+
+    pub(crate) fn is_worth_lingering(&self, patience: Patience, interval_ms: u64) -> bool {
+        self.queue
+            .lock()
+            .batcher
+            .is_worth_lingering(patience, interval_ms)
+    }
+
+    /// Records that a proposal of `commands` commands has committed at `revision`.
+    pub(crate) fn record_commit(&self, revision: Revision, commands: usize) {
+        let previous = self.revision.fetch_max(revision.get(), Ordering::Relaxed);
+        let entries = revision.get().saturating_sub(previous);
+        let arrivals = entries.max(commands as u64);
+        self.arrivals.fetch_add(arrivals, Ordering::Relaxed);
     }
 
     /// Returns whether the reactor's heavy users must wait before they cause more commands.
@@ -225,6 +325,26 @@ impl Proposals {
         self.pending_retains.contains(topic)
     }
 
+    /// Returns whether an uncommitted command clears the topic, or sets it for another owner.
+    pub(crate) fn has_other_writer(&self, topic: &TopicName, owner: &RetainedOwner) -> bool {
+        // In this order, a command of `owner` that completes meanwhile cannot hide another.
+        let all = self.pending_retains.count(topic);
+        all > self.pending_owners.count(&self.hash_owner(topic, owner))
+    }
+
+    fn hash_owner(&self, topic: &TopicName, owner: &RetainedOwner) -> OwnerHash {
+        OwnerHash(self.hasher.hash_one((topic, owner)))
+    }
+
+    fn clear_pending_retain(&self, waiter: &Waiter) {
+        if let Some(owner) = &waiter.owner {
+            self.pending_owners.remove(owner);
+        }
+        if let Some(topic) = &waiter.retained_topic {
+            self.pending_retains.remove(topic);
+        }
+    }
+
     /// Returns whether the route has been requested and the reply not yet handled. If so, the route
     /// may be missing even though a local subscription exists.
     pub(crate) fn is_route_pending(&self, filter: &TopicFilter) -> bool {
@@ -245,9 +365,11 @@ impl Proposals {
         self.queue.lock().is_empty()
     }
 
-    /// The position after the commands that are queued now.
+    /// The position after the commands that are queued now. The caller is about to wait for them, so
+    /// they stop lingering.
     pub(crate) fn end_position(&self) -> u64 {
-        let queue = self.queue.lock();
+        let mut queue = self.queue.lock();
+        queue.batcher.hurry();
         queue.submitted + queue.commands.len() as u64
     }
 
@@ -260,12 +382,15 @@ impl Proposals {
         self.in_flight.load(Ordering::Acquire) > 0
     }
 
-    /// Passes batches of queued commands to `submit` until the queue is empty or must wait for an
+    /// If the queue is due, passes batches to `submit` until it is empty or must wait for an
     /// earlier proposal. The lock is held throughout, which keeps the batches in order. Returns
     /// whether the queue stopped being full, so that paused clients can resume.
     pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
         let mut queue = self.queue.lock();
-        while !queue.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
+        while queue.is_due()
+            && !queue.is_empty()
+            && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT
+        {
             let may_take_ordered = self.unsettled_retains.load(Ordering::Acquire) == 0;
             let (commands, waiters) = queue.take_batch(may_take_ordered, &self.load);
             if commands.is_empty() {
@@ -275,6 +400,10 @@ impl Proposals {
             self.unsettled_retains
                 .fetch_add(count_ordered(&waiters), Ordering::Relaxed);
             submit(commands, waiters);
+        }
+        if queue.is_empty() {
+            queue.batcher.clear();
+            queue.updates.clear();
         }
         self.is_full() && !queue.is_full() && {
             self.is_full.store(false, Ordering::Relaxed);
@@ -288,11 +417,8 @@ impl Proposals {
         if is_committed {
             self.settle_retains(count_ordered(waiters));
         }
-        for topic in waiters
-            .iter()
-            .filter_map(|waiter| waiter.retained_topic.as_ref())
-        {
-            self.pending_retains.remove(topic);
+        for waiter in waiters {
+            self.clear_pending_retain(waiter);
         }
         self.in_flight.fetch_sub(1, Ordering::Release);
     }
@@ -324,9 +450,9 @@ impl Proposals {
 
     /// Leaves a barrier in the command's place, so that the positions of later ones remain valid.
     fn cancel(&self, queued: &mut QueuedCommand) -> Continuation {
-        if let Some(topic) = queued.waiter.retained_topic.take() {
-            self.pending_retains.remove(&topic);
-        }
+        self.clear_pending_retain(&queued.waiter);
+        queued.waiter.retained_topic = None;
+        queued.waiter.owner = None;
         queued.command = Command::Barrier;
         mem::replace(&mut queued.waiter.continuation, Continuation::Nothing)
     }
@@ -378,6 +504,31 @@ impl Queue {
         self.commands.is_empty() && self.postponed.is_empty()
     }
 
+    const fn is_due(&self) -> bool {
+        self.batcher.due().is_some()
+    }
+
+    /// Returns the index of the lingering update that `new` replaces. If there is none, `new` must
+    /// be added to the end of the queue.
+    fn find_merge(&mut self, new: &QueuedCommand) -> Option<usize> {
+        let Command::UpdateRetained { topic, .. } = &new.command else {
+            return None;
+        };
+        if self.is_due() {
+            return None;
+        }
+        let Some(&index) = self.updates.get(topic) else {
+            self.updates.insert(topic.clone(), self.commands.len());
+            return None;
+        };
+        let old = &self.commands[index].waiter;
+        if old.reactor == new.waiter.reactor && old.owner == new.waiter.owner {
+            return Some(index);
+        }
+        self.batcher.hurry();
+        None
+    }
+
     /// Removes as many of the oldest commands as fit into one proposal.
     fn take_batch(
         &mut self,
@@ -422,6 +573,7 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::retained::{Message, QoS};
     use quorate_model::session::client_id::ClientId;
 
     use super::*;
@@ -521,6 +673,7 @@ mod tests {
             reactor: ReactorNumber::new(0),
             continuation: Continuation::Nothing,
             retained_topic: Some(topic(name)),
+            owner: None,
         };
         for name in ["t", "t", "u"] {
             propose(&proposals, clear(name));
@@ -533,6 +686,104 @@ mod tests {
         );
         proposals.complete(&[retain_waiter("t")], true);
         assert!(!proposals.has_pending_retains() && !proposals.is_retain_pending(&topic("t")));
+    }
+
+    fn update(topic: &str, payload: &[u8]) -> Command {
+        Command::UpdateRetained {
+            topic: TopicName::new(topic).unwrap(),
+            message: Message {
+                qos: QoS::AtMostOnce,
+                payload: payload.to_vec(),
+                properties: Vec::new(),
+                expires: None,
+            },
+            owner: RetainedOwner::default(),
+            publisher: None,
+            published_at: Timestamp::default(),
+        }
+    }
+
+    fn add_update(proposals: &Proposals, topic: &str, payload: &[u8]) {
+        let (command, reactor) = (update(topic, payload), ReactorNumber::new(0));
+        proposals.add_with_patience(
+            command,
+            0,
+            reactor,
+            Continuation::Nothing,
+            Patience::Background,
+        );
+    }
+
+    /// Commits and returns the commands that are due.
+    fn commit_at(proposals: &Proposals, now_ms: u64) -> Vec<Command> {
+        proposals.poll(MonotonicTime::from_millis(now_ms), 10, Timestamp::default);
+        let mut committed = Vec::new();
+        proposals.submit_ready(|commands, waiters| {
+            committed.extend(commands);
+            proposals.complete(&waiters, true);
+        });
+        committed
+    }
+
+    /// Its group has had 25 entries in the first second.
+    fn busy_proposals() -> Proposals {
+        let proposals = Proposals::default();
+        for (revision, now_ms) in [(1_000, 0), (1_025, 1_000)] {
+            proposals.record_commit(Revision::new(revision), 1);
+            commit_at(&proposals, now_ms);
+        }
+        proposals
+    }
+
+    #[test]
+    fn lingering_updates_are_merged_and_keep_the_queue_busy() {
+        let proposals = busy_proposals();
+        for now_ms in [1_000, 1_100] {
+            add_update(&proposals, "t", b"1");
+            add_update(&proposals, "u", b"2");
+            assert!(commit_at(&proposals, now_ms).is_empty());
+            add_update(&proposals, "t", b"3");
+            add_update(&proposals, "t", b"four");
+            let merged = [update("t", b"four"), update("u", b"2")];
+            assert_eq!(commit_at(&proposals, now_ms + 100), merged);
+        }
+        assert!(!proposals.has_pending_retains() && proposals.pending_owners.is_empty());
+        assert_eq!(proposals.queue.lock().bytes, 0);
+    }
+
+    #[test]
+    fn other_command_large_update_or_waiter_ends_the_lingering() {
+        let proposals = busy_proposals();
+        add_update(&proposals, "t", b"1");
+        propose(&proposals, Command::Barrier);
+        add_update(&proposals, "t", b"2");
+        let in_order = [update("t", b"1"), Command::Barrier, update("t", b"2")];
+        assert_eq!(commit_at(&proposals, 1_000), in_order);
+        add_update(&proposals, "t", b"3");
+        add_update(&proposals, "t", &vec![0; 2 * CONGESTION_COST]);
+        assert_eq!(commit_at(&proposals, 1_000).len(), 1);
+        add_update(&proposals, "t", b"4");
+        proposals.end_position();
+        assert_eq!(commit_at(&proposals, 1_000), [update("t", b"4")]);
+    }
+
+    #[test]
+    fn uncommitted_deletion_or_value_of_another_owner_is_another_writer() {
+        let proposals = Proposals::default();
+        let (topic, owner) = (TopicName::new("t").unwrap(), RetainedOwner::default());
+        add_update(&proposals, "t", b"1");
+        assert!(!proposals.has_other_writer(&topic, &owner));
+        assert!(proposals.has_other_writer(&topic, &RetainedOwner::new(None, 1)));
+        propose(
+            &proposals,
+            Command::ClearRetained {
+                topic: topic.clone(),
+                publisher: None,
+            },
+        );
+        assert!(proposals.has_other_writer(&topic, &owner));
+        commit_at(&proposals, 0);
+        assert!(!proposals.has_other_writer(&topic, &owner));
     }
 
     /// As long as each command fits into a request, so does every batch of them.

@@ -4,6 +4,7 @@
 //! it to another reactor. Every message for a session, whether live, retained or from the log, goes
 //! through [`DeliveryHandler::deliver_to_session`].
 
+mod contests;
 mod copies;
 mod dispatch;
 mod members;
@@ -14,6 +15,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub(crate) use contests::Contest;
+use contests::Contests;
 pub(crate) use copies::StoredAt;
 use copies::StoredCopies;
 use dispatch::DispatchBuffers;
@@ -25,10 +28,11 @@ use quorate_mqtt::session::{
     GroupNumber, Input, LogPosition, Output, Redispatch,
 };
 
+use crate::internode::proposals::Writer;
 use crate::messaging::authorization;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
-use crate::state::mailbox::{ReactorEvent, Recipient};
+use crate::state::mailbox::{Path, ReactorEvent, Recipient};
 use crate::state::routing::{
     GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
 };
@@ -50,6 +54,7 @@ pub(crate) struct LocalDelivery {
     recipients: Recipients,
     dispatches: DispatchBuffers,
     copies: StoredCopies,
+    contests: Contests,
     /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
     /// disconnected, so that they notice the loss.
     overflowed: Vec<SessionHandle>,
@@ -65,6 +70,7 @@ impl LocalDelivery {
             recipients: Recipients::default(),
             dispatches: DispatchBuffers::new(reactor_count),
             copies: StoredCopies::default(),
+            contests: Contests::default(),
             overflowed: Vec::new(),
             overflowed_groups: BTreeSet::new(),
         }
@@ -76,6 +82,18 @@ impl LocalDelivery {
 
     pub(crate) const fn copies(&mut self) -> &mut StoredCopies {
         &mut self.copies
+    }
+
+    pub(crate) const fn contests(&mut self) -> &mut Contests {
+        &mut self.contests
+    }
+
+    /// The path of a message that this reactor publishes, or passes on to a group.
+    pub(crate) const fn own_path(&self) -> Path {
+        Path::Live {
+            writer: Writer::Local,
+            lane: self.reactor.0,
+        }
     }
 
     pub(crate) const fn dispatches(&mut self) -> &mut DispatchBuffers {
@@ -130,9 +148,42 @@ pub(crate) struct DeliveryHandler<'a> {
 impl DeliveryHandler<'_> {
     /// Delivers to the recipients that [`LocalDelivery::route`] has found.
     pub(crate) fn deliver_routed(&mut self, message: &MessageRef<'_>) {
+        self.deliver_routed_from(message, self.delivery.own_path());
+    }
+
+    /// Like [`Self::deliver_routed`], for a message that this reactor has not published.
+    pub(crate) fn deliver_routed_from(&mut self, message: &MessageRef<'_>, path: Path) {
         let mut recipients = mem::take(&mut self.delivery.recipients);
+        if message.meta.retain {
+            let targets = recipients.targets.iter();
+            let non_shared = targets.filter(|target| target.source.group().is_none());
+            self.track_retained(message, path, non_shared.map(|target| target.session));
+        }
+        let mailboxes = &self.shared.mailboxes;
+        for reactor in mem::take(&mut recipients.other_reactors) {
+            let dispatches = &mut self.delivery.dispatches;
+            dispatches.add(reactor, message, Recipient::Subscribers(path), mailboxes);
+        }
         self.deliver_all(message, &mut recipients);
         self.delivery.recipients = recipients;
+    }
+
+    /// Records that the non-shared subscriptions of `sessions` get this message, if it is retained.
+    #[inline]
+    pub(crate) fn track_retained(
+        &mut self,
+        message: &MessageRef<'_>,
+        path: Path,
+        sessions: impl IntoIterator<Item = SessionKey>,
+    ) {
+        let mut sessions = sessions.into_iter().peekable();
+        let contests = &mut self.delivery.contests;
+        if message.meta.retain
+            && sessions.peek().is_some()
+            && let Some(copy) = contests.observe(message, path, self.turn)
+        {
+            sessions.for_each(|session| contests.record(copy, self.sessions.handle(session)));
+        }
     }
 
     /// Delivers a message that is not forwarded to other nodes.
@@ -145,7 +196,7 @@ impl DeliveryHandler<'_> {
 
     /// Delivers a message from another reactor to this reactor's subscribers. Groups are skipped,
     /// because the sender has already chosen a member of each.
-    pub(crate) fn deliver_dispatched(&mut self, message: &MessageRef<'_>) {
+    pub(crate) fn deliver_dispatched(&mut self, message: &MessageRef<'_>, path: Path) {
         self.shared.router.read().route_dispatched(
             message,
             self.turn.reactor(),
@@ -153,16 +204,14 @@ impl DeliveryHandler<'_> {
             self.sessions,
             &mut self.delivery.recipients,
         );
-        self.deliver_routed(message);
+        self.deliver_routed_from(message, path);
     }
 
-    /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
+    /// Delivers to the targets on this reactor, and dispatches the message to the chosen members on
+    /// other reactors.
     fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
         let dispatches = &mut self.delivery.dispatches;
         let mailboxes = &self.shared.mailboxes;
-        for reactor in mem::take(&mut recipients.other_reactors) {
-            dispatches.add(reactor, message, Recipient::Subscribers, mailboxes);
-        }
         for RemoteMember {
             reactor,
             target,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_model::ids::NodeId;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::peers::{ReceivedBatch, TailMarker, TailPosition, split_marker};
+use crate::internode::peers::{Marker, ReceivedBatch, TailPosition, split_marker};
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
 
@@ -73,10 +73,10 @@ impl DeferredBatches {
 
 fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
     match split_marker(&batch.messages).0 {
-        None | Some(TailMarker::Query(_) | TailMarker::Report(_)) => true,
         // A draining node has no subscribers left, and its tail stops with its first reactor.
-        Some(TailMarker::Barrier(TailPosition { shard, end })) => {
+        Some(Marker::Barrier(TailPosition { shard, end })) => {
             turn.is_draining() || shared.log.poll_delivered(shard, end)
         }
+        _ => true,
     }
 }

@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering;
 pub(crate) use deferred_batches::DeferredBatches;
 pub(crate) use link_shares::{LARGE_PUBLISH_BYTES, LinkUser};
 use link_shares::{LinkShares, LinkWaiter};
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -42,14 +42,14 @@ pub(crate) use routes::{Destinations, MatchedObject};
 
 use crate::internode::batching::Patience;
 use crate::internode::peers::{
-    BATCHES_PER_WINDOW, BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Queued, ReceivedMessage,
-    TailMarker, TailPosition, UnackedBatch, read_entries,
+    BATCHES_PER_WINDOW, BatchKey, BatchWriter, Load, MAX_HOPS, MIN_BATCH_BYTES, Marker, Queued,
+    ReceivedMessage, TailPosition, UnackedBatch, read_entries,
 };
-use crate::internode::proposals::ForwardedTo;
+use crate::internode::proposals::{ForwardedTo, Writer};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections, PauseReason};
-use crate::state::mailbox::ReactorEvent;
+use crate::state::mailbox::{Path, ReactorEvent};
 use crate::state::routing::{GroupSelection, RedispatchReason, Router};
 use crate::state::session::{Sessions, Target};
 use crate::state::turn::{Effect, Turn};
@@ -331,7 +331,7 @@ impl ForwardHandler<'_> {
         self.send_batches();
         self.forwarder.batches.push(PeerBatch {
             node,
-            writer: BatchWriter::with_marker(TailMarker::Barrier(position)),
+            writer: BatchWriter::with_marker(Marker::Barrier(position)),
             full_bytes: MIN_BATCH_BYTES,
             ack_ids,
         });
@@ -454,14 +454,19 @@ impl ForwardHandler<'_> {
         self.forward(&message, None, None);
     }
 
-    /// Delivers one message of a batch from the peer `from`.
-    pub(crate) fn receive(&mut self, from: NodeId, received: &ReceivedMessage<'_>) {
+    /// Delivers one message of a batch from a peer.
+    pub(crate) fn receive(&mut self, batch: &BatchKey, received: &ReceivedMessage<'_>) {
         self.turn.counters().received += 1;
+        let from = batch.receiver.node;
         if let Some(error) = self.validation_error(&received.message) {
             return self.shared.peer_context.report_rejected_frame(from, &error);
         }
         if received.hops == 0 {
-            return self.deliver_to_all(received);
+            let path = Path::Live {
+                writer: Writer::Peer(from),
+                lane: batch.lane,
+            };
+            return self.deliver_to_all(received, path);
         }
         // This copy is for groups only. Ordinary subscribers get the copy with zero hops that the
         // publisher's node sends.
@@ -474,8 +479,14 @@ impl ForwardHandler<'_> {
 
     /// Delivers a message that the log has addressed to this node. Every reactor gets it, and
     /// serves its own subscribers. The first one also serves the `groups`.
-    pub(crate) fn receive_addressed(&mut self, message: &MessageRef<'_>, groups: &[&str]) {
-        self.delivery_handler().deliver_dispatched(message);
+    pub(crate) fn receive_addressed(
+        &mut self,
+        message: &MessageRef<'_>,
+        view_revision: Revision,
+        groups: &[&str],
+    ) {
+        self.delivery_handler()
+            .deliver_dispatched(message, Path::Addressed(view_revision));
         if self.turn.reactor().index() > 0 {
             return;
         }
@@ -503,7 +514,7 @@ impl ForwardHandler<'_> {
     }
 
     /// Delivers to all ordinary subscribers, and to the groups for which this node was chosen.
-    fn deliver_to_all(&mut self, received: &ReceivedMessage<'_>) {
+    fn deliver_to_all(&mut self, received: &ReceivedMessage<'_>, path: Path) {
         let message = &received.message;
         let mut groups = Vec::new();
         let mut unavailable_groups = Vec::new();
@@ -529,7 +540,7 @@ impl ForwardHandler<'_> {
                 .record(message, control, self.turn.now());
         }
         drop(router);
-        self.delivery_handler().deliver_routed(message);
+        self.delivery_handler().deliver_routed_from(message, path);
         for filter in unavailable_groups {
             self.deliver_to_group(message, &filter, 0);
         }

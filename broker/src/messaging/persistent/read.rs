@@ -33,6 +33,7 @@ use crate::messaging::authorization;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
+use crate::state::mailbox::Path;
 use crate::state::routing::Recipients;
 use crate::state::session::{Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
@@ -565,6 +566,10 @@ impl ReadHandler<'_> {
         });
         let outcome = delivery.deliver_refreshed(message, &mut target, Some(logged.stamp));
         delivery.count_dropped(session, outcome);
+        if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
+            let path = Path::Logged(logged.origin.view_revision);
+            delivery.track_retained(message, path, [session]);
+        }
         outcome != DeliveryOutcome::Deferred
     }
 

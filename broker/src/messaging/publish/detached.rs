@@ -22,7 +22,7 @@ use super::plan::{Plan, RetainAction};
 use super::tail_queries::Unreported;
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::message_log::LogWaiter;
-use crate::internode::peers::{BatchKey, TailMarker, TailPosition};
+use crate::internode::peers::{BatchKey, TailPosition};
 use crate::internode::proposals::ClientWill;
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
@@ -182,19 +182,14 @@ impl PublishHandler<'_> {
         self.publishes.tail_queries.answer(self.shared, self.turn);
     }
 
-    pub(crate) fn on_tail_marker(&mut self, batch: &BatchKey, marker: TailMarker) {
+    pub(crate) fn on_tail_query(&mut self, batch: &BatchKey, position: TailPosition) {
         let queries = &mut self.publishes.tail_queries;
-        match marker {
-            // The inbox has deferred the batch.
-            TailMarker::Barrier(_) => {}
-            TailMarker::Query(position) => {
-                queries.on_query(batch, position, self.shared, self.turn);
-            }
-            TailMarker::Report(position) => {
-                for ack_id in queries.on_report(batch.receiver.node, position) {
-                    self.confirm(ack_id);
-                }
-            }
+        queries.on_query(batch, position, self.shared, self.turn);
+    }
+
+    pub(crate) fn on_tail_report(&mut self, peer: NodeId, position: TailPosition) {
+        for ack_id in self.publishes.tail_queries.on_report(peer, position) {
+            self.confirm(ack_id);
         }
     }
 

@@ -46,6 +46,7 @@ use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ReadGuard;
 use tail_queries::TailQueries;
 
+use crate::internode::batching::Patience;
 use crate::internode::message_log::LogWaiter;
 use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
 use crate::messaging::authorization::{self, Denied};
@@ -212,6 +213,10 @@ impl PublishHandler<'_> {
         });
         entry.pace.record_publish(self.turn.now());
         self.turn.record_publish(entry.pace.forward_patience());
+        // Whoever receives this message may go on to read what the client has retained before it.
+        if !publish.retain && mem::take(&mut entry.has_lingering_retain) {
+            self.shared.proposals.hurry();
+        }
         let client = entry.session.client_id();
         let is_authorized = entry
             .access
@@ -522,7 +527,7 @@ impl PublishHandler<'_> {
                 command,
                 mem::take(&mut appends),
                 publisher,
-                origin.detached_ack,
+                origin,
             );
         }
         drop(router);
@@ -687,8 +692,16 @@ impl PublishHandler<'_> {
         command: Command,
         appends: Appends,
         publisher: Option<Publisher>,
-        detached_ack: Option<PendingAckId>,
+        origin: &PublishOrigin,
     ) {
+        let detached_ack = origin.detached_ack;
+        let is_awaited = publisher.is_some()
+            || detached_ack.is_some()
+            || appends.for_sessions.is_some()
+            || appends.for_objects.is_some();
+        let lingering_session = origin.session.filter(|_| {
+            !is_awaited && retained::may_linger(self.shared, &command, self.turn.now())
+        });
         if plan.live != LiveDelivery::Done {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
@@ -715,7 +728,13 @@ impl PublishHandler<'_> {
             detached_ack,
             forwarded_to,
         };
-        self.turn.propose(command, continuation);
+        let Some(session) = lingering_session else {
+            return self.turn.propose(command, continuation);
+        };
+        self.sessions[session].has_lingering_retain = true;
+        let update = retained::into_update(command, self.shared.control.cluster_time());
+        self.turn
+            .propose_with_patience(update, continuation, Patience::Background);
     }
 
     /// A retransmission is acknowledged instead if all `shards` have it. They are the result of

@@ -9,7 +9,7 @@ use std::mem;
 use quorate_model::ids::NodeId;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::peers::{BatchKey, BatchWriter, LinkFault, TailMarker, TailPosition};
+use crate::internode::peers::{BatchKey, BatchWriter, LinkFault, Marker, TailPosition};
 use crate::messaging::persistent::WillRecipient;
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
@@ -73,7 +73,7 @@ impl TailQueries {
                 needs_barrier,
             });
         }
-        send(peer, turn.reactor(), TailMarker::Query(position), shared);
+        send(peer, turn.reactor(), Marker::Query(position), shared);
         let query = self
             .sent
             .entry((peer, position, recipient))
@@ -165,12 +165,7 @@ impl ReceivedQuery {
         let TailPosition { shard, end } = self.position;
         let is_reached = turn.is_draining() || shared.log.poll_delivered(shard, end);
         if is_reached {
-            send(
-                self.peer,
-                self.lane,
-                TailMarker::Report(self.position),
-                shared,
-            );
+            send(self.peer, self.lane, Marker::Report(self.position), shared);
         }
         is_reached
     }
@@ -187,7 +182,7 @@ fn can_report(peer: NodeId, shared: &Shared) -> bool {
     is_able && link.is_some_and(|link| link.fault() != Some(LinkFault::Stalled))
 }
 
-fn send(peer: NodeId, lane: ReactorNumber, marker: TailMarker, shared: &Shared) {
+fn send(peer: NodeId, lane: ReactorNumber, marker: Marker, shared: &Shared) {
     if let Some(link) = shared.peers.sender(peer) {
         // If the link has been closed, the timer of the node that has asked ends the wait.
         let _ = link.send(lane, BatchWriter::with_marker(marker), Vec::new());

@@ -1,6 +1,7 @@
 //! Builds the command that stores a retained message, and checks it against the cluster's quota.
 
 use quorate_model::access::UserName;
+use quorate_model::ids::Timestamp;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
 use quorate_model::retained::{self, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
@@ -11,6 +12,7 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::internode::batching::Patience;
 use crate::internode::proposals::ClientWill;
 use crate::shared::Shared;
 use crate::state::session::SessionEntry;
@@ -61,6 +63,51 @@ pub(crate) fn retain_command(
             owner,
             publisher,
         },
+    }
+}
+
+/// Whether `command`, for which nothing waits, may linger as an update. It must replace a value
+/// that the same client has retained, and that nothing is known to be about to replace or remove:
+/// the update would then be ignored although it came later.
+pub(crate) fn may_linger(shared: &Shared, command: &Command, now: MonotonicTime) -> bool {
+    let Command::Retain { topic, owner, .. } = command else {
+        return false;
+    };
+    let (proposals, control) = (&shared.proposals, &*shared.control);
+    // The view is read last, so that a value which commits meanwhile is not missed.
+    if !proposals.is_worth_lingering(Patience::Background, shared.config.batch_interval_ms())
+        || proposals.has_other_writer(topic, owner)
+        || shared.pending_retained.may_be_pending(topic, control, now)
+    {
+        return false;
+    }
+    let mut is_own = false;
+    control.view(&mut |view| {
+        is_own = view.cluster_version() >= 4
+            && view
+                .retained(topic)
+                .is_some_and(|retained| retained.owner == *owner);
+    });
+    is_own
+}
+
+/// Makes a command that [`may_linger`] conditional, so that it cannot replace a later value.
+pub(crate) fn into_update(command: Command, published_at: Timestamp) -> Command {
+    let Command::Retain {
+        topic,
+        message,
+        owner,
+        publisher,
+    } = command
+    else {
+        panic!("only `Retain` may linger: {command:?}");
+    };
+    Command::UpdateRetained {
+        topic,
+        message,
+        owner,
+        publisher,
+        published_at,
     }
 }
 

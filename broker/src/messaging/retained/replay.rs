@@ -40,6 +40,7 @@ use quorate_mqtt::time::MonotonicTime;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
+use crate::state::mailbox::Path;
 use crate::state::session::{
     DeliveredLive, LogStamp, ReplayWindow, RetainedCursor, Sessions, Target,
 };
@@ -608,6 +609,7 @@ impl ReplayHandler<'_> {
         });
         let outcome = delivery.deliver_to_session(&message_ref, &mut target, stamp);
         delivery.count_dropped(target.session, outcome);
+        delivery.track_retained(&message_ref, Path::Replay, [target.session]);
         outcome
     }
 }

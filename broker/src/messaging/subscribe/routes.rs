@@ -44,8 +44,8 @@ pub(crate) fn restore_subscription(
             qos: params.qos,
             no_local: params.no_local,
             retain_as_published: params.retain_as_published,
-            // Restoring a subscription does not send retained messages again.
-            retain_handling: RetainHandling::Never,
+            // This option is not stored. From here on, it only decides about repeats.
+            retain_handling: RetainHandling::IfNew,
         },
         logged_since: if is_logged { since } else { Subscriber::LIVE },
     };

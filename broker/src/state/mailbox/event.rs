@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, UnackedBatch};
 use crate::internode::proposals::FilterSlot;
-use crate::internode::proposals::{ProposalResult, ResyncGuard};
+use crate::internode::proposals::{ProposalResult, ResyncGuard, Writer};
 use crate::state::connection::{Connection, Connections, Pool};
 use crate::state::session::{Sessions, Target};
 use crate::util::Requester;
@@ -232,10 +232,23 @@ pub(crate) struct Dispatch {
     pub(crate) recipient: Recipient,
 }
 
+/// How a message comes to a subscriber. The order of retained messages depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// As it is published, from the reactor `lane` of its publisher's node.
+    Live { writer: Writer, lane: u8 },
+    /// From the log, to a logged subscription. Its node appended it at this revision of the view.
+    Logged(Revision),
+    /// Likewise, but to a live subscription.
+    Addressed(Revision),
+    /// From the view, to a new subscription.
+    Replay,
+}
+
 #[derive(Debug)]
 pub(crate) enum Recipient {
     /// All matching non-shared subscribers on the receiving reactor.
-    Subscribers,
+    Subscribers(Path),
     /// The chosen member of a shared subscription.
     GroupMember {
         target: Target,

@@ -11,7 +11,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(crate) use event::{
-    AcceptedSocket, Dispatch, GroupResponse, Inspection, PublishReply, PublishRequest,
+    AcceptedSocket, Dispatch, GroupResponse, Inspection, Path, PublishReply, PublishRequest,
     ReactorEvent, Recipient, Seek, SourceBatch, StreamReadId,
 };
 use foldhash::fast::FixedState;

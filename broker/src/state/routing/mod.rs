@@ -42,6 +42,7 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
 use quorate_model::topic::shape::ShapeSet;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
+use quorate_mqtt::packet::RetainHandling;
 use quorate_mqtt::session::{GroupIdentity, GroupNumber};
 pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
@@ -383,6 +384,23 @@ impl Router {
         let mut subscriptions =
             matching.filter_map(|key| self.patterns[key.0].subscribers().get(addr));
         subscriptions.any(Subscriber::is_logged)
+    }
+
+    /// A non-shared subscription of the session under which it may get the retained message of
+    /// `topic` again. `is_own` means that the session's client has published that message.
+    pub(crate) fn repeat_subscriber(
+        &self,
+        addr: SessionAddr,
+        topic: &str,
+        is_own: bool,
+        cache: &mut RouterCache,
+    ) -> Option<Subscriber> {
+        let matching = cache.matches(&self.index, topic).iter();
+        let subscribers = matching.filter_map(|key| self.patterns[key.0].subscribers().get(addr));
+        subscribers.copied().find(|subscriber| {
+            let options = subscriber.options;
+            options.retain_handling != RetainHandling::Never && !(options.no_local && is_own)
+        })
     }
 
     /// Returns whether any session on this node reads `topic` from the message log.

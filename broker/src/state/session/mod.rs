@@ -110,6 +110,8 @@ pub(crate) struct SessionEntry {
     pub(crate) is_reclaiming: bool,
     /// Whether the cluster state holds the client's will under `epoch`.
     pub(crate) has_stored_will: bool,
+    /// Whether one of the client's retain commands may still linger in the proposal queue.
+    pub(crate) has_lingering_retain: bool,
     /// Present if the session is stored in the cluster state.
     pub(crate) persistent: Option<Box<PersistentSession>>,
     /// Set when a shared subscription's message finds this session behind, and cleared when it has
@@ -362,6 +364,7 @@ impl Sessions {
             is_reclaiming: false,
             busy_since: None,
             has_stored_will: false,
+            has_lingering_retain: false,
             persistent: None,
             filters: FilterSet::new(),
             retained_cursors: None,

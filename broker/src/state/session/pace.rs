@@ -145,7 +145,7 @@ impl Pace {
     /// So may a distant one that is occasional only because its last PUBCOMP was late.
     pub(crate) const fn release_patience(&self) -> Patience {
         if self.is_publish_occasional && !self.follows_recent_ack && !self.is_waiting() {
-            Patience::FollowUp
+            Patience::Background
         } else {
             self.append_patience()
         }
@@ -264,7 +264,7 @@ mod tests {
         });
         assert_eq!(
             patience,
-            [Patience::FollowUp, Patience::Commit, Patience::FollowUp]
+            [Patience::Background, Patience::Commit, Patience::Background]
         );
         for round in 2..6 {
             refill(&mut pace, round * 1_000, 1, 1);

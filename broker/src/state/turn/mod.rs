@@ -208,6 +208,18 @@ impl Turn {
         self.proposed_cost += self.proposals.add(command, self.reactor, continuation);
     }
 
+    /// Like `propose`, for a command that may linger.
+    pub(crate) fn propose_with_patience(
+        &mut self,
+        command: Command,
+        continuation: Continuation,
+        patience: Patience,
+    ) {
+        let proposals = &self.proposals;
+        self.proposed_cost +=
+            proposals.add_with_patience(command, 0, self.reactor, continuation, patience);
+    }
+
     /// Queues a command whose reply is ignored. `cost` counts towards the size of its proposal.
     pub(crate) fn propose_with_cost(&mut self, command: Command, cost: usize) {
         self.proposed_cost +=

@@ -43,6 +43,8 @@ pub(crate) enum Timer {
     DeferredBatches,
     /// Gives up on the tail queries that have timed out, or whose peer has failed.
     TailQueries,
+    /// Reviews the contested topics of retained messages.
+    Contests,
     /// Retries removing subscriptions from the cluster state.
     UnsubscribeRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.

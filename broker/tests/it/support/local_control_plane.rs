@@ -125,6 +125,11 @@ impl LocalControlPlane {
         assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
     }
 
+    /// Like [`Self::commit`], in an entry that has the current cluster time instead of a fixed one.
+    pub(crate) fn commit_now(&self, command: Command) {
+        self.apply_at(self.cluster_time(), 1, 1, vec![command]);
+    }
+
     /// Makes the view name node 1 as the local node.
     pub(crate) fn set_local_node(&self) {
         self.change_local_node(NodeId::new(1));
@@ -321,10 +326,21 @@ impl LocalControlPlane {
 
     /// Applies `commands` as the next Raft entry, on behalf of `node` in the given incarnation.
     fn apply_as(&self, node: u64, incarnation: u64, commands: Vec<Command>) -> Applied {
+        self.apply_at(ENTRY_TIME, node, incarnation, commands)
+    }
+
+    fn apply_at(
+        &self,
+        time: Timestamp,
+        node: u64,
+        incarnation: u64,
+        commands: Vec<Command>,
+    ) -> Applied {
         let mut state = self.state.lock().unwrap();
         let (state, sequence) = &mut *state;
         *sequence += 1;
         let mut batch = single_request(incarnation, *sequence, commands);
+        batch.time = time;
         batch.requests[0].origin.node = NodeId::new(node);
         let entry = wire::encode_batch(&batch);
         let revision = state.revision().next();
@@ -344,10 +360,12 @@ impl LocalControlPlane {
     }
 }
 
+const ENTRY_TIME: Timestamp = Timestamp::new(1_000);
+
 /// A Raft entry that holds one request from node 1.
 pub(super) fn single_request<C>(incarnation: u64, sequence: u64, commands: Vec<C>) -> Batch<C> {
     Batch {
-        time: Timestamp::new(1_000),
+        time: ENTRY_TIME,
         requests: vec![Request {
             origin: Origin {
                 node: NodeId::new(1),

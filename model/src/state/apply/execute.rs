@@ -98,6 +98,15 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             publisher,
         } => clients::check_publisher(tx, publisher.as_ref())
             .and_then(|()| routes_and_retained::retain(tx, topic, message, owner)),
+        Command::UpdateRetained {
+            topic,
+            message,
+            owner,
+            publisher,
+            published_at,
+        } => clients::check_publisher(tx, publisher.as_ref()).and_then(|()| {
+            routes_and_retained::update_retained(tx, topic, message, owner, *published_at)
+        }),
         Command::ClearRetained { topic, publisher } => {
             clients::check_publisher(tx, publisher.as_ref())
                 .and_then(|()| routes_and_retained::clear_retained(tx, topic))

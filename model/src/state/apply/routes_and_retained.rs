@@ -1,6 +1,8 @@
 //! Command handlers for routes and retained messages.
 
 use crate::access::UserName;
+use crate::ids::Timestamp;
+use crate::retained::handovers;
 use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
@@ -35,6 +37,9 @@ pub(super) fn retain(
     owner: &RetainedOwner,
 ) -> CommandResult {
     tx.view.check_retained(topic, message, owner)?;
+    if !is_held_by(tx, topic, owner) {
+        record_handover(tx, topic);
+    }
     keep_if_unacknowledged(tx, topic);
     let topic = topic.clone();
     let retained = Retained {
@@ -46,8 +51,37 @@ pub(super) fn retain(
     Ok(Reply::Done)
 }
 
+pub(super) fn update_retained(
+    tx: &mut Transaction<'_>,
+    topic: &TopicName,
+    message: &Message,
+    owner: &RetainedOwner,
+    published_at: Timestamp,
+) -> CommandResult {
+    let handovers = &tx.core.rows.retained_handovers;
+    let handover = handovers.get(&handovers::bucket(topic));
+    let may_be_outdated = handover.is_some_and(|time| *time >= published_at);
+    if may_be_outdated && !is_held_by(tx, topic, owner) {
+        return Ok(Reply::Done);
+    }
+    retain(tx, topic, message, owner)
+}
+
+fn is_held_by(tx: &Transaction<'_>, topic: &TopicName, owner: &RetainedOwner) -> bool {
+    let retained = tx.view.retained(topic);
+    retained.is_some_and(|retained| retained.owner == *owner)
+}
+
+fn record_handover(tx: &mut Transaction<'_>, topic: &TopicName) {
+    if tx.view.cluster_version() >= 4 {
+        let handovers = &mut tx.core.rows.retained_handovers;
+        handovers.insert(handovers::bucket(topic), tx.time);
+    }
+}
+
 pub(super) fn clear_retained(tx: &mut Transaction<'_>, topic: &TopicName) -> CommandResult {
     if tx.view.retained(topic).is_some() {
+        record_handover(tx, topic);
         keep_if_unacknowledged(tx, topic);
         let topic = topic.clone();
         tx.emit(Change::RetainedCleared { topic });

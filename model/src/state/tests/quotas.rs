@@ -62,6 +62,41 @@ fn purge_spares_a_retained_message_that_another_principal_has_replaced() {
 }
 
 #[test]
+fn lingering_update_loses_only_to_a_later_handover() {
+    let update = |published_at| Command::UpdateRetained {
+        topic: topic("t"),
+        message: message("update"),
+        owner: RetainedOwner::new(Some("ann"), 1),
+        publisher: None,
+        published_at,
+    };
+    let clear = Command::ClearRetained {
+        topic: topic("t"),
+        publisher: None,
+    };
+    let is_updated = |cluster: &TestCluster| {
+        let retained = cluster.state.view().retained(&topic("t"));
+        retained.is_some_and(|retained| retained.message.payload == b"update")
+    };
+    for (other_write, is_handover) in [
+        (retain_as(Some("bob"), 1, "t", 1), true),
+        (retain_as(Some("ann"), 2, "t", 1), true),
+        (clear, true),
+        (retain_as(Some("ann"), 1, "t", 1), false),
+    ] {
+        let mut cluster = TestCluster::formed();
+        cluster.accepts(retain_as(Some("ann"), 1, "t", 1));
+        cluster.accepts(other_write);
+        let written_at = cluster.state.time();
+        assert_eq!(update(written_at).required_version(), Some(4));
+        cluster.accepts(update(written_at));
+        assert_eq!(is_updated(&cluster), !is_handover);
+        cluster.accepts(update(written_at.plus_millis(1)));
+        assert!(is_updated(&cluster));
+    }
+}
+
+#[test]
 fn neither_a_client_nor_a_principal_can_fill_the_retained_store() {
     let mut cluster = cluster_with(|quotas| quotas.retained_bytes = MIB);
     // Each message is charged 20,480 bytes, about 2 % of the ceiling.

@@ -286,6 +286,10 @@ fn command() -> impl Strategy<Value = Command> {
         4 => (topic(), message(), retained_owner()).prop_map(
             |(topic, message, owner)| Command::Retain { publisher: None, topic, message, owner }
         ),
+        2 => (topic(), message(), retained_owner(), any::<bool>()).prop_map(|(topic, message, owner, is_new)| {
+            let published_at = Timestamp::new(if is_new { u64::MAX } else { 0 });
+            Command::UpdateRetained { publisher: None, topic, message, owner, published_at }
+        }),
         1 => quotas().prop_map(Command::SetQuotas),
         1 => (0..3_u8).prop_map(|shards| Command::CreateLog { shards, replication: 2 }),
         1 => alarm().prop_map(Command::RaiseAlarm),

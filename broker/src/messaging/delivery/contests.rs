@@ -1,0 +1,337 @@
+//! Notices when the copies of retained messages may have reached subscribers out of commit order.
+//!
+//! The copies that come from one *source* arrive in the order of their commits. A topic whose
+//! source changes is *contested*: from then on, the reactor remembers each subscriber's last copy,
+//! until `retained::repeats` has compared that with the retained message.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::BuildHasher;
+use std::mem;
+
+use foldhash::fast::RandomState;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::{MessageRef, SessionNumber};
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::internode::proposals::Writer;
+use crate::state::mailbox::Path;
+use crate::state::turn::{Timer, Turn};
+use crate::util::content_hash;
+use crate::util::ids::{SessionHandle, SessionKey};
+
+/// A contest is reviewed once neither a copy nor a commit has touched its topic for this long. By
+/// then, the copy of the last commit has normally arrived.
+const QUIET_MS: u64 = 128;
+/// The sources of at least this many topics are remembered, and at most of twice as many.
+const RECENT_TOPICS: usize = 16_384;
+/// Beyond this, no contest is opened and no subscriber added to one.
+const MAX_BYTES: usize = 16 * 1024 * 1024;
+/// The approximate memory of a contest without its topic, and of each of its subscribers.
+const CONTEST_BYTES: usize = 512;
+const SUBSCRIBER_BYTES: usize = 48;
+
+#[derive(Debug, Default)]
+pub(crate) struct Contests {
+    /// Two generations of the topics that have had a copy. Neither is iterated.
+    recent: HashMap<TopicHash, History, RandomState>,
+    older: HashMap<TopicHash, History, RandomState>,
+    open: HashMap<TopicHash, Contest, RandomState>,
+    /// Each open contest once, with the time of its next review, in that order.
+    reviews: VecDeque<(MonotonicTime, TopicHash)>,
+    /// The memory of `open`.
+    bytes: usize,
+    has_timer: bool,
+    hasher: RandomState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct TopicHash(u64);
+
+/// The last sources of a topic. A subscription is either live or logged, and sees only its own.
+#[derive(Clone, Copy, Debug, Default)]
+struct History {
+    live: Option<Source>,
+    logged: Option<Source>,
+    /// Whether the last copy was empty.
+    is_cleared: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// A QoS 0 message can overtake the others, both in a session's queue and by bypassing the log.
+    Reactor {
+        writer: Writer,
+        lane: u8,
+        is_qos0: bool,
+    },
+    Log(Option<ClientHash>),
+    Replay,
+}
+
+#[derive(Debug)]
+pub(crate) struct Contest {
+    pub(crate) topic: TopicName,
+    /// The nodes whose copies may not have committed yet.
+    pub(crate) writers: BTreeSet<Writer>,
+    /// The copies from the log had committed by this revision.
+    pub(crate) logged_revision: Revision,
+    /// Whether one of the copies was empty. If not, a topic without a retained message has lost it
+    /// to a quota, an expiry or an operator, none of which subscribers are told.
+    pub(crate) has_deletion: bool,
+    /// The revision of the retained message at the last review.
+    pub(crate) stored: Option<Revision>,
+    /// When a copy last arrived, or a review found `stored` changed.
+    pub(crate) touched_at: MonotonicTime,
+    /// The hash of the payload that each subscriber has had last.
+    pub(crate) last_copies: BTreeMap<SessionKey, (SessionNumber, u64)>,
+}
+
+/// A copy on a contested topic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ContestedCopy {
+    topic: TopicHash,
+    payload_hash: u64,
+}
+
+impl Source {
+    fn new(message: &MessageRef<'_>, path: Path) -> Self {
+        match path {
+            Path::Live { writer, lane } => Self::Reactor {
+                writer,
+                lane,
+                is_qos0: message.meta.qos == QoS::AtMostOnce,
+            },
+            Path::Logged(_) | Path::Addressed(_) => Self::Log(message.meta.publisher),
+            Path::Replay => Self::Replay,
+        }
+    }
+
+    const fn writer(self) -> Option<Writer> {
+        match self {
+            Self::Reactor { writer, .. } => Some(writer),
+            Self::Log(_) | Self::Replay => None,
+        }
+    }
+}
+
+impl Contest {
+    fn bytes(&self) -> usize {
+        CONTEST_BYTES + self.topic.as_str().len() + self.last_copies.len() * SUBSCRIBER_BYTES
+    }
+
+    pub(crate) fn is_quiet(&self, now: MonotonicTime) -> bool {
+        now >= self.touched_at.plus_millis(QUIET_MS)
+    }
+
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.writers.iter().filter_map(|writer| match writer {
+            Writer::Local => None,
+            Writer::Peer(node) => Some(*node),
+        })
+    }
+}
+
+impl Contests {
+    /// Records a copy of a retained message. If its topic is contested, pass the result to `record`
+    /// for each recipient.
+    pub(super) fn observe(
+        &mut self,
+        message: &MessageRef<'_>,
+        path: Path,
+        turn: &mut Turn,
+    ) -> Option<ContestedCopy> {
+        let topic = TopicHash(self.hasher.hash_one(message.topic));
+        let source = Source::new(message, path);
+        let (is_live, is_logged) = match path {
+            Path::Live { .. } => (true, message.meta.qos == QoS::AtMostOnce),
+            Path::Addressed(_) => (true, false),
+            Path::Logged(_) => (false, true),
+            Path::Replay => (true, true),
+        };
+        let history = self.history(topic);
+        let was_cleared = mem::replace(&mut history.is_cleared, message.payload.is_empty());
+        let mut previous = [None; 2];
+        if is_live {
+            previous[0] = history.live.replace(source);
+        }
+        if is_logged {
+            previous[1] = history.logged.replace(source);
+        }
+        let previous = previous.into_iter().flatten();
+        // A replay waits for the copies before it, so it is never late itself.
+        let is_contested = source != Source::Replay && previous.clone().any(|last| last != source);
+        if is_contested && !self.open.contains_key(&topic) {
+            self.open_contest(topic, message.topic, turn);
+        }
+        let contest = self.open.get_mut(&topic)?;
+        let sources = previous.chain([source]);
+        contest.writers.extend(sources.filter_map(Source::writer));
+        if let Path::Logged(revision) | Path::Addressed(revision) = path {
+            contest.logged_revision = revision.max(contest.logged_revision);
+        }
+        contest.has_deletion |= was_cleared || message.payload.is_empty();
+        if source != Source::Replay {
+            contest.touched_at = turn.now();
+        }
+        Some(ContestedCopy {
+            topic,
+            payload_hash: content_hash(message.payload),
+        })
+    }
+
+    fn history(&mut self, topic: TopicHash) -> &mut History {
+        if self.recent.len() >= RECENT_TOPICS {
+            mem::swap(&mut self.recent, &mut self.older);
+            self.recent.clear();
+        }
+        let older = &self.older;
+        let entry = self.recent.entry(topic);
+        entry.or_insert_with(|| older.get(&topic).copied().unwrap_or_default())
+    }
+
+    fn open_contest(&mut self, hash: TopicHash, topic: &str, turn: &mut Turn) {
+        if self.bytes >= MAX_BYTES {
+            return;
+        }
+        let Ok(topic) = TopicName::new(topic) else {
+            return;
+        };
+        let contest = Contest {
+            topic,
+            writers: BTreeSet::new(),
+            logged_revision: Revision::default(),
+            has_deletion: false,
+            stored: None,
+            touched_at: turn.now(),
+            last_copies: BTreeMap::new(),
+        };
+        self.insert(hash, contest, turn);
+    }
+
+    fn insert(&mut self, hash: TopicHash, contest: Contest, turn: &mut Turn) {
+        self.bytes += contest.bytes();
+        self.open.insert(hash, contest);
+        self.reviews
+            .push_back((turn.now().plus_millis(QUIET_MS), hash));
+        self.set_timer(turn);
+    }
+
+    fn set_timer(&mut self, turn: &mut Turn) {
+        if !self.has_timer
+            && let Some((due, _)) = self.reviews.front()
+        {
+            self.has_timer = true;
+            turn.set_timer(turn.now().plus_millis(1).max(*due), Timer::Contests);
+        }
+    }
+
+    pub(super) fn record(&mut self, copy: ContestedCopy, session: SessionHandle) {
+        let Some(contest) = self.open.get_mut(&copy.topic) else {
+            return;
+        };
+        let last_copy = (session.number, copy.payload_hash);
+        if let Some(known) = contest.last_copies.get_mut(&session.key) {
+            *known = last_copy;
+        } else if self.bytes < MAX_BYTES {
+            contest.last_copies.insert(session.key, last_copy);
+            self.bytes += SUBSCRIBER_BYTES;
+        }
+    }
+
+    /// Removes a contest that is due for review. Unless the caller passes it to `keep`, it ends.
+    pub(crate) fn take_due(&mut self, now: MonotonicTime) -> Option<Contest> {
+        let (due, hash) = *self.reviews.front()?;
+        if due > now {
+            return None;
+        }
+        self.reviews.pop_front();
+        let Some(contest) = self.open.remove(&hash) else {
+            panic!("a review was scheduled without a contest");
+        };
+        self.bytes -= contest.bytes();
+        Some(contest)
+    }
+
+    pub(crate) fn keep(&mut self, contest: Contest, turn: &mut Turn) {
+        let hash = TopicHash(self.hasher.hash_one(contest.topic.as_str()));
+        self.insert(hash, contest, turn);
+    }
+
+    /// Records that subscribers have been sent the retained message again, so that any further copy
+    /// contests the topic anew.
+    pub(crate) fn record_repeat(&mut self, topic: &TopicName) {
+        let history = self.history(TopicHash(self.hasher.hash_one(topic.as_str())));
+        history.live = Some(Source::Replay);
+        history.logged = Some(Source::Replay);
+    }
+
+    /// Must end each run of the timer.
+    pub(crate) fn finish_reviews(&mut self, turn: &mut Turn) {
+        self.has_timer = false;
+        self.set_timer(turn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fixture::{Fixture, message};
+
+    const LOCAL: Path = Path::Live {
+        writer: Writer::Local,
+        lane: 0,
+    };
+    const PEER: Path = Path::Live {
+        writer: Writer::Peer(NodeId::new(2)),
+        lane: 0,
+    };
+    const LOGGED: Path = Path::Logged(Revision::new(1));
+
+    fn retained(qos: QoS) -> MessageRef<'static> {
+        let mut message = message(qos, b"x");
+        message.meta.retain = true;
+        message
+    }
+
+    #[test]
+    fn topic_is_contested_only_when_a_subscription_may_see_two_sources() {
+        let (qos0, qos1) = (QoS::AtMostOnce, QoS::AtLeastOnce);
+        for (copies, is_contested) in [
+            (&[(PEER, qos0), (PEER, qos0)][..], false),
+            (&[(PEER, qos1), (LOGGED, qos1), (PEER, qos1)], false),
+            (&[(PEER, qos0), (Path::Replay, qos0)], false),
+            (&[(Path::Replay, qos0), (PEER, qos0)], true),
+            (&[(LOCAL, qos0), (PEER, qos0)], true),
+            (&[(PEER, qos1), (PEER, qos0)], true),
+            (&[(PEER, qos0), (LOGGED, qos1)], true),
+        ] {
+            let turn = &mut Fixture::new().turn;
+            let mut contests = Contests::default();
+            for (path, qos) in copies {
+                contests.observe(&retained(*qos), *path, turn);
+            }
+            assert_eq!(!contests.open.is_empty(), is_contested, "{copies:?}");
+        }
+    }
+
+    #[test]
+    fn contests_and_their_history_are_bounded() {
+        let turn = &mut Fixture::new().turn;
+        let mut contests = Contests::default();
+        for number in 0..3 * RECENT_TOPICS {
+            let topic = number.to_string();
+            let mut message = retained(QoS::AtMostOnce);
+            message.topic = &topic;
+            for path in [LOCAL, PEER] {
+                contests.observe(&message, path, turn);
+            }
+        }
+        assert!(contests.recent.len() + contests.older.len() <= 2 * RECENT_TOPICS);
+        assert!(contests.bytes < MAX_BYTES + 2 * CONTEST_BYTES);
+        while contests.take_due(MonotonicTime::NEVER).is_some() {}
+        assert_eq!(contests.bytes, 0);
+    }
+}
