@@ -329,6 +329,8 @@ pub enum Incoming {
 #[derive(Debug)]
 pub struct IncomingMessage {
     pub topic: String,
+    /// A Kafka record's key, which tells the server's publishers apart better than the topic does.
+    pub key: Option<String>,
     pub payload: Vec<u8>,
     pub qos: QoS,
     pub retain: bool,

@@ -140,6 +140,7 @@ fn message(record: &FetchedRecord<'_>, topic: String, properties: &Properties) -
     write_properties(&properties, &mut encoded);
     IncomingMessage {
         topic,
+        key: record.key.map(property_text),
         payload: record.value.unwrap_or_default().to_vec(),
         qos: QoS::AtLeastOnce,
         retain: false,

@@ -185,6 +185,7 @@ impl MqttSource<'_> {
         write_properties(&properties, &mut encoded);
         Incoming::Message(IncomingMessage {
             topic,
+            key: None,
             payload: message.payload.clone(),
             qos: message.qos,
             retain: message.retain && self.bridge.keeps_retain,

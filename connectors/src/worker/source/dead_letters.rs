@@ -27,6 +27,8 @@ const UNPUBLISHABLE: &str = "$SYS/unpublishable";
 /// A message with more payload or properties is stored in parts.
 const PART_BYTES: usize = 4 << 20;
 const MAX_PROPERTY_BYTES: usize = 512 << 10;
+/// The alarm offers no command for a longer client ID.
+const MAX_CLIENT_ID_BYTES: usize = 252;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -90,6 +92,7 @@ impl DeadLetters<'_> {
         let hash = stable_hash(stable_hash(0, &message.properties), &message.payload);
         let partial = self.partial.filter(|(other, _)| *other == hash);
         let stored = partial.map_or(0, |(_, parts)| parts);
+        let client_id = client_id(message);
         let mut parts = 0;
         for (field, bytes) in fields {
             let count = bytes.len().div_ceil(PART_BYTES);
@@ -100,6 +103,7 @@ impl DeadLetters<'_> {
                 }
                 let part = IncomingMessage {
                     topic: UNPUBLISHABLE.to_owned(),
+                    key: client_id.clone(),
                     payload: chunk.to_vec(),
                     properties: properties.to_vec(),
                     ..*message
@@ -115,6 +119,7 @@ impl DeadLetters<'_> {
 
     fn encode(&self, message: &IncomingMessage, reason: &str) -> DeadLetter {
         let principal = principal(&self.context.name);
+        let client_id = client_id(message);
         let now = self.host.cluster_time();
         let expiry_ms = message.expiry_s.map(|seconds| u64::from(seconds) * 1_000);
         let record = Record {
@@ -123,7 +128,7 @@ impl DeadLetters<'_> {
             publisher: None,
             expires: expiry_ms.map(|millis| now.plus_millis(millis)),
             author: Author {
-                client_id: Some(&principal),
+                client_id: Some(client_id.as_deref().unwrap_or(&principal)),
                 principal: Some(&principal),
             },
             delay: None,
@@ -227,6 +232,13 @@ impl DeadLetters<'_> {
     }
 }
 
+/// Stands for the message's publisher on the server, so that the largest pays for a full source.
+fn client_id(message: &IncomingMessage) -> Option<String> {
+    let mut names = message.key.iter().chain([&message.topic]);
+    let name = names.find(|name| !name.is_empty())?;
+    Some(sanitize(name, &Options::default(), MAX_CLIENT_ID_BYTES))
+}
+
 /// A reason quotes only the message, and no response that could contain a secret.
 fn stored_reason(reason: &str) -> String {
     sanitize(reason, &Options::default(), Failure::MAX_REASON_BYTES)
@@ -239,6 +251,7 @@ fn decode(stored: &FetchedMessage<'_>, row: Option<&Pending>, now: Timestamp) ->
         .map(|time| time.millis_since(now).div_ceil(1_000));
     let message = IncomingMessage {
         topic: stored.topic.to_owned(),
+        key: None,
         payload: record.payload.to_vec(),
         qos: record.qos,
         retain: record.retain,

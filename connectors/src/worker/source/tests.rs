@@ -123,11 +123,13 @@ impl Host for Node {
 #[derive(Clone, Copy)]
 struct Server {
     topics: &'static [&'static str],
+    key: Option<&'static str>,
     payload_bytes: usize,
 }
 
 const SERVER: Server = Server {
     topics: TOPICS,
+    key: None,
     payload_bytes: 0,
 };
 
@@ -160,6 +162,7 @@ impl Source for Connection {
         for topic in &self.server.topics[self.next..] {
             batch.push(Incoming::Message(IncomingMessage {
                 topic: (*topic).to_owned(),
+                key: self.server.key.map(str::to_owned),
                 payload: vec![0; self.server.payload_bytes],
                 qos: QoS::AtLeastOnce,
                 retain: false,
@@ -235,6 +238,34 @@ async fn rejected_messages_are_stored_together_and_the_others_published() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dead_letter_belongs_to_its_key_or_else_its_topic() {
+    let long_key: &'static str = "é".repeat(40_000).leak();
+    for (key, payload_bytes, expected) in [
+        (None, 0, vec!["b", "#"]),
+        (Some(""), 0, vec!["b", "#"]),
+        (Some("meter"), 0, vec!["meter"; 2]),
+        (Some(long_key), 0, vec![&long_key[..252]; 2]),
+        (None, 6 << 20, vec!["b", "b", "#", "#"]),
+    ] {
+        let server = Server {
+            topics: &["b", "#"],
+            key,
+            payload_bytes,
+        };
+        let node = Node::refusing(ReasonCode::NotAuthorized, 100);
+        let host = run_source(server, node, false).await;
+        let letters = host.dead_letters.lock().concat();
+        let mut client_ids = Vec::new();
+        for letter in &letters {
+            let author = Record::decode(&letter.record).unwrap().author;
+            assert!(author.principal.unwrap().starts_with("source:"));
+            client_ids.push(author.client_id.unwrap());
+        }
+        assert_eq!(client_ids, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn batch_of_rejected_messages_takes_linear_work() {
     static INVALID: [&str; 3_000] = ["#"; 3_000];
     let topics = &INVALID;
@@ -249,6 +280,7 @@ async fn large_messages_are_stored_completely_and_once_despite_a_refusal() {
         let server = Server {
             topics: &["#", "#"],
             payload_bytes,
+            ..SERVER
         };
         let node = Node::default();
         node.has_room.lock().extend([true, false]);

@@ -448,14 +448,6 @@ impl Leader<'_> {
             let id = object.id;
             let old = catalog.usage(id);
             let cap_bytes = self.shares.caps.get(&id).copied();
-            if object.spec.kind() == ObjectKind::Source {
-                let new = ObjectUsage {
-                    cap_bytes,
-                    ..ObjectUsage::default()
-                };
-                commands.extend(usage_change(id, old, new));
-                continue;
-            }
             let status = catalog.status(id);
             let full_in_secs = self.reporter.seconds_left(object, status, &tables, now);
             let is_urgent = changed.contains(&id);
@@ -464,7 +456,10 @@ impl Leader<'_> {
                 self.reporter
                     .holders((id, part), &accounts, &tables, is_urgent)
             });
-            if status.is_dropping && matches!(waiting, Holders::None) {
+            if object.spec.kind() == ObjectKind::Source {
+                // Only the dead letters that an operator retries are waiting.
+                waiting = Holders::None;
+            } else if status.is_dropping && matches!(waiting, Holders::None) {
                 // The alarm outlasts the backlog, and must still name its cause.
                 waiting = Holders::Unchanged;
             }

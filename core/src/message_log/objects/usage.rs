@@ -52,7 +52,8 @@ impl Reporter {
         let bytes = Part::Waiting.bytes(object.id, tables);
         let is_meant_to_fill =
             spec.kind() == ObjectKind::Stream && spec.overflow == Overflow::DropOldest;
-        if is_meant_to_fill || !Forecast::is_needed(bytes, spec.max_bytes) {
+        let has_only_retries = spec.kind() == ObjectKind::Source;
+        if is_meant_to_fill || has_only_retries || !Forecast::is_needed(bytes, spec.max_bytes) {
             self.forecasts.remove(&object.id);
             return None;
         }

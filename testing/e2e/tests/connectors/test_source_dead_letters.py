@@ -88,3 +88,21 @@ def test_full_source_drops_dead_letters_if_told_to(rig, source):
     source.run("update", overflow="drop-oldest", yes=True)
     wait_for_stats(source, dead_letters=9, dropped=1)
     source.wait_until("is flagged", lambda: "dropping" in source.run("show")["status"])
+
+
+def test_flood_of_one_topic_drops_only_its_own_dead_letters(rig, source):
+    source.run("update", max_bytes="100KB", overflow="drop-oldest", yes=True)
+    rare = f"{rig.name}/rare"
+    rig.publisher.publish(rare, "oldest")
+    rig.publish(*(number.ljust(10_000) for number in numbered(50)))
+    rig.publisher.publish(f"{rig.name}/good", "good")
+    source.wait_for_worker(delivered=1, rejected=51)
+    source.wait_until("has dropped", lambda: (source.run("show")["stats"] or {}).get("dropped"))
+
+    def largest():
+        return [share["client"] for share in source.run("show")["dead_letter_publishers"]]
+
+    source.wait_until("names the flood", lambda: largest()[:1] == [rig.topic])
+    source.run("dead-letters", purge=True, client=rig.topic, yes=True)
+    wait_for_stats(source, dead_letters=1)
+    assert [letter["client"] for letter in source.run("dead-letters")["messages"]] == [rare]

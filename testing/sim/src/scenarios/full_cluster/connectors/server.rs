@@ -290,6 +290,7 @@ impl Source for SourceConnection {
 fn incoming(record: u64) -> Incoming {
     Incoming::Message(IncomingMessage {
         topic: SOURCE_TOPIC.to_owned(),
+        key: None,
         payload: record.to_string().into_bytes(),
         qos: QoS::AtLeastOnce,
         retain: false,
