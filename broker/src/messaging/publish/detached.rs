@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{NodeId, Offset};
 use quorate_model::session::will::WillKind;
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 
-use super::plan::{Plan, RetainAction};
+use super::plan::{Plan, Refusal, RetainAction};
 use super::tail_queries::Unreported;
 use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::message_log::LogWaiter;
@@ -237,6 +237,7 @@ impl PublishHandler<'_> {
         let waiter = Waiter::Request {
             reply,
             is_matched: false,
+            is_from_source: source.is_some(),
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0);
         if let Err(reason) = self.start_request(&message, source.as_deref(), ack_id) {
@@ -288,6 +289,17 @@ impl PublishHandler<'_> {
         Ok(())
     }
 
+    pub(super) fn refuse_request(&mut self, ack_id: PendingAckId, refusal: Refusal) {
+        let reason = match self.publishes.pending_acks.get_mut(ack_id) {
+            Some(Waiter::Request {
+                is_from_source: true,
+                ..
+            }) => refusal.reason_for_source(),
+            _ => refusal.reason(),
+        };
+        self.fail_with(ack_id, reason);
+    }
+
     /// Makes the message wait for the peers, the log and the retained store, as far as `plan`
     /// involves them.
     pub(super) fn expect_detached_confirmations(
@@ -313,6 +325,9 @@ impl PublishHandler<'_> {
             Some(Waiter::Request { .. })
         );
         match reply {
+            Some(Reply::Rejected(Rejection::TooLarge { .. })) if is_request => {
+                self.refuse_request(ack_id, Refusal::OverRetainedQuota);
+            }
             Some(Reply::Rejected(_)) if is_request => {
                 self.fail_with(ack_id, ReasonCode::QuotaExceeded);
             }

@@ -87,6 +87,7 @@ enum Waiter {
     Request {
         reply: PublishReply,
         is_matched: bool,
+        is_from_source: bool,
     },
 }
 
@@ -743,13 +744,7 @@ impl PublishHandler<'_> {
         if refusal == Refusal::OverRetainedQuota {
             self.count_not_retained();
         }
-        let reason = match refusal {
-            Refusal::Temporary => ReasonCode::ServerBusy,
-            Refusal::OverRetainedQuota
-            | Refusal::BacklogFull
-            | Refusal::ObjectFull
-            | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
-        };
+        let reason = refusal.reason();
         if let Some(publisher) = &origin.publisher {
             let is_looking_up = self.start_lookup(publisher, reason, shards);
             if is_looking_up {
@@ -765,7 +760,7 @@ impl PublishHandler<'_> {
                 publisher.session,
                 Input::PublishResult(publisher.ack_token, Err(reason)),
             ),
-            (None, Some(ack_id)) if origin.is_request => self.fail_with(ack_id, reason),
+            (None, Some(ack_id)) if origin.is_request => self.refuse_request(ack_id, refusal),
             _ => panic!("a publish without an ack was refused: {refusal:?}"),
         }
     }
@@ -875,7 +870,9 @@ impl PublishHandler<'_> {
             Some(Waiter::Will(id)) => self.turn.remove_will(*id),
             Some(Waiter::Delayed(lease)) => lease.ack(),
             Some(Waiter::Event) => self.publishes.unconfirmed_events -= 1,
-            Some(Waiter::Request { reply, is_matched }) => _ = reply.send(Ok(is_matched)),
+            Some(Waiter::Request {
+                reply, is_matched, ..
+            }) => _ = reply.send(Ok(is_matched)),
             None => {}
         }
     }

@@ -275,6 +275,7 @@ impl PublishHandler<'_> {
         let waiter = Waiter::Request {
             reply,
             is_matched: false,
+            is_from_source: false,
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0);
         let origin = PublishOrigin {

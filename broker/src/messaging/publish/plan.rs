@@ -4,6 +4,7 @@ use quorate_model::ids::Revision;
 use quorate_model::message_log::{AddresseesBuf, LoggedForBuf};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::reason::ReasonCode;
 
 use crate::messaging::forwarding::{Destinations, MatchedObject};
 use crate::messaging::persistent::{AppendSource, fits_into_log};
@@ -69,6 +70,26 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
+    pub(super) const fn reason(self) -> ReasonCode {
+        match self {
+            Self::Temporary => ReasonCode::ServerBusy,
+            Self::OverRetainedQuota
+            | Self::BacklogFull
+            | Self::ObjectFull
+            | Self::TooLargeForLog => ReasonCode::QuotaExceeded,
+        }
+    }
+
+    /// All of a source's messages wait behind one that exceeds a quota, so it gets that reason only
+    /// where a consumer will make room.
+    pub(super) const fn reason_for_source(self) -> ReasonCode {
+        match self {
+            Self::OverRetainedQuota => ReasonCode::RetainNotSupported,
+            Self::TooLargeForLog => ReasonCode::PacketTooLarge,
+            Self::Temporary | Self::BacklogFull | Self::ObjectFull => self.reason(),
+        }
+    }
+
     pub(super) const fn description(self) -> &'static str {
         match self {
             Self::Temporary => "a queue is full, or the node has not loaded the cluster state",
@@ -228,6 +249,18 @@ mod tests {
         assert_eq!(result, Err(Refusal::Temporary));
         // A will goes to both peers and even to a full log.
         assert_eq!(plan(false, retain_action, destinations), Ok(3));
+    }
+
+    #[test]
+    fn source_is_not_told_to_wait_for_a_message_that_never_fits_into_the_log() {
+        let destinations = Destinations {
+            log_revision: Some(Revision::new(1)),
+            filter_bytes: 8 << 20,
+            ..Destinations::default()
+        };
+        let refusal = plan(true, RetainAction::NotRequested, destinations).unwrap_err();
+        assert_eq!(refusal.reason(), ReasonCode::QuotaExceeded);
+        assert_eq!(refusal.reason_for_source(), ReasonCode::PacketTooLarge);
     }
 
     #[test]

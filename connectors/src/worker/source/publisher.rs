@@ -79,6 +79,10 @@ impl<'a> Publisher<'a> {
                 "the user `{}` may not publish to {topic:?}",
                 self.principal
             ))),
+            ReasonCode::RetainNotSupported => Ok(Step::Rejected(format!(
+                "the message to {topic:?} cannot be retained: a limit on retained messages is \
+                 reached, or they are turned off"
+            ))),
             _ => Ok(Step::Rejected(format!(
                 "{reason}: Quorate rejects the message to {topic:?}"
             ))),

@@ -106,3 +106,15 @@ def test_flood_of_one_topic_drops_only_its_own_dead_letters(rig, source):
     source.run("dead-letters", purge=True, client=rig.topic, yes=True)
     wait_for_stats(source, dead_letters=1)
     assert [letter["client"] for letter in source.run("dead-letters")["messages"]] == [rare]
+
+
+def test_message_over_the_retained_quota_does_not_stop_a_source(rig):
+    node = rig.other_node(overrides=["quotas.max_retained_messages=1"])
+    url = f"mqtt://{HOST}:{rig.node.mqtt_port}"
+    source = rig.source(url, node=node, topic=f"{rig.name}/#")
+    rig.publish("first", retain=True)
+    source.wait_for_worker(delivered=1)
+    rig.publisher.publish(f"{rig.name}/excess", "excess", retain=True)
+    rig.publish("later")
+    source.wait_for_worker(delivered=2, rejected=1, state="running")
+    rig.assert_dead_letters(source, "/excess.* cannot be retained")
