@@ -12,8 +12,10 @@
 //! - `listeners`: the listeners, with their settings and TCP sockets.
 //! - `routing`: the subscriptions of this node, indexed for matching topics.
 //! - `quotas`: what each principal uses on this node.
+//! - `group_overlap`: how much of each principal's groups one topic can match.
 
 pub(crate) mod connection;
+mod group_overlap;
 pub(crate) mod listeners;
 pub(crate) mod mailbox;
 pub(crate) mod quotas;

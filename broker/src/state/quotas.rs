@@ -13,10 +13,12 @@ use quorate_model::access::UserName;
 use quorate_model::limits::{CommandLimit, Resource};
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::shape::{PrincipalShapes, Shape};
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::state::group_overlap::GroupOverlaps;
 use crate::telemetry::metrics::Metrics;
 use crate::util::LogThrottle;
 
@@ -25,11 +27,19 @@ type Accounts = Mutex<BTreeMap<UserName, Weak<Account>>>;
 
 pub(crate) struct LocalQuotas {
     accounts: Arc<Accounts>,
-    shapes: Arc<Mutex<PrincipalShapes>>,
+    anonymous: Arc<Account>,
+    filters: Arc<FilterUsage>,
     metrics: Arc<Metrics>,
     /// Indexed by `Resource`.
     quota_warnings: [LogThrottle; Resource::ALL.len()],
     filter_warning: LogThrottle,
+}
+
+/// The filters of all principals. No other lock may be taken while one of these is held.
+#[derive(Debug, Default)]
+struct FilterUsage {
+    shapes: Mutex<PrincipalShapes>,
+    groups: Mutex<GroupOverlaps>,
 }
 
 /// One principal's usage of this node. Each of its sessions holds one reference.
@@ -37,16 +47,25 @@ pub(crate) struct LocalQuotas {
 pub(crate) struct Account {
     /// The sum of `route_bytes` over the sessions' subscriptions.
     pub(crate) route_bytes: AtomicU64,
-    user: UserName,
+    /// `None` in the account of all anonymous clients, which share only the limit on their groups.
+    user: Option<UserName>,
     accounts: Weak<Accounts>,
-    shapes: Arc<Mutex<PrincipalShapes>>,
+    filters: Arc<FilterUsage>,
 }
 
 impl LocalQuotas {
     pub(crate) fn new(metrics: &Arc<Metrics>) -> Self {
+        let filters = Arc::<FilterUsage>::default();
+        let anonymous = Account {
+            route_bytes: AtomicU64::new(0),
+            user: None,
+            accounts: Weak::new(),
+            filters: Arc::clone(&filters),
+        };
         Self {
             accounts: Arc::default(),
-            shapes: Arc::default(),
+            anonymous: Arc::new(anonymous),
+            filters,
             metrics: Arc::clone(metrics),
             quota_warnings: Default::default(),
             filter_warning: LogThrottle::default(),
@@ -54,16 +73,19 @@ impl LocalQuotas {
     }
 
     /// Returns the principal's account, opening one if it has no session here yet.
-    pub(crate) fn account(&self, user: &UserName) -> Arc<Account> {
+    pub(crate) fn account(&self, user: Option<&UserName>) -> Arc<Account> {
+        let Some(user) = user else {
+            return Arc::clone(&self.anonymous);
+        };
         let mut accounts = self.accounts.lock();
         if let Some(account) = accounts.get(user).and_then(Weak::upgrade) {
             return account;
         }
         let account = Arc::new(Account {
             route_bytes: AtomicU64::new(0),
-            user: user.clone(),
+            user: Some(user.clone()),
             accounts: Arc::downgrade(&self.accounts),
-            shapes: Arc::clone(&self.shapes),
+            filters: Arc::clone(&self.filters),
         });
         accounts.insert(user.clone(), Arc::downgrade(&account));
         account
@@ -77,7 +99,17 @@ impl LocalQuotas {
     /// The complex shapes of the principals' sessions on this node. No other lock may be taken
     /// while this one is held.
     pub(crate) fn shapes(&self) -> MutexGuard<'_, PrincipalShapes> {
-        self.shapes.lock()
+        self.filters.shapes.lock()
+    }
+
+    /// The overlap of the principal's groups once it has joined `group`, if that makes it grow.
+    pub(crate) fn grown_overlap(
+        &self,
+        user: Option<&UserName>,
+        group: &TopicFilter,
+    ) -> Option<usize> {
+        let groups = self.filters.groups.lock();
+        groups.grown_by(principal_key(user), group)
     }
 
     /// Counts a request that exceeded a quota, and logs some of them.
@@ -102,30 +134,52 @@ impl LocalQuotas {
 }
 
 impl Account {
-    /// Counts the filter's shape, if it is complex.
-    pub(crate) fn add_shape(&self, filter: &TopicFilter) {
-        if let Some(shape) = Shape::if_complex(filter.pattern()) {
-            self.shapes.lock().add(self.user.as_str(), &shape);
+    pub(crate) const fn is_anonymous(&self) -> bool {
+        self.user.is_none()
+    }
+
+    /// Counts the filter's shape, if it is complex, and its group, if it is shared.
+    pub(crate) fn add_filter(&self, filter: &TopicFilter) {
+        if let Some(user) = &self.user
+            && let Some(shape) = Shape::if_complex(filter.pattern())
+        {
+            self.filters.shapes.lock().add(user.as_str(), &shape);
+        }
+        if filter.share_group().is_some() {
+            let principal = principal_key(self.user.as_ref());
+            self.filters.groups.lock().add(principal, filter);
         }
     }
 
-    pub(crate) fn remove_shape(&self, filter: &TopicFilter) {
-        if let Some(shape) = Shape::if_complex(filter.pattern()) {
-            self.shapes.lock().remove(self.user.as_str(), &shape);
+    pub(crate) fn remove_filter(&self, filter: &TopicFilter) {
+        if let Some(user) = &self.user
+            && let Some(shape) = Shape::if_complex(filter.pattern())
+        {
+            self.filters.shapes.lock().remove(user.as_str(), &shape);
+        }
+        if filter.share_group().is_some() {
+            let principal = principal_key(self.user.as_ref());
+            self.filters.groups.lock().remove(principal, filter);
         }
     }
 }
 
 impl Drop for Account {
     fn drop(&mut self) {
-        if let Some(accounts) = self.accounts.upgrade() {
+        if let Some(user) = &self.user
+            && let Some(accounts) = self.accounts.upgrade()
+        {
             let mut accounts = accounts.lock();
             // Another reactor may already have opened a new account for the principal.
-            if accounts.get(&self.user).map(Weak::strong_count) == Some(0) {
-                accounts.remove(&self.user);
+            if accounts.get(user).map(Weak::strong_count) == Some(0) {
+                accounts.remove(user);
             }
         }
     }
+}
+
+fn principal_key(user: Option<&UserName>) -> u64 {
+    user.map_or(0, |user| stable_hash(0, user.as_str().as_bytes()))
 }
 
 #[cfg(test)]
@@ -136,7 +190,7 @@ mod tests {
     fn account_ends_with_its_last_session() {
         let quotas = LocalQuotas::new(&Arc::default());
         let user = UserName::new("fleet").unwrap();
-        let sessions = [quotas.account(&user), quotas.account(&user)];
+        let sessions = [quotas.account(Some(&user)), quotas.account(Some(&user))];
         assert_eq!(quotas.session_count(&user), 2);
         drop(sessions);
         assert!(quotas.accounts.lock().is_empty());

@@ -13,6 +13,7 @@ use quorate_mqtt::packet::{Acknowledgement, Connect, LastWill, Packet, Subscript
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use crate::support::users::{broker_with_users, connect_as, mosquitto_hash};
 use crate::support::{Client, TestBroker, message, persistent_connect, to_packet_id, wait_until};
 
 fn broker_with_log() -> TestBroker {
@@ -269,14 +270,20 @@ fn addressed_message_is_delivered_after_the_node_id_has_changed() {
 
 #[test]
 fn qos_2_will_with_too_many_addressees_for_the_log_is_delivered_directly() {
-    let broker = broker_with_log();
+    let (broker, users) = broker_with_users(true);
+    broker.control_plane.enable_message_log();
     let mut subscriber = broker.watcher("t");
     let long_name = "g".repeat(60_000);
-    let join_long_group = |number| {
-        let filter = format!("$share/{long_name}{number}/t");
-        broker.subscriber(Version::V5, "", &filter, QoS::AtMostOnce)
-    };
-    let _members: Vec<Client> = (0..36).map(join_long_group).collect();
+    // No principal can fill a record alone.
+    let mut members = Vec::new();
+    for user in (0..7).map(|number| format!("user-{number}")) {
+        users.set(&user, mosquitto_hash("secret", 101));
+        for id in (0..16).map(|number| format!("{user}-{number}")) {
+            let filter = format!("$share/{long_name}{id}/t");
+            let connect = connect_as(Version::V5, &id, &user, "secret");
+            members.push(broker.subscriber_with(&connect, &filter, QoS::AtMostOnce));
+        }
+    }
     let will = LastWill {
         topic: "t",
         payload: b"gone",
@@ -290,6 +297,7 @@ fn qos_2_will_with_too_many_addressees_for_the_log_is_delivered_directly() {
         ..persistent_connect(Version::V5, "device")
     });
     subscriber.expect_and_ack("t", b"gone");
+    drop(members);
 }
 
 /// The client may reuse the packet ID at once. If the log held it and the node failed before

@@ -145,6 +145,45 @@ fn long_filters_of_subscribers_do_not_get_a_publisher_refused() {
 }
 
 #[test]
+fn overlapping_groups_cost_their_principal_and_not_the_publisher() {
+    let (broker, _users) = broker_with_users(true);
+    broker.control_plane.enable_message_log();
+    let name = "x".repeat(60_000);
+    let long = |id: &str| [0, 1, 2, 3, 4].map(|n| format!("$share/{id}-{n}{name}/#"));
+    let connect =
+        |id: &str, user, password| broker.connect(&connect_as(Version::V5, id, user, password));
+    let mut named = Vec::new();
+    let mut anonymous = Vec::new();
+    for (number, expected) in [5, 5, 5, 2, 0].into_iter().enumerate() {
+        let id = format!("named-{number}");
+        let mut client = connect(&id, "alice", "pencil");
+        assert_eq!(granted(&mut client, long(&id)), expected);
+        named.push(client);
+        let id = format!("anonymous-{number}");
+        let mut client = broker.client(Version::V5, &id);
+        assert_eq!(granted(&mut client, long(&id)), expected);
+        anonymous.push(client);
+    }
+    // These leave less room than any further group needs.
+    let short = || (0..2_000).map(|n| format!("$share/{n}/#"));
+    assert!(granted(&mut named[4], short()) < 2_000);
+    assert!(granted(&mut anonymous[4], short()) < 2_000);
+
+    let ordinary = || ["$share/workers/jobs/ordinary/+".to_owned()];
+    assert_eq!(granted(&mut named[4], ordinary()), 0);
+    let mut other = connect("other", "bob", "rubber");
+    assert_eq!(granted(&mut other, ordinary()), 1);
+    let mut small = broker.client(Version::V5, "small");
+    assert_eq!(granted(&mut small, ordinary()), 1);
+    drop(named.remove(0));
+    wait_until(|| granted(&mut named[3], ordinary()) == 1);
+
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    let reason = publisher.publish_for_reason(&message("t", QoS::ExactlyOnce, b""));
+    assert!(!reason.is_error(), "{reason:?}");
+}
+
+#[test]
 fn large_packet_is_granted_up_to_the_limit_on_subscriptions() {
     let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscriptions = 11_000);
     let mut client = broker.client(Version::V5, "client");

@@ -811,7 +811,7 @@ impl ClaimHandler<'_> {
         let clean_start = params.clean_start;
         let client = params.client_id.clone();
         let has_will = params.will.is_some();
-        let account = identity.user().map(|user| self.shared.quotas.account(user));
+        let account = self.shared.quotas.account(identity.user());
         let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
         let mut is_will_due = previous_will

@@ -5,6 +5,7 @@ use quorate_model::limits::{Resource, Scope};
 use quorate_model::quota::{Exceeded, SMALL_USAGE_BYTES};
 use quorate_model::retained::QoS;
 use quorate_model::routing::route_bytes;
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
 use quorate_mqtt::limits::Limits;
@@ -18,6 +19,13 @@ use crate::state::session::{FilterSet, SessionEntry, group_cost};
 /// Limits the sum of `group_cost` over one client's filters. A single message can match all of its
 /// groups, and then costs a delivery for each and is forwarded with all of their names.
 const MAX_GROUP_COST: usize = 320 * 1024;
+/// Limits the groups of one principal that a topic can match, on all nodes together. An addressed
+/// message has at least twice as much room for its filters and addressees.
+const MAX_OVERLAP_BYTES: usize = 1024 * 1024;
+/// A principal may have this much of that on each node, however many nodes there are.
+const MIN_NODE_OVERLAP_BYTES: usize = 8 * 1024;
+/// An anonymous client may have this much of shared filters, whatever the others have.
+const ANONYMOUS_GROUP_BYTES: usize = 1024;
 /// Each checkpoint of a session lists its positions in all streams.
 const MAX_OBJECT_SUBSCRIPTIONS: usize = 2_048;
 
@@ -57,6 +65,7 @@ pub(super) fn admit(
     if !filters.contains(filter) {
         check_logged_length(entry, filter).map_err(refuse)?;
         check_client_limits(filters, filter, shared).map_err(refuse)?;
+        check_group_overlap(entry, filter, shared).map_err(refuse)?;
         let quotas = check_complex_shapes(entry, filter, shared)
             .and_then(|()| check_routes(filters, filter, shared));
         if let Err(exceeded) = quotas {
@@ -131,6 +140,46 @@ fn check_client_limits(
     Err((ReasonCode::QuotaExceeded, limit))
 }
 
+/// Keeps a principal's groups from filling the record of another's addressed message. No node knows
+/// the principals of the others' groups, so each allows an equal part of the limit.
+fn check_group_overlap(
+    entry: &SessionEntry,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), ClientLimit> {
+    if filter.share_group().is_none() {
+        return Ok(());
+    }
+    let user = entry.access.user();
+    let overlap = shared.quotas.grown_overlap(user, filter);
+    let Some(overlap) = overlap.filter(|bytes| *bytes > MIN_NODE_OVERLAP_BYTES) else {
+        return Ok(());
+    };
+    let mut nodes = 1;
+    shared
+        .control
+        .view(&mut |view| nodes = serving_nodes(view).max(1));
+    if overlap * nodes <= MAX_OVERLAP_BYTES {
+        return Ok(());
+    }
+    if user.is_none() {
+        // No filter is empty, so further ones cannot change the result.
+        let groups = entry.filters.shared().take(ANONYMOUS_GROUP_BYTES);
+        let own: usize = groups.map(|group| group.as_str().len()).sum();
+        if own + filter.as_str().len() <= ANONYMOUS_GROUP_BYTES {
+            return Ok(());
+        }
+    }
+    let limit = "this node's part of the limit of 1MB on a principal's overlapping groups";
+    Err((ReasonCode::QuotaExceeded, limit))
+}
+
+fn serving_nodes(view: &ClusterView) -> usize {
+    let members = view.members();
+    let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
+    serving.count()
+}
+
 /// Checks the complex shapes of the client, its principal and this node. The cluster checks those
 /// of all persistent sessions, which can move between nodes.
 fn check_complex_shapes(
@@ -167,10 +216,8 @@ fn check_routes(
     // The cluster itself checks the ceiling, which is the only limit on a small principal.
     if local > SMALL_USAGE_BYTES {
         shared.control.view(&mut |view| {
-            let members = view.members();
-            let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
             let total = view.route_bytes() + growth;
-            let own = (local * serving.count() as u64).min(total).max(local);
+            let own = (local * serving_nodes(view) as u64).min(total).max(local);
             result = view.quotas().check_growth(Resource::RouteBytes, total, own);
         });
     }

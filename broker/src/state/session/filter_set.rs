@@ -43,7 +43,7 @@ pub(crate) struct FilterSet {
     bytes: usize,
     /// The sum of `route_bytes` over all filters, which is also charged to `account`.
     route_bytes: u64,
-    /// That of the session's principal. `None` if the client is anonymous.
+    /// That of the session's principal. `None` until a client has connected to the session.
     account: Option<Arc<Account>>,
     /// Computed when it is first needed, which for most sessions is never, and then kept current.
     summary: OnceCell<Box<Summary>>,
@@ -81,24 +81,22 @@ impl FilterSet {
     }
 
     /// Charges the present and future filters to `account` instead of the previous one.
-    pub(crate) fn charge_to(&mut self, account: Option<Arc<Account>>) {
-        if self.account.as_ref().map(Arc::as_ptr) == account.as_ref().map(Arc::as_ptr) {
+    pub(crate) fn charge_to(&mut self, account: Arc<Account>) {
+        if self.account.as_ref().map(Arc::as_ptr) == Some(Arc::as_ptr(&account)) {
             return;
         }
         let route_bytes = self.route_bytes;
         self.refund_all();
-        self.account = account;
+        self.iter().for_each(|filter| account.add_filter(filter));
+        self.account = Some(account);
         self.set_route_bytes(route_bytes);
-        if let Some(account) = &self.account {
-            self.iter().for_each(|filter| account.add_shape(filter));
-        }
     }
 
     /// The caller must then remove the filters, or replace the account.
     fn refund_all(&mut self) {
         self.set_route_bytes(0);
         if let Some(account) = &self.account {
-            self.iter().for_each(|filter| account.remove_shape(filter));
+            self.iter().for_each(|filter| account.remove_filter(filter));
         }
     }
 
@@ -115,8 +113,8 @@ impl FilterSet {
     /// same principal. An anonymous client is a principal of its own.
     pub(crate) fn principal_route_bytes(&self) -> u64 {
         match &self.account {
-            Some(account) => account.route_bytes.load(Ordering::Relaxed),
-            None => self.route_bytes,
+            Some(account) if !account.is_anonymous() => account.route_bytes.load(Ordering::Relaxed),
+            _ => self.route_bytes,
         }
     }
 
@@ -167,7 +165,7 @@ impl FilterSet {
             self.bytes += filter.as_str().len();
             self.set_route_bytes(self.route_bytes + route_bytes(&filter) as u64);
             if let Some(account) = &self.account {
-                account.add_shape(&filter);
+                account.add_filter(&filter);
             }
             if let Some(summary) = self.summary.get_mut() {
                 summary.add(&filter);
@@ -182,7 +180,7 @@ impl FilterSet {
             self.bytes -= filter.as_str().len();
             self.set_route_bytes(self.route_bytes - route_bytes(filter) as u64);
             if let Some(account) = &self.account {
-                account.remove_shape(filter);
+                account.remove_filter(filter);
             }
             if let Some(summary) = self.summary.get_mut() {
                 summary.remove(filter);
