@@ -51,6 +51,10 @@ impl<K: Eq + Hash + Clone> InFlightCommands<K> {
         self.total.load(Ordering::Relaxed) == 0
     }
 
+    pub(crate) fn total(&self) -> usize {
+        self.total.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn count(&self, key: &K) -> u32 {
         self.by_key.lock().get(key).copied().unwrap_or(0)
     }

@@ -89,6 +89,8 @@ pub(crate) struct Proposals {
     pending_retains: InFlightCommands<TopicName>,
     /// Those among these commands that set a message, by topic and owner.
     pending_owners: InFlightCommands<OwnerHash>,
+    /// How many of them are updates.
+    pending_updates: AtomicUsize,
     /// The filters of the `AddRoute` commands whose reply the proposing reactor has not yet
     /// handled. They are stored as hashes because there can be very many; a collision only causes a
     /// harmless extra `AddRoute`.
@@ -142,6 +144,8 @@ pub(crate) struct Waiter {
     retained_topic: Option<TopicName>,
     /// Likewise in `pending_owners`.
     owner: Option<OwnerHash>,
+    /// Whether it counts in `pending_updates`.
+    is_update: bool,
 }
 
 impl Proposals {
@@ -205,11 +209,16 @@ impl Proposals {
             }
             _ => None,
         };
+        let is_update = matches!(command, Command::UpdateRetained { .. });
+        if is_update {
+            self.pending_updates.fetch_add(1, Ordering::Relaxed);
+        }
         let waiter = Waiter {
             reactor,
             continuation,
             retained_topic,
             owner: owner_hash,
+            is_update,
         };
         let cost = bytes + cost;
         let queued = QueuedCommand {
@@ -319,6 +328,12 @@ impl Proposals {
         !self.pending_retains.is_empty()
     }
 
+    /// Whether an uncommitted command may free some of the retained quota. Updates do not count:
+    /// they free little, and some are always pending on a busy node.
+    pub(crate) fn may_free_retained_quota(&self) -> bool {
+        self.pending_retains.total() > self.pending_updates.load(Ordering::Relaxed)
+    }
+
     /// Returns whether an uncommitted command sets or clears the topic's retained message, so that
     /// the one in the cluster state is about to be replaced.
     pub(crate) fn is_retain_pending(&self, topic: &TopicName) -> bool {
@@ -337,6 +352,9 @@ impl Proposals {
     }
 
     fn clear_pending_retain(&self, waiter: &Waiter) {
+        if waiter.is_update {
+            self.pending_updates.fetch_sub(1, Ordering::Relaxed);
+        }
         if let Some(owner) = &waiter.owner {
             self.pending_owners.remove(owner);
         }
@@ -674,6 +692,7 @@ mod tests {
             continuation: Continuation::Nothing,
             retained_topic: Some(topic(name)),
             owner: None,
+            is_update: false,
         };
         for name in ["t", "t", "u"] {
             propose(&proposals, clear(name));

@@ -31,7 +31,7 @@ const RECENT_TOPICS: usize = 16_384;
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 /// The approximate memory of a contest without its topic, and of each of its subscribers.
 const CONTEST_BYTES: usize = 512;
-const SUBSCRIBER_BYTES: usize = 48;
+const SUBSCRIBER_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Contests {
@@ -85,15 +85,34 @@ pub(crate) struct Contest {
     pub(crate) stored: Option<Revision>,
     /// When a copy last arrived, or a review found `stored` changed.
     pub(crate) touched_at: MonotonicTime,
-    /// The hash of the payload that each subscriber has had last.
-    pub(crate) last_copies: BTreeMap<SessionKey, (SessionNumber, u64)>,
+    pub(crate) last_copies: BTreeMap<SessionKey, (SessionNumber, LastCopy)>,
+    sources: Sources,
+    /// A stored message comes once for each recipient, but is hashed only for the first.
+    hashed: Option<(Path, u64)>,
+}
+
+/// The sources of a contest, other than replays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sources {
+    None,
+    One(Source),
+    Several,
+}
+
+/// The copy that a subscriber has had last.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastCopy {
+    /// `None` if it may have overtaken an earlier one in the session's queue.
+    pub(crate) payload_hash: Option<u64>,
+    /// If it came from the log: its publisher, whose later QoS 1 and 2 messages follow from there.
+    pub(crate) logged_by: Option<ClientHash>,
 }
 
 /// A copy on a contested topic.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ContestedCopy {
     topic: TopicHash,
-    payload_hash: u64,
+    pub(super) last_copy: LastCopy,
 }
 
 impl Source {
@@ -104,8 +123,8 @@ impl Source {
                 lane,
                 is_qos0: message.meta.qos == QoS::AtMostOnce,
             },
-            Path::Logged(_) | Path::Addressed(_) => Self::Log(message.meta.publisher),
-            Path::Replay => Self::Replay,
+            Path::Logged(..) | Path::Addressed(_) => Self::Log(message.meta.publisher),
+            Path::Replay(_) => Self::Replay,
         }
     }
 
@@ -120,6 +139,29 @@ impl Source {
 impl Contest {
     fn bytes(&self) -> usize {
         CONTEST_BYTES + self.topic.as_str().len() + self.last_copies.len() * SUBSCRIBER_BYTES
+    }
+
+    fn add_source(&mut self, source: Source) {
+        self.writers.extend(source.writer());
+        self.sources = match self.sources {
+            known if source == Source::Replay => known,
+            Sources::One(known) if known == source => Sources::One(source),
+            Sources::None => Sources::One(source),
+            Sources::One(_) | Sources::Several => Sources::Several,
+        };
+    }
+
+    /// If not, no earlier copy can commit after the last one.
+    pub(crate) fn has_several_sources(&self) -> bool {
+        self.sources == Sources::Several
+    }
+
+    fn hash(&mut self, payload: &[u8], path: Path) -> u64 {
+        let is_stored = matches!(path, Path::Logged(..) | Path::Replay(_));
+        let known = self.hashed.filter(|(last, _)| is_stored && *last == path);
+        let hash = known.map_or_else(|| content_hash(payload), |(_, hash)| hash);
+        self.hashed = Some((path, hash));
+        hash
     }
 
     pub(crate) fn is_quiet(&self, now: MonotonicTime) -> bool {
@@ -148,8 +190,8 @@ impl Contests {
         let (is_live, is_logged) = match path {
             Path::Live { .. } => (true, message.meta.qos == QoS::AtMostOnce),
             Path::Addressed(_) => (true, false),
-            Path::Logged(_) => (false, true),
-            Path::Replay => (true, true),
+            Path::Logged(..) => (false, true),
+            Path::Replay(_) => (true, true),
         };
         let history = self.history(topic);
         let was_cleared = mem::replace(&mut history.is_cleared, message.payload.is_empty());
@@ -167,19 +209,24 @@ impl Contests {
             self.open_contest(topic, message.topic, turn);
         }
         let contest = self.open.get_mut(&topic)?;
-        let sources = previous.chain([source]);
-        contest.writers.extend(sources.filter_map(Source::writer));
-        if let Path::Logged(revision) | Path::Addressed(revision) = path {
+        for source in previous.chain([source]) {
+            contest.add_source(source);
+        }
+        if let Path::Logged(_, revision) | Path::Addressed(revision) = path {
             contest.logged_revision = revision.max(contest.logged_revision);
         }
         contest.has_deletion |= was_cleared || message.payload.is_empty();
         if source != Source::Replay {
             contest.touched_at = turn.now();
         }
-        Some(ContestedCopy {
-            topic,
-            payload_hash: content_hash(message.payload),
-        })
+        let last_copy = LastCopy {
+            payload_hash: Some(contest.hash(message.payload, path)),
+            logged_by: message
+                .meta
+                .publisher
+                .filter(|_| matches!(path, Path::Logged(..))),
+        };
+        Some(ContestedCopy { topic, last_copy })
     }
 
     fn history(&mut self, topic: TopicHash) -> &mut History {
@@ -207,6 +254,8 @@ impl Contests {
             stored: None,
             touched_at: turn.now(),
             last_copies: BTreeMap::new(),
+            sources: Sources::None,
+            hashed: None,
         };
         self.insert(hash, contest, turn);
     }
@@ -232,7 +281,7 @@ impl Contests {
         let Some(contest) = self.open.get_mut(&copy.topic) else {
             return;
         };
-        let last_copy = (session.number, copy.payload_hash);
+        let last_copy = (session.number, copy.last_copy);
         if let Some(known) = contest.last_copies.get_mut(&session.key) {
             *known = last_copy;
         } else if self.bytes < MAX_BYTES {
@@ -260,14 +309,6 @@ impl Contests {
         self.insert(hash, contest, turn);
     }
 
-    /// Records that subscribers have been sent the retained message again, so that any further copy
-    /// contests the topic anew.
-    pub(crate) fn record_repeat(&mut self, topic: &TopicName) {
-        let history = self.history(TopicHash(self.hasher.hash_one(topic.as_str())));
-        history.live = Some(Source::Replay);
-        history.logged = Some(Source::Replay);
-    }
-
     /// Must end each run of the timer.
     pub(crate) fn finish_reviews(&mut self, turn: &mut Turn) {
         self.has_timer = false;
@@ -277,6 +318,9 @@ impl Contests {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::Offset;
+    use quorate_model::message_log::MessageId;
+
     use super::*;
     use crate::runtime::fixture::{Fixture, message};
 
@@ -288,7 +332,12 @@ mod tests {
         writer: Writer::Peer(NodeId::new(2)),
         lane: 0,
     };
-    const LOGGED: Path = Path::Logged(Revision::new(1));
+    const ID: MessageId = MessageId {
+        shard: 0,
+        offset: Offset::new(1),
+    };
+    const LOGGED: Path = Path::Logged(ID, Revision::new(1));
+    const REPLAY: Path = Path::Replay(Revision::new(1));
 
     fn retained(qos: QoS) -> MessageRef<'static> {
         let mut message = message(qos, b"x");
@@ -302,8 +351,8 @@ mod tests {
         for (copies, is_contested) in [
             (&[(PEER, qos0), (PEER, qos0)][..], false),
             (&[(PEER, qos1), (LOGGED, qos1), (PEER, qos1)], false),
-            (&[(PEER, qos0), (Path::Replay, qos0)], false),
-            (&[(Path::Replay, qos0), (PEER, qos0)], true),
+            (&[(PEER, qos0), (REPLAY, qos0)], false),
+            (&[(REPLAY, qos0), (PEER, qos0)], true),
             (&[(LOCAL, qos0), (PEER, qos0)], true),
             (&[(PEER, qos1), (PEER, qos0)], true),
             (&[(PEER, qos0), (LOGGED, qos1)], true),

@@ -15,8 +15,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(crate) use contests::Contest;
 use contests::Contests;
+pub(crate) use contests::{Contest, LastCopy};
 pub(crate) use copies::StoredAt;
 use copies::StoredCopies;
 use dispatch::DispatchBuffers;
@@ -182,7 +182,15 @@ impl DeliveryHandler<'_> {
             && sessions.peek().is_some()
             && let Some(copy) = contests.observe(message, path, self.turn)
         {
-            sessions.for_each(|session| contests.record(copy, self.sessions.handle(session)));
+            // Only a fenced node sends QoS 0 messages ahead of the queued ones.
+            let may_overtake = self.turn.is_fenced() && message.meta.qos == QoS::AtMostOnce;
+            for session in sessions {
+                let mut copy = copy;
+                if may_overtake && self.sessions[session].session.queued_messages() > 0 {
+                    copy.last_copy.payload_hash = None;
+                }
+                contests.record(copy, self.sessions.handle(session));
+            }
         }
     }
 

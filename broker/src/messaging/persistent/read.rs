@@ -567,7 +567,7 @@ impl ReadHandler<'_> {
         let outcome = delivery.deliver_refreshed(message, &mut target, Some(logged.stamp));
         delivery.count_dropped(session, outcome);
         if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
-            let path = Path::Logged(logged.origin.view_revision);
+            let path = Path::Logged(logged.id(), logged.origin.view_revision);
             delivery.track_retained(message, path, [session]);
         }
         outcome != DeliveryOutcome::Deferred

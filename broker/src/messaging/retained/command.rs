@@ -127,7 +127,7 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmissio
     };
     // A larger message would not fit into a proposal.
     let mut exceeds_quota = message.bytes() > MAX_RETAINED_PAYLOAD_BYTES;
-    if !exceeds_quota && (is_retransmission || !shared.proposals.has_pending_retains()) {
+    if !exceeds_quota && (is_retransmission || !shared.proposals.may_free_retained_quota()) {
         shared.control.view(&mut |view| {
             // Expired messages stay in the state for a grace period. The next Raft entries
             // delete those that expired before this time. That frees quota, so rejection is not

@@ -17,7 +17,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::peers::{BatchWriter, Marker};
 use crate::internode::proposals::{CommitQuery, Continuation, Writer};
-use crate::messaging::delivery::{Contest, DeliveryHandler, LocalDelivery};
+use crate::messaging::delivery::{Contest, DeliveryHandler, LastCopy, LocalDelivery};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::session::{Sessions, Target};
@@ -25,8 +25,12 @@ use crate::state::turn::Turn;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 use crate::util::{content_hash, handler};
 
-/// The work of one run of the timer, in contests reviewed and repeats sent.
+/// The work of one run of the timer. A review or a repeat takes one unit, and more if it is large.
 const MAX_WORK: usize = 4_096;
+const BYTES_PER_WORK: usize = 4_096;
+const SUBSCRIBERS_PER_WORK: usize = 64;
+/// A contest ends this long after its topic has become quiet, even if a subscriber has not caught up.
+const MAX_WAIT_MS: u64 = 60_000;
 /// A query is repeated if it has no report after this long.
 const QUERY_TIMEOUT_MS: u64 = 1_000;
 
@@ -95,18 +99,25 @@ impl RepeatHandler<'_> {
         if !contest.is_quiet(now) {
             return;
         }
+        if now >= contest.touched_at.plus_millis(MAX_WAIT_MS) {
+            return contest.last_copies.clear();
+        }
         let Some(stored) = self.read_view(&contest.topic) else {
             return;
         };
         let retained = stored.retained.as_ref();
         let payload = retained.map_or(&[][..], |retained| &retained.message.payload);
-        *budget = budget.saturating_sub(payload.len() / 1024);
+        let payload_work = payload.len() / BYTES_PER_WORK;
+        let review_work = payload_work + contest.last_copies.len() / SUBSCRIBERS_PER_WORK;
+        *budget = budget.saturating_sub(review_work.min(MAX_WORK / 2));
         let payload_hash = content_hash(payload);
+        let needs_repeat = |last_copy: &LastCopy| {
+            last_copy.payload_hash != Some(payload_hash) && !follows_in_log(retained, last_copy)
+        };
         let mut last_copies = contest.last_copies.values();
-        // A lone writer's earlier copies cannot commit after its last one.
-        let is_settled = contest.writers.len() <= 1
+        let is_settled = !contest.has_several_sources()
             && stored.view_revision >= contest.logged_revision
-            && last_copies.all(|(_, hash)| *hash == payload_hash);
+            && !last_copies.any(|(_, last_copy)| needs_repeat(last_copy));
         let lacks_reports = stored.cluster_version < 4 && contest.peers().next().is_some();
         if is_settled || lacks_reports {
             return contest.last_copies.clear();
@@ -124,19 +135,22 @@ impl RepeatHandler<'_> {
         let Some(message) = self.repeat_of(&contest.topic, retained, contest.has_deletion) else {
             return contest.last_copies.clear();
         };
-        contest.last_copies.retain(|key, (number, hash)| {
+        // The recipients share one copy.
+        let message = message.to_shared();
+        let message = MessageRef::from_shared(&message);
+        contest.last_copies.retain(|key, (number, last_copy)| {
             let session = SessionHandle {
                 key: *key,
                 number: *number,
             };
-            if *hash == payload_hash || !self.is_connected(session) {
+            if !needs_repeat(last_copy) || !self.is_connected(session) {
                 return false;
             }
             if *budget == 0 || !self.is_caught_up(*key) {
                 return true;
             }
-            *budget -= 1;
-            self.repeat(*key, &contest.topic, &message);
+            *budget = budget.saturating_sub(1 + payload_work);
+            self.repeat(*key, &message);
             false
         });
     }
@@ -285,7 +299,7 @@ impl RepeatHandler<'_> {
         is_tailing && entry.session.queued_messages() == 0 && !entry.is_replaying()
     }
 
-    fn repeat(&mut self, session: SessionKey, topic: &TopicName, message: &MessageRef<'_>) {
+    fn repeat(&mut self, session: SessionKey, message: &MessageRef<'_>) {
         let client = ClientHash::from_client(self.sessions[session].session.client_id());
         let is_own = message.meta.publisher == Some(client);
         let addr = self.turn.addr(session);
@@ -296,7 +310,6 @@ impl RepeatHandler<'_> {
         let Some(subscriber) = subscriber else {
             return;
         };
-        self.delivery.contests().record_repeat(topic);
         let mut target = Target::new(session, QoS::AtMostOnce, true, subscriber.subscription_id);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
@@ -304,6 +317,14 @@ impl RepeatHandler<'_> {
         let outcome = delivery.deliver_to_session(message, &mut target, None);
         delivery.count_dropped(session, outcome);
     }
+}
+
+/// Whether the retained message is in the log behind `last_copy`, or about to be appended there.
+fn follows_in_log(retained: Option<&Retained>, last_copy: &LastCopy) -> bool {
+    retained.is_some_and(|retained| {
+        let is_logged = retained.message.qos != QoS::AtMostOnce;
+        is_logged && last_copy.logged_by == Some(retained.owner.client())
+    })
 }
 
 /// A peer without a link has been marked down, so none of its commands can commit any more.

@@ -609,7 +609,11 @@ impl ReplayHandler<'_> {
         });
         let outcome = delivery.deliver_to_session(&message_ref, &mut target, stamp);
         delivery.count_dropped(target.session, outcome);
-        delivery.track_retained(&message_ref, Path::Replay, [target.session]);
+        delivery.track_retained(
+            &message_ref,
+            Path::Replay(retained.revision),
+            [target.session],
+        );
         outcome
     }
 }

@@ -10,7 +10,7 @@ use quorate_listener::Socket;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{ObjectId, Offset, Revision};
 use quorate_model::message_log::objects::{ObjectResponse, StreamBatch};
-use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
+use quorate_model::message_log::{Assignment, CatchUpBatch, MessageId, ReadDepth};
 use quorate_model::object::StreamStart;
 use quorate_model::session::client_id::ClientId;
 
@@ -238,11 +238,11 @@ pub(crate) enum Path {
     /// As it is published, from the reactor `lane` of its publisher's node.
     Live { writer: Writer, lane: u8 },
     /// From the log, to a logged subscription. Its node appended it at this revision of the view.
-    Logged(Revision),
+    Logged(MessageId, Revision),
     /// Likewise, but to a live subscription.
     Addressed(Revision),
-    /// From the view, to a new subscription.
-    Replay,
+    /// To a new subscription, from the view, where it has this revision.
+    Replay(Revision),
 }
 
 #[derive(Debug)]
