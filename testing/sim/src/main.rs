@@ -71,11 +71,12 @@ struct Arguments {
     #[arg(long, value_name = "REPLICANTS")]
     #[arg(conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag"])]
     core_load: Option<u64>,
-    /// Count the work per message and per idle second with each of these numbers of replicants
-    #[arg(long, value_name = "REPLICANTS", value_delimiter = ',')]
+    /// Count the work per idle second and per message: of each kind on three nodes with both
+    /// roles, or of persistent ones with each of these numbers of replicants
+    #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', num_args = 0..)]
     #[arg(conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag", "core_load"])]
-    cost: Vec<u64>,
-    /// With --cost: the persistent messages per second, in total
+    cost: Option<Vec<u64>>,
+    /// With --cost: the messages per second, in total
     #[arg(long, default_value_t = 100, requires = "cost")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=2_000))]
     rate: u64,
@@ -117,8 +118,8 @@ fn main() -> Result<ExitCode> {
     let passed = if let Some(replicants) = arguments.core_load {
         report_core_load(replicants)?;
         true
-    } else if !arguments.cost.is_empty() {
-        report_cost(&arguments.cost, arguments.rate)?;
+    } else if let Some(sizes) = &arguments.cost {
+        report_cost(sizes, arguments.rate)?;
         true
     } else if !arguments.feed_lag.is_empty() {
         report_feed_lag(&arguments.feed_lag)?;
@@ -208,17 +209,19 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>> {
 }
 
 fn report_cost(sizes: &[u64], rate: u64) -> Result<()> {
-    println!("replicants  per           entries     RPCs  packets  wake-ups    syncs");
+    if sizes.is_empty() {
+        let cost = cost::measure_kinds(rate).map_err(anyhow::Error::msg)?;
+        println!("{cost}");
+        return Ok(());
+    }
+    println!("replicants  per         {}", cost::Counts::HEADER);
     for replicants in sizes {
         let cost = cost::measure(*replicants, rate).map_err(anyhow::Error::msg)?;
         for (unit, counts) in [
             ("message", cost.per_message),
             ("idle second", cost.per_idle_second),
         ] {
-            println!(
-                "{replicants:>10}  {unit:<12} {:>8.2} {:>8.2} {:>8.2} {:>9.2} {:>8.2}",
-                counts.entries, counts.rpcs, counts.packets, counts.wake_ups, counts.syncs,
-            );
+            println!("{replicants:>10}  {unit:<12}{counts}");
         }
     }
     Ok(())

@@ -12,5 +12,8 @@ pub struct Counters {
     pub packets: AtomicU64,
     /// Polls of async tasks.
     pub wake_ups: AtomicU64,
+    /// Those of the `wake_ups` that step the simulated broker, which has no threads. They happen
+    /// whether or not it has work.
+    pub broker_steps: AtomicU64,
     pub syncs: AtomicU64,
 }

@@ -1,6 +1,19 @@
-//! Asserts the work per persistent message and per idle second. `quorate-sim --cost` prints it.
+//! Asserts the work per message and per idle second. `quorate-sim --cost` prints it.
 
-use quorate_sim::scenarios::full_cluster::cost::{self, Cost};
+use quorate_sim::scenarios::full_cluster::cost::{self, Cost, Counts, Kind};
+
+/// Upper bounds on Raft entries, packets, task polls and syncs.
+type Bounds = [f64; 4];
+
+/// For three nodes with both roles, at 100 messages per second. `None` is an idle second.
+const BOUNDS: [(Option<Kind>, Bounds); 6] = [
+    (Some(Kind::CleanQos0), [0.0, 0.0, 0.0, 0.0]),
+    (Some(Kind::RetainedQos0), [0.0, 0.0, 0.0, 0.0]),
+    (Some(Kind::RetainedQos1), [0.0, 0.0, 0.0, 0.0]),
+    (Some(Kind::PersistentQos1), [0.0, 0.0, 0.0, 0.0]),
+    (Some(Kind::PersistentQos2), [0.0, 0.0, 0.0, 0.0]),
+    (None, [0.0, 0.0, 0.0, 0.0]),
+];
 
 /// Two heartbeats every 100 ms in the metadata group, the cluster time, and the rare heartbeats of the
 /// quiescent shard.
@@ -10,6 +23,30 @@ const IDLE_CORE_RPCS: f64 = 30.0;
 const IDLE_REPLICANT_RPCS: f64 = 8.5;
 /// The keep-alives for the one logged group.
 const IDLE_GROUP_RPCS: f64 = 2.0;
+
+fn is_within_bounds(kind: Option<Kind>, counts: Counts) -> bool {
+    let (_, bounds) = BOUNDS.iter().find(|(row, _)| *row == kind).unwrap();
+    let measured = [
+        counts.entries,
+        counts.packets,
+        counts.wake_ups,
+        counts.syncs,
+    ];
+    let mut pairs = measured.iter().zip(bounds);
+    pairs.all(|(count, bound)| count <= bound)
+}
+
+#[test]
+fn work_for_each_kind_of_message_and_when_idle_is_bounded() {
+    let cost = cost::measure_kinds(100).unwrap();
+    let mut rows = vec![(None, cost.per_idle_second)];
+    for (kind, counts) in &cost.per_message {
+        rows.push((Some(*kind), *counts));
+    }
+    rows.retain(|(kind, counts)| !is_within_bounds(*kind, *counts));
+    let exceeded: Vec<Option<Kind>> = rows.iter().map(|(kind, _)| *kind).collect();
+    assert!(exceeded.is_empty(), "out of bounds: {exceeded:?}\n{cost}");
+}
 
 fn measure(replicants: u64, messages_per_second: u64) -> Cost {
     let cost = cost::measure(replicants, messages_per_second).unwrap();

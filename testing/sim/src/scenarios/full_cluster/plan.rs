@@ -766,7 +766,7 @@ impl FullClusterPlan {
         client
     }
 
-    fn add_client(&mut self, machine: u64) -> &mut ClientPlan {
+    pub(super) fn add_client(&mut self, machine: u64) -> &mut ClientPlan {
         let id = self.clients.len() as u32 + 1;
         self.clients.push(ClientPlan::new(id, machine));
         let last = self.clients.last_mut();

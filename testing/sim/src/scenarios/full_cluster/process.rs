@@ -132,6 +132,8 @@ async fn run_broker(
             .context
             .with_rng(|rng| rng.between(1, MAX_TURN_DELAY_MS));
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        let steps = &process.machine.counters.broker_steps;
+        steps.fetch_add(1, Ordering::Relaxed);
     }
     proposer.abort();
     Ok(())

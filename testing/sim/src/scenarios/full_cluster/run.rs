@@ -290,9 +290,11 @@ impl Cluster {
             .store(true, Ordering::Relaxed);
     }
 
-    /// The clients stay connected, but publish nothing more.
-    pub(super) fn pause_clients(&mut self) {
-        self.stage = Some(Stage::Idle);
+    /// From now on, only the selected clients publish. The others stay connected.
+    pub(super) fn select_publishers(&mut self, is_selected: impl Fn(&ClientPlan) -> bool) {
+        for (client, plan) in self.clients.iter_mut().zip(&self.world.plan.clients) {
+            client.set_publishing(plan.publishing.clone().filter(|_| is_selected(plan)));
+        }
     }
 
     fn enter(&mut self, phase: Phase, stage: Stage) {

@@ -142,6 +142,10 @@ impl Client {
         is_established && self.old_connections.is_empty() && self.session.is_idle()
     }
 
+    pub(super) fn set_publishing(&mut self, publishing: Option<PublishPlan>) {
+        self.plan.publishing = publishing;
+    }
+
     pub(super) const fn repeat_final_publish(&mut self) {
         self.final_publish_sent = false;
     }
