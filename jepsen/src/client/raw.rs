@@ -355,10 +355,9 @@ impl Driver {
         drop(awaiting_rel);
         for filter in finished_reads {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
-            self.reporter
-                .tracker
-                .lock()
-                .enqueue_front(PendingRequest::ReadCleanup);
+            let topic = filter.clone();
+            let cleanup = PendingRequest::ReadCleanup { topic };
+            self.reporter.tracker.lock().enqueue_front(cleanup);
             self.send_request(Request::Unsubscribe { filter })?;
         }
         Ok(())

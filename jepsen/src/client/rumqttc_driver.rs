@@ -49,7 +49,8 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, reporter: StateRe
             Ok(Event::Incoming(packet)) => {
                 let mut tracker = reporter.tracker.lock();
                 for filter in tracker.handle_packet(&packet) {
-                    tracker.enqueue(PendingRequest::ReadCleanup);
+                    let topic = filter.clone();
+                    tracker.enqueue(PendingRequest::ReadCleanup { topic });
                     if client.try_unsubscribe(filter).is_err() {
                         tracker.reject_last();
                     }

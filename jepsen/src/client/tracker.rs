@@ -58,7 +58,9 @@ pub(super) enum PendingRequest {
         topic: String,
     },
     /// The UNSUBSCRIBE that follows a retained read. It is not recorded in the history.
-    ReadCleanup,
+    ReadCleanup {
+        topic: String,
+    },
 }
 
 impl PendingRequest {
@@ -68,7 +70,7 @@ impl PendingRequest {
             Self::Publish { operation, .. }
             | Self::Subscribe { operation }
             | Self::Unsubscribe { operation } => Some(*operation),
-            Self::ReadRetained { .. } | Self::ReadCleanup => None,
+            Self::ReadRetained { .. } | Self::ReadCleanup { .. } => None,
         }
     }
 }
@@ -135,8 +137,17 @@ impl RequestTracker {
         }
     }
 
+    /// Until its UNSUBACK, the previous read's subscription may be sent the retained message again,
+    /// which would pass for the answer to the next.
     pub(super) fn can_start_read(&self, topic: &str) -> bool {
-        !self.reads.contains_key(topic) && !self.reads.contains_key(&marker_of(topic))
+        let cleanup = PendingRequest::ReadCleanup {
+            topic: topic.to_owned(),
+        };
+        let mut pending = self.queued.iter().chain(self.in_flight.values());
+        let is_subscribed = pending.any(|request| *request == cleanup);
+        let is_reading =
+            self.reads.contains_key(topic) || self.reads.contains_key(&marker_of(topic));
+        !is_reading && !is_subscribed
     }
 
     /// The markers that are yet to be read, for the reads that have a SUBACK but no message.
@@ -259,7 +270,11 @@ impl RequestTracker {
     /// Records a received message. Returns the topics of the reads that it completes.
     fn handle_publish(&mut self, publish: &Publish) -> Vec<String> {
         let topic = String::from_utf8_lossy(&publish.topic).into_owned();
-        let message_id = payload::decode(&publish.payload);
+        let message_id = if publish.retain && publish.payload.is_empty() {
+            ReceivedMessage::NOTHING_RETAINED.to_owned()
+        } else {
+            payload::decode(&publish.payload)
+        };
         let message = ReceivedMessage {
             connection: self.connection_id,
             id: message_id.clone(),
@@ -268,12 +283,15 @@ impl RequestTracker {
             retain: publish.retain,
             duplicate: publish.dup,
         };
+        let has_value = message.value().is_some();
         self.recorder
             .record(Event::received(message, source(publish)));
         let Some(operation) = self.reads.remove(&topic) else {
             return Vec::new();
         };
-        if publish.retain {
+        if !has_value {
+            self.recorder.ok(operation, Response::NothingRetained);
+        } else if publish.retain {
             self.recorder
                 .ok(operation, Response::Retained { message_id });
         } else {

@@ -219,6 +219,17 @@ pub struct ReceivedMessage {
     pub duplicate: bool,
 }
 
+impl ReceivedMessage {
+    /// Stands for the ID in an empty message with the RETAIN flag, by which a broker tells a
+    /// subscriber that the topic has no retained message.
+    pub const NOTHING_RETAINED: &str = "nothing retained";
+
+    /// The ID of the value that the subscriber is left with, if any.
+    pub fn value(&self) -> Option<&str> {
+        Some(self.id.as_str()).filter(|id| *id != Self::NOTHING_RETAINED)
+    }
+}
+
 /// The lifecycle of an injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -276,6 +276,18 @@ impl Script {
         self.record_received(connection, id, true, None)
     }
 
+    /// Receives the message `id` with the RETAIN flag set, at QoS 1.
+    pub(crate) fn receive_retained(self, connection: u32, topic: &str, id: &str) -> Self {
+        self.record(Event::Received(ReceivedMessage {
+            connection,
+            id: id.to_owned(),
+            topic: topic.to_owned(),
+            qos: 1,
+            retain: true,
+            duplicate: false,
+        }))
+    }
+
     pub(crate) fn receive_from(self, connection: u32, id: &str, source: Source) -> Self {
         self.record_received(connection, id, false, Some(source))
     }

@@ -183,7 +183,8 @@ impl Session {
             .collect()
     }
 
-    /// The received messages, except those sent as retained messages for a new subscription.
+    /// The received messages without the RETAIN flag. Those with it report a topic's state, to a
+    /// new subscription or to one whose copies have crossed.
     pub fn live_messages(&self) -> impl Iterator<Item = &(Micros, ReceivedMessage)> {
         self.received.iter().filter(|(_, message)| !message.retain)
     }

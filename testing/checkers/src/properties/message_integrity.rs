@@ -30,6 +30,13 @@ fn find_problem(
     received_at: Micros,
     received: &ReceivedMessage,
 ) -> Option<&'static str> {
+    if received.value().is_none() {
+        let mut earlier = session.received.iter();
+        let has_value = earlier.any(|(at, earlier)| {
+            *at <= received_at && earlier.topic == received.topic && earlier.value().is_some()
+        });
+        return (!has_value).then_some("but it had received no value on that topic");
+    }
     let Some(sent) = history.messages.get(&received.id) else {
         return Some("but it was never published");
     };
@@ -77,6 +84,18 @@ mod tests {
         let unsubscribed = Script::new().connect(1, "client", "rep1");
         let unsubscribed = unsubscribed.publish(1, "m1", "t", 1).receive(1, "m1");
         assert_eq!(unsubscribed.violations(check), 1);
+    }
+
+    #[test]
+    fn empty_retained_message_may_only_withdraw_a_value() {
+        let script = Script::new()
+            .connect(1, "client", "rep1")
+            .subscribe(1, "r", 1)
+            .publish_retained(1, "m1", "r");
+        for (script, expected) in [(script.clone().receive(1, "m1"), 0), (script, 1)] {
+            let script = script.receive_retained(1, "r", ReceivedMessage::NOTHING_RETAINED);
+            assert_eq!(script.violations(check), expected);
+        }
     }
 
     #[test]

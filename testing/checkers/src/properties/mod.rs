@@ -206,8 +206,8 @@ pub const ALL: &[Property] = &[
     },
     Property {
         name: "retained convergence",
-        description: "All nodes end up with the same retained messages, and an older message never \
-                      replaces an acknowledged one.",
+        description: "All nodes end up with the same retained messages, and so do subscribers that \
+                      miss none. An older message never replaces an acknowledged one.",
         checker: retained_convergence::check,
     },
     Property {

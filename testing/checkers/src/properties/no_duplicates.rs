@@ -19,7 +19,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
     for session in &history.sessions {
         // For each message, when its latest copy arrived, and whether a fault excuses another.
         let mut copies = BTreeMap::new();
-        // Retained messages are legitimately sent again for each new subscription.
+        // A retained message may be sent again with the RETAIN flag.
         for (received_at, received) in session.live_messages() {
             // `message integrity` reports a message that was never sent.
             let sent = history.messages.get(&received.id);
@@ -172,6 +172,18 @@ mod tests {
             let redelivered = script.receive(1, "m1").receive_duplicate(2, "m1");
             assert_eq!(redelivered.violations(check), expected, "{qos}");
         }
+    }
+
+    #[test]
+    fn retained_message_may_be_repeated_only_with_the_retain_flag() {
+        let script = Script::new()
+            .connect(1, "subscriber", "rep1")
+            .subscribe(1, "r", 1)
+            .publish_retained(1, "m1", "r")
+            .receive(1, "m1")
+            .receive_retained(1, "r", "m1");
+        assert_eq!(script.clone().finish().violations(check), 0);
+        assert_eq!(script.receive(1, "m1").finish().violations(check), 1);
     }
 
     #[test]

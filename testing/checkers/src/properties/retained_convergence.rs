@@ -1,17 +1,28 @@
 //! Checks that once the faults have ended and the cluster has converged, all nodes return the same
 //! retained message for a topic, and no acknowledged message has been replaced by an older one.
 //! A message that was acknowledged but not stored thus counts as lost.
+//!
+//! A session that has received that message and stays subscribed must also end with it, once the
+//! topic has been quiet. Whether a session should have received it is left to other properties.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CheckResult, SECOND, Tolerance, format_seconds};
-use crate::history::{Micros, Phase};
-use crate::indexed::{IndexedHistory, RetainedRead, SentMessage};
+use crate::history::{Access, Micros, Phase, ReceivedMessage};
+use crate::indexed::{IndexedHistory, RetainedRead, SentMessage, Session};
 
 /// How long an unacknowledged PUBLISH may take to be applied, since its node may be partitioned.
 const MAX_WRITE_DELAY: Micros = 30 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
+/// A topic on whose retained message all nodes agree.
+struct SettledTopic<'a> {
+    name: &'a str,
+    retained_id: Option<&'a str>,
+    /// When the topic is next written, or else the end of the history.
+    quiet_until: Micros,
+}
+
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let Some(converged_at) = history.phase(Phase::Converged) else {
         return result;
@@ -63,9 +74,96 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
                 &[topic, id, retained_id],
                 description,
             );
+            continue;
         }
+        let write_times = writes.iter().map(|sent| sent.sent_at);
+        let next_write_at = write_times.filter(|at| *at > first_read_at).min();
+        let settled = SettledTopic {
+            name: topic,
+            retained_id,
+            quiet_until: next_write_at.unwrap_or(history.end),
+        };
+        check_subscribers(history, tolerance, &settled, &mut result);
     }
     result
+}
+
+fn check_subscribers(
+    history: &IndexedHistory,
+    tolerance: &Tolerance,
+    topic: &SettledTopic<'_>,
+    result: &mut CheckResult,
+) {
+    for session in &history.sessions {
+        let mut messages = session
+            .received
+            .iter()
+            .filter(|(at, received)| received.topic == topic.name && *at < topic.quiet_until);
+        let Some((last_at, last)) = messages.clone().next_back() else {
+            continue;
+        };
+        let has_received_retained = topic
+            .retained_id
+            .is_none_or(|id| messages.any(|(_, received)| received.id == id));
+        if !has_received_retained || !is_listening(history, session, topic, *last_at, last) {
+            continue;
+        }
+        let is_due = |tolerance: &Tolerance| {
+            let connection = history.connection_at(session, topic.quiet_until);
+            let connected_at = connection.and_then(|connection| connection.connected_at);
+            let committed_at = tolerance.done_by(connected_at.unwrap_or(0).max(*last_at));
+            tolerance.drained_by(committed_at) <= topic.quiet_until
+        };
+        if !is_due(tolerance) {
+            result.excused += u64::from(is_due(&tolerance.without_faults()));
+            continue;
+        }
+        result.checked += 1;
+        if last.value() != topic.retained_id {
+            let Session { client, node, .. } = session;
+            let last_id = last.value().unwrap_or("nothing");
+            let retained_id = topic.retained_id.unwrap_or("nothing");
+            let description = format!(
+                "{client} on {node} was left with {last_id} on {} at {}, although all nodes \
+                 retain {retained_id}.",
+                topic.name,
+                format_seconds(*last_at),
+            );
+            result.add_violation(
+                *last_at..topic.quiet_until,
+                &[last_id, retained_id, client],
+                description,
+            );
+        }
+    }
+}
+
+/// Whether the session can have missed nothing on the topic since its `last` message.
+fn is_listening(
+    history: &IndexedHistory,
+    session: &Session,
+    topic: &SettledTopic<'_>,
+    last_at: Micros,
+    last: &ReceivedMessage,
+) -> bool {
+    let until = topic.quiet_until;
+    let Some(connection) = history.connection_at(session, until) else {
+        return false;
+    };
+    let has_reconnected =
+        connection.connected_at > history.connections[&last.connection].connected_at;
+    let retained = topic.retained_id.and_then(|id| history.messages.get(id));
+    let retained_qos = retained.map_or(0, |sent| sent.message.qos);
+    let is_subscribed = session.subscriptions.iter().any(|subscription| {
+        let is_active =
+            subscription.since <= last_at && subscription.until.is_none_or(|end| until <= end);
+        let may_have_missed = has_reconnected && retained_qos.min(subscription.qos) == 0;
+        let is_matching = subscription.group().is_none() && subscription.matches(topic.name);
+        is_active && is_matching && !may_have_missed
+    });
+    let user = session.user.as_deref();
+    let allowed = history.rights.held(user, Access::Subscribe, topic.name);
+    is_subscribed && until <= allowed.end && until <= connection.ended_at()
 }
 
 /// The ID of the retained message that `read` received, or `None` if it received none.
@@ -99,6 +197,84 @@ fn find_lost_write<'a>(
 mod tests {
     use super::*;
     use crate::script::Script;
+
+    /// Connection 3 subscribes, and `m1` and `m2` race on its topic.
+    fn race(is_persistent: bool) -> Script {
+        let script = if is_persistent {
+            Script::new().connect_persistent(3, "subscriber", "rep1")
+        } else {
+            Script::new().connect(3, "subscriber", "rep1")
+        };
+        script
+            .subscribe(3, "r", 1)
+            .connect(1, "first", "rep1")
+            .connect(2, "second", "rep2")
+            .publish_retained(1, "m1", "r")
+            .publish_retained(2, "m2", "r")
+    }
+
+    fn settle_on_m2(script: Script) -> Script {
+        let script = script.wait(3 * SECOND).phase(Phase::Converged);
+        script.read(1, "r", "m2")
+    }
+
+    #[test]
+    fn subscriber_must_end_with_the_retained_message() {
+        for is_persistent in [false, true] {
+            let race = race(is_persistent);
+            let crossed = race.clone().receive(3, "m2").receive(3, "m1");
+            let cases = [
+                (
+                    "in order",
+                    race.clone().receive(3, "m1").receive(3, "m2"),
+                    0,
+                ),
+                ("missed", race.receive(3, "m1"), 0),
+                (
+                    "repeated",
+                    crossed.clone().receive_retained(3, "r", "m2"),
+                    0,
+                ),
+                ("unsubscribed", crossed.clone().unsubscribe(3, "r"), 0),
+                ("disconnected", crossed.clone().disconnect(3), 0),
+                (
+                    "stale repeat",
+                    crossed.clone().receive_retained(3, "r", "m1"),
+                    1,
+                ),
+                ("crossed", crossed, 1),
+            ];
+            for (name, script, expected) in cases {
+                assert_eq!(settle_on_m2(script).violations(check), expected, "{name}");
+            }
+        }
+        let moved = race(true).receive(3, "m2").receive(3, "m1");
+        let moved = moved.resume(4, "subscriber", "rep2");
+        assert_eq!(settle_on_m2(moved).violations(check), 1);
+    }
+
+    #[test]
+    fn subscriber_is_judged_only_by_the_quiet_period_around_the_read() {
+        let crossed = race(false).receive(3, "m2").receive(3, "m1");
+        let too_early = crossed.clone().phase(Phase::Converged).read(1, "r", "m2");
+        assert_eq!(too_early.violations(check), 0);
+        let repeated = crossed.clone().receive_retained(3, "r", "m2");
+        for (script, expected) in [(repeated, 0), (crossed, 1)] {
+            let script = settle_on_m2(script).publish_retained(1, "m3", "r");
+            assert_eq!(script.receive(3, "m3").finish().violations(check), expected);
+        }
+    }
+
+    #[test]
+    fn value_that_was_never_stored_must_be_withdrawn() {
+        let received = race(false).receive(3, "m1");
+        let nothing = ReceivedMessage::NOTHING_RETAINED;
+        let withdrawn = received.clone().receive_retained(3, "r", nothing);
+        for (script, expected) in [(withdrawn, 0), (received, 1)] {
+            let script = script.phase(Phase::Converged).read_nothing(1, "r");
+            assert_eq!(script.finish().violations(check), expected);
+        }
+    }
 
     #[test]
     fn disagreement_or_lost_write_is_a_violation() {

@@ -529,9 +529,14 @@ impl Client {
             return;
         }
         let topic = published_topic(publish.topic, publish.properties.user_properties.iter());
+        let id = if publish.retain && publish.payload.is_empty() {
+            ReceivedMessage::NOTHING_RETAINED.to_owned()
+        } else {
+            payload::decode(publish.payload)
+        };
         let received = ReceivedMessage {
             connection: connection.id,
-            id: payload::decode(publish.payload),
+            id,
             topic: topic.to_owned(),
             qos: publish.qos as u8,
             retain: publish.retain,

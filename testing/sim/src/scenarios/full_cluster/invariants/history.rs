@@ -64,7 +64,7 @@ impl RunSummary {
     }
 
     /// Each retained message that a clean session received is a read, which began with the
-    /// connection's latest SUBSCRIBE for retained topics.
+    /// connection's latest SUBSCRIBE for retained topics. That holds for a later repeat too.
     fn reads_during_load(&self) -> Vec<RetainedRead> {
         let converged_at = self.history.phase(Phase::Converged).unwrap_or(Micros::MAX);
         let mut requests = BTreeMap::<u32, Vec<Micros>>::new();
@@ -85,7 +85,7 @@ impl RunSummary {
                     connection: received.connection,
                     topic: received.topic.clone(),
                     sent_at: *times.rfind(|sent_at| *sent_at < at)?,
-                    response: Some((*at, Some(received.id.clone()))),
+                    response: Some((*at, received.value().map(str::to_owned))),
                 })
             });
         reads.collect()
@@ -107,7 +107,8 @@ impl RunSummary {
                     connection,
                     topic: (*topic).to_owned(),
                     sent_at: self.history.connections[&connection].connect_sent_at,
-                    response: response.map(|(at, received)| (*at, Some(received.id.clone()))),
+                    response: response
+                        .map(|(at, received)| (*at, received.value().map(str::to_owned))),
                 });
             }
         }
