@@ -116,8 +116,10 @@ pub struct ClientPlan {
     pub user: Option<&'static str>,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
-    /// The QoS of all its messages. By default, it is drawn for each.
+    /// The QoS of its messages during the load. By default, it is drawn for each.
     pub publish_qos: Option<QoS>,
+    /// The same for its final messages, which have QoS 1 by default.
+    pub final_qos: Option<QoS>,
     /// Incompressible bytes in each payload. A client with padding never publishes at QoS 0.
     pub padding: u32,
     pub is_persistent: bool,
@@ -165,6 +167,7 @@ impl ClientPlan {
             subscriptions: Vec::new(),
             publishing: None,
             publish_qos: None,
+            final_qos: Some(QoS::AtLeastOnce),
             padding: 0,
             is_persistent: false,
             repeats_subscribe: false,
@@ -204,6 +207,9 @@ impl FullClusterPlan {
         }
         if matches!(seed % 9, 2 | 4) {
             plan.plan_connectors();
+        }
+        if !seed.is_multiple_of(2) {
+            plan.plan_retained_race();
         }
         plan
     }
@@ -618,6 +624,31 @@ impl FullClusterPlan {
                 interval_ms: 6,
                 is_retained: false,
             });
+        }
+    }
+
+    /// Two nodes each get a publisher of the same retained topics, and a clean and a persistent
+    /// subscriber. The final messages are all sent at once, so their copies cross. Only half of the
+    /// topics have persistent subscribers, and thus go through the log.
+    pub fn plan_retained_race(&mut self) {
+        let rng = &mut Rng::derive(self.seed, &[216]);
+        let machines = self.serving_machines();
+        let first = rng.below(machines.len() as u64) as usize;
+        let names = (0..8).map(|index| format!("r/race/{}/{index}", index % 2));
+        let publishing = PublishPlan {
+            topics: names.collect(),
+            interval_ms: 400,
+            is_retained: true,
+        };
+        for index in [first, (first + 1) % machines.len()] {
+            let publisher = self.add_client(machines[index]);
+            publisher.publishing = Some(publishing.clone());
+            publisher.final_qos = None;
+            for (filter, is_persistent) in [("r/race/#", false), ("r/race/1/#", true)] {
+                let subscriber = self.add_client(machines[index]);
+                subscriber.subscriptions = vec![random_subscription(rng, filter)];
+                subscriber.is_persistent = is_persistent;
+            }
         }
     }
 

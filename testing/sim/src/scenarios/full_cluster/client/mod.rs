@@ -566,15 +566,7 @@ impl Client {
             self.next_publish_ms = now_ms + self.rng.between(1, 2 * publishing.interval_ms);
             if self.session.in_flight_count() < MAX_IN_FLIGHT {
                 let topic = self.rng.pick(&publishing.topics).clone();
-                let levels: &[QoS] = if self.plan.padding > 0 {
-                    &[QoS::AtLeastOnce, QoS::ExactlyOnce]
-                } else {
-                    &[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
-                };
-                let qos = self
-                    .plan
-                    .publish_qos
-                    .unwrap_or_else(|| *self.rng.pick(levels));
+                let qos = self.plan.publish_qos.unwrap_or_else(|| self.draw_qos());
                 self.publish(topic, qos, &publishing);
             }
         }
@@ -588,6 +580,15 @@ impl Client {
                 self.perform(now_ms, behaviour);
             }
         }
+    }
+
+    fn draw_qos(&mut self) -> QoS {
+        let levels: &[QoS] = if self.plan.padding > 0 {
+            &[QoS::AtLeastOnce, QoS::ExactlyOnce]
+        } else {
+            &[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
+        };
+        *self.rng.pick(levels)
     }
 
     fn perform(&mut self, now_ms: u64, behaviour: Behaviour) {
@@ -676,7 +677,8 @@ impl Client {
         }
         if let Some(publishing) = self.plan.publishing.clone() {
             for topic in publishing.topics.clone() {
-                self.publish(topic, QoS::AtLeastOnce, &publishing);
+                let qos = self.plan.final_qos.unwrap_or_else(|| self.draw_qos());
+                self.publish(topic, qos, &publishing);
             }
         }
     }
