@@ -14,6 +14,7 @@
 
 mod digest;
 mod files;
+mod pause;
 mod verify;
 mod watchdog;
 
@@ -31,6 +32,7 @@ use sled::transaction::{TransactionError, UnabortableTransactionError};
 use crate::engine::batches::{self, MAX_BATCH_BYTES};
 use crate::engine::sled::digest::SledDigest;
 use crate::engine::sled::files::{SledDisk, open_error, sled_error};
+use crate::engine::sled::pause::InUse;
 use crate::engine::sled::watchdog::SledWatchdog;
 use crate::engine::watermark::Watermark;
 use crate::{ChunkFiles, Engine, FilePosition, KeyValue, ScrubStep, StoreError, Tree, Write};
@@ -58,7 +60,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 pub struct SledEngine {
     /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
-    trees: [sled::Tree; Tree::ALL.len()],
+    trees: ManuallyDrop<[sled::Tree; Tree::ALL.len()]>,
     disk: SledDisk,
     chunk_files: ChunkFiles,
     /// Locked for the whole of each write and sync.
@@ -91,6 +93,7 @@ impl SledEngine {
 
     /// Opens or creates the database in the directory `path`.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
+        let _in_use = InUse::start();
         files::prepare(path)?;
         let watermark = Watermark::open(path)?;
         let config = sled::Config::new()
@@ -121,7 +124,7 @@ impl SledEngine {
         })?;
         Ok(Self {
             db: ManuallyDrop::new(db),
-            trees,
+            trees: ManuallyDrop::new(trees),
             disk,
             chunk_files: ChunkFiles::new(path),
             integrity: Mutex::new(Integrity { digest, watermark }),
@@ -147,6 +150,7 @@ impl SledEngine {
         &self,
         operation: impl FnOnce(&mut Integrity) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
+        let _in_use = InUse::start();
         let mut integrity = self.integrity.lock();
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
@@ -284,6 +288,7 @@ impl Engine for SledEngine {
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let _in_use = InUse::start();
         let value = self.map_read_error(self.tree(tree).get(key))?;
         Ok(value.map(|value| value.to_vec()))
     }
@@ -295,6 +300,7 @@ impl Engine for SledEngine {
         to: &[u8],
         limit: usize,
     ) -> Result<Vec<KeyValue>, StoreError> {
+        let _in_use = InUse::start();
         let pairs = self.tree(tree).range(from..to).take(limit);
         pairs
             .map(|pair| {
@@ -305,6 +311,7 @@ impl Engine for SledEngine {
     }
 
     fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
+        let _in_use = InUse::start();
         let last = self.map_read_error(self.tree(tree).last())?;
         Ok(last.map(|(key, value)| (key.to_vec(), value.to_vec())))
     }
@@ -316,6 +323,7 @@ impl Engine for SledEngine {
         to: &[u8],
         limit: usize,
     ) -> Result<Vec<Vec<u8>>, StoreError> {
+        let _in_use = InUse::start();
         let pairs = self.tree(tree).range(from..to).take(limit);
         pairs
             .map(|pair| Ok(self.map_read_error(pair)?.0.to_vec()))
@@ -323,6 +331,7 @@ impl Engine for SledEngine {
     }
 
     fn verify_files(&self, from: FilePosition) -> Result<ScrubStep<FilePosition>, StoreError> {
+        let _in_use = InUse::start();
         if from == FilePosition::default() {
             self.mutate(|Integrity { watermark, .. }| watermark.advance(watermark.writes()))?;
         }
@@ -341,11 +350,14 @@ impl Drop for SledEngine {
         if has_failed {
             return;
         }
-        // SAFETY: both fields are dropped only here and are not used afterwards. The watchdog is
+        // The last handle to the database waits for the flush thread, which must not be paused.
+        let _in_use = InUse::start();
+        // SAFETY: these fields are dropped only here and are not used afterwards. The watchdog is
         // dropped first, because it also holds a handle to the database.
         unsafe {
             ManuallyDrop::drop(&mut self.watchdog);
             ManuallyDrop::drop(&mut self.db);
+            ManuallyDrop::drop(&mut self.trees);
         }
     }
 }
