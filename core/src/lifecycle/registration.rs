@@ -139,7 +139,7 @@ async fn register_and_watch_state(
                 // No more entries will be applied: the incarnation is stopping.
                 std::future::pending::<()>().await;
             },
-            () = tokio::time::sleep(REMOVAL_CHECK_INTERVAL) => probe_for_removal(peers).await,
+            () = core.sleep_aligned(REMOVAL_CHECK_INTERVAL) => probe_for_removal(peers).await,
         }
     }
 }

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
+use quorate_transport::aligned_delay;
 
 use crate::metrics::Role;
 use crate::peers::client::not_allowed;
 use crate::state::core::Core;
 use crate::watermark::table::ProgressTable;
 
-/// How long a watermark request is held open while the watermark does not advance.
-const WATERMARK_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// While the watermark does not advance, a request is held open until a multiple of this in cluster
+/// time, when both cores are awake anyway. With a quarter more, it must fit into the agent's timeout.
+const WATERMARK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct WatermarkService {
     core: Core,
@@ -41,8 +43,10 @@ impl WatermarkService {
                 self.leader_term()?;
                 let mut watermark = self.progress.watermark();
                 let advanced = watermark.wait_for(|watermark| *watermark > known);
+                let timeout =
+                    aligned_delay(self.core.replica().entry_time(), WATERMARK_POLL_INTERVAL);
                 // Respond on timeout too: it tells the caller that there is still a leader.
-                let _ = tokio::time::timeout(WATERMARK_POLL_TIMEOUT, advanced).await;
+                let _ = tokio::time::timeout(timeout, advanced).await;
                 Ok(ControlResponse::Watermark(*watermark.borrow()))
             }
             _ => Err(not_allowed("the request is not about the watermark")),

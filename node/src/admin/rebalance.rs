@@ -16,6 +16,7 @@ use quorate_core::{CoreNode, Role};
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rebalance::{Rebalance, RebalancePhase};
 use quorate_model::state::command::Command;
+use quorate_transport::sleep_aligned;
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
@@ -128,7 +129,7 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
         {
             run_round(&node, rebalance).await;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep_aligned(node.cluster.clock().now(), POLL_INTERVAL).await;
     }
 }
 

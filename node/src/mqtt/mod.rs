@@ -19,6 +19,7 @@ pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
 use quorate_conf::{Config, HttpAuthConfig, JwtConfig};
+use quorate_transport::sleep_aligned;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
 
@@ -95,7 +96,7 @@ pub(crate) async fn serve(
         never = metrics.drainer.run(&admin) => match never {},
         never = follow_limit => match never {},
         never = statistics => match never {},
-        () = wait_for_broker_exit(&broker) => {}
+        () = wait_for_broker_exit(&broker, &cluster) => {}
     }
     drop(monitor);
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
@@ -115,9 +116,9 @@ fn has_access_file(cluster: &ClusterHandle) -> bool {
 }
 
 /// Waits until the broker stops on its own, which happens only on a fatal error.
-async fn wait_for_broker_exit(broker: &Broker) {
+async fn wait_for_broker_exit(broker: &Broker, cluster: &ClusterHandle) {
     while broker.is_serving() {
-        tokio::time::sleep(BROKER_POLL_INTERVAL).await;
+        sleep_aligned(cluster.clock().now(), BROKER_POLL_INTERVAL).await;
     }
 }
 

@@ -14,8 +14,9 @@ use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{CatalogCommand, Object, ObjectKind, ObjectName, ObjectSpec, Options};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
+use quorate_transport::sleep_aligned;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{settings, workers};
 use crate::admin::access::confirm;
@@ -70,7 +71,7 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
     let mut stalls = BTreeMap::<ObjectId, Stall>::new();
     let mut probes = JoinSet::new();
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep_aligned(node.cluster.clock().now(), POLL_INTERVAL).await;
         if !is_leader(core) || !can_relocate(&node) {
             stalls.clear();
             continue;
