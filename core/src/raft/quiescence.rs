@@ -17,17 +17,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::clock::TimeSource;
 use crate::raft::group::Group;
-use crate::raft::types::{GroupKind, ServerMetrics, leader_term};
+use crate::raft::types::{GroupKind, RaftMetrics, ServerMetrics, leader_term};
 use crate::raft::wire::message::PeerRequest;
 
 /// How long after its last request a leader becomes quiescent.
 const QUIESCE_AFTER: Duration = Duration::from_secs(3);
+/// A pause ends at the next multiple of this in cluster time. The heartbeats of all shards thus share
+/// their wake-ups and packets with each other, and with the lease renewals.
 const PAUSE: Duration = Duration::from_secs(3);
 /// A follower that has not heard from its quiescent leader for this long campaigns. Exceeds `PAUSE`.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -169,16 +173,16 @@ impl Drop for Pause<'_> {
 }
 
 /// Switches the timers of `group` on and off until it stops.
-pub(crate) async fn run(group: Arc<Group>, kind: GroupKind) {
+pub(crate) async fn run(group: Arc<Group>, kind: GroupKind, clock: Arc<dyn TimeSource>) {
     tokio::select! {
         biased;
         () = group.stop.cancelled() => {}
-        () = control_heartbeats(&group, kind) => {}
+        () = control_heartbeats(&group, kind, &*clock) => {}
         () = control_elections(&group) => {}
     }
 }
 
-async fn control_heartbeats(group: &Group, kind: GroupKind) {
+async fn control_heartbeats(group: &Group, kind: GroupKind, clock: &dyn TimeSource) {
     let mut metrics = group.raft.server_metrics();
     loop {
         let role = Role::new(&metrics.borrow_and_update());
@@ -188,7 +192,9 @@ async fn control_heartbeats(group: &Group, kind: GroupKind) {
                     let _pause = Pause::start(group);
                     std::future::pending::<()>().await;
                 }
-                Role::Leader { .. } if kind == GroupKind::Shard => pause_while_idle(group).await,
+                Role::Leader { .. } if kind == GroupKind::Shard => {
+                    pause_while_idle(group, clock).await
+                }
                 Role::Leader { .. } | Role::Other => std::future::pending().await,
             }
         };
@@ -225,16 +231,16 @@ impl Role {
     }
 }
 
-async fn pause_while_idle(group: &Group) {
+async fn pause_while_idle(group: &Group, clock: &dyn TimeSource) {
     let quiescence = &group.quiescence;
     loop {
         quiescence.quiesce().await;
         let pause_repeatedly = async {
             loop {
-                // Long enough for two heartbeats, because the quorum gate may hold back the first.
-                sleep(group.config.timing.heartbeat_interval * 3 / 2).await;
+                wait_for_heartbeat_acks(group).await;
                 let _pause = Pause::start(group);
-                sleep(PAUSE).await;
+                let into_period_ms = clock.now().get() % PAUSE.as_millis() as u64;
+                sleep(PAUSE - Duration::from_millis(into_period_ms)).await;
             }
         };
         tokio::select! {
@@ -243,6 +249,23 @@ async fn pause_while_idle(group: &Group) {
             () = pause_repeatedly => {}
         }
     }
+}
+
+/// Waits until every other member has acknowledged a heartbeat that is sent from now on, or has had
+/// its chance.
+async fn wait_for_heartbeat_acks(group: &Group) {
+    let start = openraft::TokioInstant::now();
+    let have_all_acked = |metrics: &RaftMetrics| {
+        let Some(acked) = &metrics.heartbeat else {
+            return false;
+        };
+        let mut others = acked.iter().filter(|(node, _)| **node != metrics.id);
+        others.all(|(_, sent_at)| sent_at.is_some_and(|sent_at| *sent_at >= start))
+    };
+    // Long enough for two heartbeats, because the quorum gate may hold back the first.
+    let limit = group.config.timing.heartbeat_interval * 3 / 2;
+    let mut metrics = group.raft.metrics();
+    let _ = tokio::time::timeout(limit, metrics.wait_until(have_all_acked)).await;
 }
 
 async fn control_elections(group: &Group) {

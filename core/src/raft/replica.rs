@@ -178,7 +178,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             Arc::clone(&counters),
         );
         supervisor.spawn("entry writer", writer.run());
-        let timers = quiescence::run(Arc::clone(&group), state.kind);
+        let timers = quiescence::run(Arc::clone(&group), state.kind, Arc::clone(&clock));
         supervisor.spawn("quiescence", timers);
         let read_group = Arc::clone(&group);
         let confirm = move || reader::confirm_leadership(Arc::clone(&read_group));
