@@ -72,7 +72,7 @@ def idle(cluster, seconds):
     return Sample(meter.stop().cpu)
 
 
-def start_bench(cluster, line, group="shard"):
+def start_bench(cluster, line, group="session shard"):
     first, second = followers(cluster, group)
     ports = {"port": first.mqtt_port, "publish_port": second.mqtt_port}
     pids = [node.pid for node in cluster.nodes]
@@ -286,7 +286,7 @@ class ObjectLoad(NamedTuple):
 
     def on_quorate(self, cluster, seconds):
         name = secrets.token_hex(4)
-        first, second = followers(cluster)
+        first, second = followers(cluster, "object shard")
         options = [f"--prefetch={WINDOW}"] if self.kind == "queue" else []
         second.cli(self.kind, "create", name, f"--topic={name}/#", *options)
         reader = Reader(first, name, f"${self.kind}/{name}/#", persistent=True)

@@ -37,15 +37,20 @@ def cpu_seconds(pids):
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
 
 
-def followers(cluster, group="shard"):
-    """The nodes that do not lead the only shard, or the metadata group. A sole node is both."""
+def followers(cluster, group="session shard"):
+    """The nodes that do not lead the "session shard", the "object shard" or the "metadata" group.
+
+    A sole node is both followers.
+    """
     if len(cluster.nodes) == 1:
         return cluster.nodes * 2
 
     def has_leader():
         nonlocal leader
         topology = cluster.cores[0].query("cluster", "topology")
-        groups = topology["shards"] if group == "shard" else [topology]
+        is_for_objects = group == "object shard"
+        shards = [s for s in topology["shards"] if s.get("stores_objects", False) == is_for_objects]
+        groups = [topology] if group == "metadata" else shards
         leader = groups and groups[0]["leader"]
         return leader
 
