@@ -87,6 +87,15 @@ OTHER = [
     Load("Open suite: fan-in", "open-suite fan-in", [P50]),
 ]
 GROUPS = {"fleet": FLEET, "idle": IDLE, "saturation": SATURATION, "other": OTHER}
+# The loads and columns of `targets --jetstream` that the README shows.
+JETSTREAM_HEADLINES = [
+    ("Stream, one waiting publisher, until the ack", "Median"),
+    ("Stream, 1,000 messages/s, until delivery", "CPU per message"),
+    ("Stream, 1,000 messages/s, until delivery", "p99"),
+    ("Stream, saturated, until delivery", "Messages"),
+    ("Queue, saturated, until delivery", "Messages"),
+    ("Idle", "Servers' CPU"),
+]
 # The values of `quorate-compare --only`, with the names of the files that it then writes.
 TOPOLOGIES = {"nodes": "comparison", "clusters": "comparison-cluster"}
 
@@ -98,7 +107,7 @@ def comparison(group, topology, is_smoke_test):
         # Of the idle loads, only the second is short.
         scenarios = scenarios[1:2]
         seconds = 0.5
-    command = ["quorate-compare", "--quorate=quorate", "--nats=nats-server", "--out=."]
+    command = ["quorate-compare", "--quorate=quorate", "--out=."]
     command += [f"--only={topology}", f"--seconds={seconds}", "--repeats=0"]
     return command + [f"--scenario={scenario}" for scenario in scenarios]
 
@@ -116,6 +125,7 @@ def commands(is_smoke_test=False, is_full_scale=False):
         "visibility": "quorate-bench visibility --pairs 1 --filters 500",
         "takeover": "quorate-bench takeover --clients 500",
         "isolation": "quorate-bench abuse --seconds 3",
+        "jetstream": "targets {build} --jetstream --rounds 3 --seconds 5",
         "queues": "streams {build} --only queues --rounds 3 --seconds 3",
         "streams": "streams {build} --only stream idle --gigabytes 4",
         "sinks": "sinks {build}",
@@ -129,6 +139,7 @@ def commands(is_smoke_test=False, is_full_scale=False):
     }
     if is_smoke_test:
         lines["isolation"] = "quorate-bench abuse --seconds 1 slow-readers"
+        lines["jetstream"] += " --rounds 1 --seconds 0.5"
         lines["queues"] += " --rounds 1 --seconds 0.3"
         lines["streams"] += " --gigabytes 0.125 --seconds 0.3"
         lines["sinks"] += " --scale 0.01 --only fleet postgres webhook --rows batched"

@@ -40,7 +40,7 @@ class Sample(NamedTuple):
     @property
     def cost(self):
         """The servers' CPU time per operation, in microseconds."""
-        return self.cpu * 1e4 / self.rate
+        return None if self.rate is None else self.cpu * 1e4 / self.rate
 
 
 class Meter:
