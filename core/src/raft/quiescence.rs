@@ -10,8 +10,10 @@
 //! replica: a leader resumes its heartbeats, and a follower campaigns unless it soon gets one.
 //! Until then, neither grants a pre-vote.
 //!
+//! The metadata group never quiesces. Its leader only sends fewer heartbeats while it has no request.
+//!
 //! Only timers are affected, so Raft's safety does not depend on any of this. See
-//! `docs/design/durable-delivery.md`.
+//! `docs/design/durable-delivery.md` and `docs/design/raft.md`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use std::time::Duration;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
+use quorate_model::ids::Timestamp;
+use quorate_model::timing::Timing;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -35,6 +39,9 @@ const QUIESCE_AFTER: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_secs(3);
 /// A follower that has not heard from its quiescent leader for this long campaigns. Exceeds `PAUSE`.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The heartbeats of an idle metadata group in each interval between lease renewals. With fewer, the
+/// quorum gate would close between them.
+const IDLE_HEARTBEATS_PER_RENEWAL: u64 = 3;
 
 /// The state of one replica. [`run`] passes it on to openraft.
 #[derive(Debug)]
@@ -127,6 +134,11 @@ impl Quiescence {
         elapsed.saturating_sub(paused)
     }
 
+    /// When this replica counts as idle, unless another request arrives.
+    fn idle_from(&self) -> Instant {
+        self.leader.lock().last_request + QUIESCE_AFTER
+    }
+
     /// Returns once there has been no request for `QUIESCE_AFTER`.
     pub(super) async fn quiesce(&self) {
         loop {
@@ -172,6 +184,28 @@ impl Drop for Pause<'_> {
     }
 }
 
+/// Keeps openraft's heartbeat timer off until it is dropped. Unlike a [`Pause`], it excuses no
+/// follower's silence.
+struct ManualHeartbeats<'a>(&'a Group);
+
+impl<'a> ManualHeartbeats<'a> {
+    fn start(group: &'a Group) -> Self {
+        group.raft.runtime_config().tick(false);
+        Self(group)
+    }
+
+    async fn send(&self) {
+        // This fails only if openraft has stopped, which the supervisor reports.
+        let _ = self.0.raft.trigger().heartbeat().await;
+    }
+}
+
+impl Drop for ManualHeartbeats<'_> {
+    fn drop(&mut self) {
+        self.0.raft.runtime_config().tick(true);
+    }
+}
+
 /// Switches the timers of `group` on and off until it stops.
 pub(crate) async fn run(group: Arc<Group>, kind: GroupKind, clock: Arc<dyn TimeSource>) {
     tokio::select! {
@@ -192,10 +226,11 @@ async fn control_heartbeats(group: &Group, kind: GroupKind, clock: &dyn TimeSour
                     let _pause = Pause::start(group);
                     std::future::pending::<()>().await;
                 }
-                Role::Leader { .. } if kind == GroupKind::Shard => {
-                    pause_while_idle(group, clock).await
-                }
-                Role::Leader { .. } | Role::Other => std::future::pending().await,
+                Role::Leader { .. } => match kind {
+                    GroupKind::Shard => pause_while_idle(group, clock).await,
+                    GroupKind::Metadata => slow_down_while_idle(group, clock).await,
+                },
+                Role::Other => std::future::pending().await,
             }
         };
         tokio::select! {
@@ -268,6 +303,42 @@ async fn wait_for_heartbeat_acks(group: &Group) {
     let _ = tokio::time::timeout(limit, metrics.wait_until(have_all_acked)).await;
 }
 
+/// Sends fewer heartbeats, at common ticks, while there is no request and a quorum responds in time.
+/// Followers count their timeouts from the last heartbeat, so this delays no election.
+async fn slow_down_while_idle(group: &Group, clock: &dyn TimeSource) {
+    let timing = group.config.timing;
+    // openraft skips a heartbeat after a more recent ack. After an older one, the quorum gate has
+    // closed. Either way, its own timer is needed for a while.
+    let usual_silence = timing.heartbeat_interval / 2..timing.heartbeat_interval * 2;
+    loop {
+        sleep_until(group.quiescence.idle_from()).await;
+        let mut heartbeats = None;
+        loop {
+            sleep(idle_heartbeat_delay(clock.now(), &timing)).await;
+            let is_idle = group.quiescence.idle_from() <= Instant::now();
+            let silence = group.since_quorum_ack();
+            let is_usual = silence.is_some_and(|silence| usual_silence.contains(&silence));
+            if !is_idle || !is_usual {
+                break;
+            }
+            let manual = heartbeats.get_or_insert_with(|| ManualHeartbeats::start(group));
+            manual.send().await;
+        }
+    }
+}
+
+/// The time until the next heartbeat of an idle metadata group. Every third one coincides with the
+/// lease renewals.
+fn idle_heartbeat_delay(now: Timestamp, timing: &Timing) -> Duration {
+    let renewal_ms = timing.lease_renewal().as_millis() as u64;
+    let phase_ms = now.get() % renewal_ms;
+    // A timer can fire just before its tick in cluster time, which must not count twice.
+    let tolerance_ms = timing.heartbeat_interval.as_millis() as u64 / 10;
+    let passed = (phase_ms + tolerance_ms) * IDLE_HEARTBEATS_PER_RENEWAL / renewal_ms;
+    let next_ms = ((passed + 1) * renewal_ms).div_ceil(IDLE_HEARTBEATS_PER_RENEWAL);
+    Duration::from_millis(next_ms - phase_ms)
+}
+
 async fn control_elections(group: &Group) {
     let mut campaigns_from = group.quiescence.campaigns_from.subscribe();
     loop {
@@ -302,4 +373,21 @@ async fn wake_voters(group: &Group) {
     // The answer that counts is the leader's next heartbeat.
     futures::future::join_all(calls).await;
     std::future::pending::<()>().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_heartbeats_meet_the_lease_renewals_and_keep_the_quorum_gate_open() {
+        let timing = Timing::DEFAULT;
+        let delay = |now_ms| idle_heartbeat_delay(Timestamp::new(now_ms), &timing);
+        let delays_ms = [1_000, 1_167, 1_334, 1_499].map(|now_ms| delay(now_ms).as_millis());
+        assert_eq!(delays_ms, [167, 167, 166, 168]);
+        for now_ms in 0..1_000 {
+            assert!(delay(now_ms) > timing.heartbeat_interval / 10);
+            assert!(delay(now_ms) < 2 * timing.heartbeat_interval);
+        }
+    }
 }

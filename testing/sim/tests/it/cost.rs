@@ -15,7 +15,7 @@ const BOUNDS: [(Option<Kind>, Bounds); 6] = [
     (None, [0.0, 0.0, 0.0, 0.0]),
 ];
 
-/// Two heartbeats every 100 ms in the metadata group, the cluster time, and the rare heartbeats of the
+/// Two heartbeats every 167 ms in the metadata group, the cluster time, and the rare heartbeats of the
 /// quiescent shard.
 const IDLE_CORE_RPCS: f64 = 30.0;
 /// Twice a second, a heartbeat of the feed and a renewal with each of the three cores. Also the checks
