@@ -12,6 +12,7 @@
 //! - `environment`: runtime, clock and resolver, which the simulator replaces.
 //! - `cluster_clock`: the estimate of cluster time that cores and replicants keep.
 //! - `tasks`: ownership and shutdown of background tasks.
+//! - `future_set`: futures that one task runs concurrently.
 //! - `refusal_log`: rate-limited logging of refused connections and requests.
 //! - `protocol`, `config`: protocol versions; limits, timeouts and QUIC parameters.
 //! - `pki`: the cluster CA, node certificates and TLS configuration.
@@ -31,6 +32,7 @@ mod connection;
 mod endpoint;
 mod environment;
 mod forward;
+mod future_set;
 mod lease;
 mod message_log;
 mod pki;
@@ -52,6 +54,7 @@ pub use endpoint::Transport;
 pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
+pub use future_set::FutureSet;
 pub use lease::{Fitness, LeaseHolder, LeaseHost, SupportedLease, Supporter, Tally, UptimeSample};
 pub use message_log::error::LogError;
 pub use message_log::handle::{LogFuture, LogRole, MessageLog};

@@ -1,6 +1,8 @@
 //! openraft's network layer: sends Raft's RPCs to the other members of the group.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -175,7 +177,7 @@ impl PeerNetwork {
                 (append, response)
             }
         });
-        let responses = responses.buffered(PIPELINE_DEPTH).enumerate();
+        let responses = run_in_order(responses).enumerate();
         responses.then(move |(position, (append, response))| async move {
             match response? {
                 // A link may reorder calls, so this append may have overtaken the previous one,
@@ -222,6 +224,32 @@ impl PeerNetwork {
             _ => Err(self.peer.unexpected_response().into()),
         }
     }
+}
+
+/// Runs up to `PIPELINE_DEPTH` of the `calls` at a time, and yields their results in order.
+/// `StreamExt::buffered` would wake its own task after starting a call.
+fn run_in_order<F: Future>(calls: impl Stream<Item = F>) -> impl Stream<Item = F::Output> {
+    let mut calls = Box::pin(calls.fuse());
+    let mut running = VecDeque::new();
+    futures::stream::poll_fn(move |cx| {
+        while running.len() < PIPELINE_DEPTH
+            && let Poll::Ready(Some(call)) = calls.poll_next_unpin(cx)
+        {
+            running.push_back(Box::pin(future::maybe_done(call)));
+        }
+        for call in &mut running {
+            let _ = call.as_mut().poll(cx);
+        }
+        let oldest = running.front_mut();
+        if let Some(result) = oldest.and_then(|call| call.as_mut().take_output()) {
+            running.pop_front();
+            return Poll::Ready(Some(result));
+        }
+        if running.is_empty() && calls.is_done() {
+            return Poll::Ready(None);
+        }
+        Poll::Pending
+    })
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerNetwork {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{BoxStream, FuturesUnordered};
+use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Origin};
@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use super::error::LogError;
 use crate::connection::backoff::Backoff;
 use crate::endpoint::Transport;
+use crate::future_set::FutureSet;
 use crate::rpc::service::Service;
 use crate::rpc::subscription::Subscription;
 
@@ -597,7 +598,7 @@ impl ShardClient {
     }
 
     /// Tries each replica at most once, or only the first if `hedge` is `None`.
-    async fn try_replicas<T, F: Future<Output = Result<(LogReply, T), LogError>>>(
+    async fn try_replicas<T: Send, F: Future<Output = Result<(LogReply, T), LogError>> + Send>(
         &self,
         cores: &dyn LogCores,
         request: &LogRequest,
@@ -609,7 +610,7 @@ impl ShardClient {
     }
 
     /// Starts with `preferred`, unless that core is suspected.
-    async fn try_from<T, F: Future<Output = Result<(LogReply, T), LogError>>>(
+    async fn try_from<T: Send, F: Future<Output = Result<(LogReply, T), LogError>> + Send>(
         &self,
         preferred: Option<NodeId>,
         cores: &dyn LogCores,
@@ -626,7 +627,7 @@ impl ShardClient {
         replicas.truncate(if hedge.is_some() { usize::MAX } else { 1 });
         let mut untried = replicas.into_iter();
         let mut awaited = Vec::new();
-        let mut attempts = FuturesUnordered::new();
+        let mut attempts = FutureSet::default();
         let mut refusal = None;
         loop {
             if let Some(core) = untried.next() {

@@ -13,13 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable, Aborted};
-use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::future_set::FutureSet;
 use crate::rpc::close::ConnectionContext;
 use crate::rpc::frame::{Frame, FrameError, FrameKind, FrameReader, encode_frames, encode_preface};
 use crate::rpc::service::{Caller, Serve, Service};
@@ -244,7 +243,7 @@ pub(crate) async fn serve_stream(
     let (responses, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
     // While `responses` exists, the writer ends only if the stream fails.
     let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
-    let mut handlers = FuturesUnordered::new();
+    let mut handlers = FutureSet::default();
     let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
     let mut subscribers = Subscribers::default();
     let mut reader = FrameReader::new(FrameKind::Request, max_frame_bytes);
@@ -318,7 +317,7 @@ async fn respond(call_id: u64, response: impl Future<Output = Bytes>) -> Frame {
 /// Waits for the running handlers and writes their responses.
 async fn drain_handlers(
     responses: mpsc::Sender<Frame>,
-    mut handlers: FuturesUnordered<impl Future<Output = Result<Frame, Aborted>>>,
+    mut handlers: FutureSet<'_, Result<Frame, Aborted>>,
     writer: impl Future<Output = Result<(), quinn::WriteError>>,
 ) {
     let queue_responses = async move {

@@ -19,10 +19,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable};
-use futures::stream::{BoxStream, SelectAll};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::future_set::FutureSet;
 use crate::rpc::channel::RpcChannel;
 use crate::rpc::frame::{Frame, FrameKind};
 
@@ -129,8 +130,11 @@ impl ServedSubscription {
 pub(super) struct Subscribers {
     /// By call ID. An entry stays until it is cancelled, even if its responses have ended.
     open: BTreeMap<u64, Subscriber>,
-    responses: SelectAll<Abortable<BoxStream<'static, Frame>>>,
+    /// Yields a subscription's next response, and the following ones.
+    responses: FutureSet<'static, (Option<Frame>, Responses)>,
 }
+
+type Responses = Abortable<BoxStream<'static, Frame>>;
 
 struct Subscriber {
     credit: Arc<Semaphore>,
@@ -162,7 +166,7 @@ impl Subscribers {
             }
         });
         let (frames, abort) = futures::stream::abortable(frames.boxed());
-        self.responses.push(frames);
+        self.responses.push(frames.into_future());
         let subscriber = Subscriber {
             credit,
             abort,
@@ -193,7 +197,13 @@ impl Subscribers {
 
     /// Returns `None` if no subscription can have a further response. Cancel-safe.
     pub(super) async fn next_response(&mut self) -> Option<Frame> {
-        self.responses.next().await
+        loop {
+            let (frame, following) = self.responses.next().await?;
+            if frame.is_some() {
+                self.responses.push(following.into_future());
+                return frame;
+            }
+        }
     }
 }
 

@@ -104,7 +104,9 @@ pub(crate) async fn wake_readers(core: Core, shard: Shard) {
             match shard.routed.get(&shard, &core, from, min_revision).await {
                 Ok(Some(batch)) => {
                     parked.advance(next..batch.end(), batch.revision(), batch.readers());
-                    tokio::task::yield_now().await;
+                    if batch.end() < shard.end_offset() {
+                        tokio::task::yield_now().await;
+                    }
                     continue;
                 }
                 Ok(None) => {}

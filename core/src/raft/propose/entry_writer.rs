@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -18,6 +16,7 @@ use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
+use quorate_transport::FutureSet;
 use tokio::time::Instant;
 
 use crate::clock::TimeSource;
@@ -36,7 +35,7 @@ pub(crate) struct EntryWriter<C: RaftCommand> {
     counters: Arc<ProposalCounters>,
     server_metrics: ServerMetricsWatch,
     /// Entries that were submitted to openraft and whose results have not arrived yet.
-    in_flight: FuturesUnordered<BoxFuture<'static, FinishedEntry>>,
+    in_flight: FutureSet<'static, FinishedEntry>,
 }
 
 /// An entry that was applied, or that this leader failed to commit.
@@ -61,7 +60,7 @@ impl<C: RaftCommand> EntryWriter<C> {
             batch_cache,
             clock,
             counters,
-            in_flight: FuturesUnordered::new(),
+            in_flight: FutureSet::default(),
         }
     }
 
@@ -99,7 +98,7 @@ impl<C: RaftCommand> EntryWriter<C> {
     /// that leader instead. A request that was committed after all is recognised by its sequence
     /// number and not applied twice.
     fn abandon_in_flight(&mut self) {
-        self.in_flight = FuturesUnordered::new();
+        self.in_flight = FutureSet::default();
         self.batch_cache.clear();
         let leader = current_leader(&self.server_metrics.borrow_watched());
         self.leader_queue.refuse_all(&Refusal::NotLeader { leader });
@@ -130,7 +129,7 @@ impl<C: RaftCommand> EntryWriter<C> {
             let result = Err(Refusal::Stopped);
             return self.respond(FinishedEntry { keys, result });
         }
-        self.in_flight.push(Box::pin(async move {
+        self.in_flight.push(async move {
             let result = match receiver.await {
                 Ok(Ok(response)) => {
                     counters.commit_latency.observe(started.elapsed(), 1);
@@ -147,7 +146,7 @@ impl<C: RaftCommand> EntryWriter<C> {
                 Ok(Err(_)) | Err(_) => Err(Refusal::Stopped),
             };
             FinishedEntry { keys, result }
-        }));
+        });
     }
 
     /// Sends each request's outcome, or the entry's error, to its callers.
