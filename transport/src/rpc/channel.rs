@@ -1,21 +1,26 @@
 //! Multiplexes RPCs over one long-lived QUIC stream, which is several times cheaper than a stream
-//! per call. Requests are written in batches, and responses may arrive in any order.
+//! per call. Responses may arrive in any order.
 //!
 //! ```text
-//! caller ─ queue ─ writer ══ stream ══ reader ─ handler ─ queue ─ writer ══ ... ─ caller
+//! caller ─ queue ══ stream ══ server task: handler ─ queue ══ stream ══ reader task ─ caller
 //! ```
+//!
+//! A caller writes the queued frames itself. The writer task takes over only if the stream blocks.
 //!
 //! Dropping a call, for example on timeout, sends a cancel frame, and the server drops the handler.
 //! Each call reserves a queue slot for that frame, so cancelling never has to wait.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, Aborted};
 use parking_lot::Mutex;
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::future_set::FutureSet;
@@ -31,6 +36,8 @@ pub(crate) const MAX_SHARED_REQUEST_BYTES: usize = 16 * 1024;
 /// Capacity of the write queue. Because each call holds a slot for its cancel frame, this also
 /// bounds the calls in flight; further callers wait.
 const WRITE_QUEUE_CAPACITY: usize = 1024;
+/// How many queued frames are encoded together.
+const MAX_BATCH_FRAMES: usize = 256;
 /// Maximum number of requests served concurrently per stream; further ones stay unread. A
 /// well-behaved caller stays below this limit, so its cancel frames are always read.
 const MAX_CONCURRENT_REQUESTS: usize = WRITE_QUEUE_CAPACITY;
@@ -40,10 +47,28 @@ const MAX_CONCURRENT_UNAUTHENTICATED_REQUESTS: usize = 1;
 /// The calling end of an RPC stream.
 #[derive(Debug)]
 pub(crate) struct RpcChannel {
+    /// Whoever queues a frame must call `flush`.
     queue: mpsc::Sender<Frame>,
+    /// Owned by the writer task, so that the queue closes when that ends.
+    writer: Weak<Mutex<RequestWriter>>,
     in_flight: Arc<InFlightCalls>,
     /// Dropping this resets the stream, which discards a partly sent request.
     _reset_on_drop: oneshot::Sender<()>,
+}
+
+#[derive(Debug)]
+struct RequestWriter {
+    stream: FrameWriter,
+    queue: mpsc::Receiver<Frame>,
+    /// Wakes the writer task, whoever has found the stream blocked or failed.
+    task: Waker,
+}
+
+#[derive(Debug)]
+struct FrameWriter {
+    send: SendStream,
+    /// What the stream has yet to accept of one batch of frames.
+    chunks: Vec<Bytes>,
 }
 
 /// The calls that are waiting for a response, by call ID.
@@ -66,7 +91,7 @@ pub(crate) struct ChannelClosed;
 
 /// A call in flight. Cancels the call if dropped before the response has arrived.
 struct CallGuard<'a> {
-    in_flight: &'a InFlightCalls,
+    channel: &'a RpcChannel,
     call_id: u64,
     cancel_slot: Option<mpsc::Permit<'a, Frame>>,
 }
@@ -77,7 +102,7 @@ impl RpcChannel {
         tasks: &TaskGroup,
         context: &ConnectionContext,
         service: Service,
-        (mut send, receive): (SendStream, RecvStream),
+        (send, receive): (SendStream, RecvStream),
         max_frame_bytes: usize,
     ) -> Self {
         let (queue, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
@@ -85,15 +110,25 @@ impl RpcChannel {
         let writer_calls = Arc::clone(&in_flight);
         let reader_calls = Arc::clone(&in_flight);
         let (reset_on_drop, dropped) = oneshot::channel();
+        let preface = Bytes::copy_from_slice(&encode_preface(service));
+        let writer = Arc::new(Mutex::new(RequestWriter {
+            stream: FrameWriter {
+                send,
+                chunks: vec![preface],
+            },
+            queue: frames,
+            // The task flushes when it is first polled.
+            task: Waker::noop().clone(),
+        }));
+        let weak_writer = Arc::downgrade(&writer);
         tasks.spawn(async move {
-            let preface = Bytes::copy_from_slice(&encode_preface(service));
             // Write errors can be ignored: the reader detects the end of the stream.
             tokio::select! {
                 biased;
                 _ = dropped => {}
-                _ = write_frames(&mut send, Some(preface), frames) => {}
+                () = poll_fn(|cx| writer.lock().poll_failed(cx)) => {}
             }
-            let _ = send.reset(VarInt::default());
+            let _ = writer.lock().stream.send.reset(VarInt::default());
             writer_calls.close();
         });
         let context = context.clone();
@@ -105,6 +140,7 @@ impl RpcChannel {
         });
         Self {
             queue,
+            writer: weak_writer,
             in_flight,
             _reset_on_drop: reset_on_drop,
         }
@@ -118,7 +154,7 @@ impl RpcChannel {
         let (sender, response) = oneshot::channel();
         let call_id = self.in_flight.insert(Waiter::Call(sender))?;
         let _guard = CallGuard {
-            in_flight: &self.in_flight,
+            channel: self,
             call_id,
             cancel_slot: slots.next(),
         };
@@ -128,6 +164,7 @@ impl RpcChannel {
             body: request,
         };
         request_slot.send(frame);
+        self.flush();
         response.await.map_err(|_| ChannelClosed)
     }
 
@@ -147,6 +184,7 @@ impl RpcChannel {
             id: call_id,
             body: request,
         });
+        self.flush();
         Ok(Subscription::new(
             self,
             call_id,
@@ -158,7 +196,21 @@ impl RpcChannel {
 
     /// Returns false if the queue is full or the stream has closed.
     pub(super) fn try_send(&self, frame: Frame) -> bool {
-        self.queue.try_send(frame).is_ok()
+        let is_queued = self.queue.try_send(frame).is_ok();
+        self.flush();
+        is_queued
+    }
+
+    /// Writes the queued frames, or leaves them to the writer task. Does not wait for the stream.
+    pub(super) fn flush(&self) {
+        let Some(writer) = self.writer.upgrade() else {
+            return;
+        };
+        let mut writer = writer.lock();
+        if writer.flush().is_err() {
+            // The task meets the same error, and closes the channel.
+            writer.task.wake_by_ref();
+        }
     }
 
     /// Ignores any further responses to the call.
@@ -168,6 +220,54 @@ impl RpcChannel {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.in_flight.is_closed.load(Ordering::SeqCst)
+    }
+}
+
+impl RequestWriter {
+    /// If the stream blocks, it wakes the writer task once it has room.
+    fn flush(&mut self) -> Result<(), WriteError> {
+        let mut cx = Context::from_waker(&self.task);
+        let next_frame = || self.queue.try_recv().ok();
+        match self.stream.poll_write(&mut cx, next_frame) {
+            Poll::Ready(result) => result,
+            Poll::Pending => Ok(()),
+        }
+    }
+
+    /// The work of the writer task. Ready once a write has failed.
+    fn poll_failed(&mut self, cx: &Context<'_>) -> Poll<()> {
+        self.task.clone_from(cx.waker());
+        match self.flush() {
+            Ok(()) => Poll::Pending,
+            Err(_) => Poll::Ready(()),
+        }
+    }
+}
+
+impl FrameWriter {
+    /// Writes frames in batches until `next_frame` has none left.
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut next_frame: impl FnMut() -> Option<Frame>,
+    ) -> Poll<Result<(), WriteError>> {
+        loop {
+            if self.chunks.is_empty() {
+                let frames = std::iter::from_fn(&mut next_frame);
+                let batch: Vec<Frame> = frames.take(MAX_BATCH_FRAMES).collect();
+                if batch.is_empty() {
+                    return Poll::Ready(Ok(()));
+                }
+                encode_frames(batch.iter().map(Frame::as_frame_ref), &mut self.chunks);
+            }
+            let written = ready!(pin!(self.send.write_chunks(&mut self.chunks)).poll(cx))?;
+            self.chunks.drain(..written.chunks);
+        }
+    }
+
+    /// Empties `queue` into the stream. Cancel-safe.
+    async fn write(&mut self, queue: &mut VecDeque<Frame>) -> Result<(), WriteError> {
+        poll_fn(|cx| self.poll_write(cx, || queue.pop_front())).await
     }
 }
 
@@ -224,9 +324,11 @@ impl InFlightCalls {
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        let is_unanswered = self.in_flight.calls.lock().remove(&self.call_id).is_some();
+        let in_flight = &self.channel.in_flight;
+        let is_unanswered = in_flight.calls.lock().remove(&self.call_id).is_some();
         if is_unanswered && let Some(slot) = self.cancel_slot.take() {
             slot.send(Frame::empty(FrameKind::Cancel, self.call_id));
+            self.channel.flush();
         }
     }
 }
@@ -236,13 +338,16 @@ impl Drop for CallGuard<'_> {
 pub(crate) async fn serve_stream(
     caller: Caller,
     service: Service,
-    (mut send, mut receive): (SendStream, RecvStream),
+    (send, mut receive): (SendStream, RecvStream),
     request_handler: Arc<dyn Serve>,
     max_frame_bytes: usize,
 ) -> Result<(), FrameError> {
-    let (responses, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
-    // While `responses` exists, the writer ends only if the stream fails.
-    let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
+    let mut writer = FrameWriter {
+        send,
+        chunks: Vec::new(),
+    };
+    // While this is full, the stream is not read, and neither handlers nor subscriptions run.
+    let mut responses = VecDeque::new();
     let mut handlers = FutureSet::default();
     let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
     let mut subscribers = Subscribers::default();
@@ -277,8 +382,10 @@ pub(crate) async fn serve_stream(
             }
         }
         let has_room = handlers.len() + subscribers.len() < max_concurrent;
+        let can_respond = responses.len() < WRITE_QUEUE_CAPACITY;
+        let has_output = !responses.is_empty() || !writer.chunks.is_empty();
         let frame = tokio::select! {
-            chunk = receive.read_chunk(usize::MAX, true), if has_room => {
+            chunk = receive.read_chunk(usize::MAX, true), if has_room && can_respond => {
                 match chunk {
                     Ok(Some(chunk)) => reader.push(chunk.bytes),
                     // The caller finished the stream: complete the requests in progress.
@@ -287,22 +394,26 @@ pub(crate) async fn serve_stream(
                 }
                 continue;
             }
-            Some(response) = handlers.next() => {
+            Some(response) = handlers.next(), if can_respond => {
                 // An error means that the call was cancelled, so no response is sent.
                 let Ok(frame): Result<Frame, Aborted> = response else { continue };
                 abort_handles.remove(&frame.id);
                 frame
             }
-            Some(frame) = subscribers.next_response() => frame,
-            _ = &mut writer => return Ok(()),
+            Some(frame) = subscribers.next_response(), if can_respond => frame,
+            written = writer.write(&mut responses), if has_output => match written {
+                Ok(()) => continue,
+                Err(_) => return Ok(()),
+            },
+            // Subscriptions that have ended take up all the room.
+            else => return std::future::pending().await,
         };
-        // Keep polling the writer, which is what frees space in the queue.
-        tokio::select! {
-            sent = responses.send(frame) => if sent.is_err() { return Ok(()) },
-            _ = &mut writer => return Ok(()),
-        }
+        responses.push_back(frame);
+        // quinn never yields, and the handlers need not.
+        tokio::task::coop::consume_budget().await;
     }
-    drain_handlers(responses, handlers, writer).await;
+    // An error only means that the stream is already closed.
+    let _ = drain_handlers(responses, handlers, writer).await;
     Ok(())
 }
 
@@ -314,43 +425,16 @@ async fn respond(call_id: u64, response: impl Future<Output = Bytes>) -> Frame {
     }
 }
 
-/// Waits for the running handlers and writes their responses.
+/// Waits for the running handlers and writes their responses, then finishes the stream.
 async fn drain_handlers(
-    responses: mpsc::Sender<Frame>,
+    mut responses: VecDeque<Frame>,
     mut handlers: FutureSet<'_, Result<Frame, Aborted>>,
-    writer: impl Future<Output = Result<(), quinn::WriteError>>,
-) {
-    let queue_responses = async move {
-        while let Some(response) = handlers.next().await {
-            if let Ok(frame) = response
-                && responses.send(frame).await.is_err()
-            {
-                return;
-            }
-        }
-    };
-    let (_, _) = futures::join!(queue_responses, writer);
-}
-
-/// Writes queued frames in batches until all senders are dropped, then finishes the stream.
-async fn write_frames(
-    send: &mut SendStream,
-    preface: Option<Bytes>,
-    mut frames: mpsc::Receiver<Frame>,
-) -> Result<(), quinn::WriteError> {
-    let mut batch = Vec::with_capacity(64);
-    let mut chunks: Vec<Bytes> = preface.into_iter().collect();
-    loop {
-        if !chunks.is_empty() {
-            send.write_all_chunks(&mut chunks).await?;
-            chunks.clear();
-        }
-        if frames.recv_many(&mut batch, 256).await == 0 {
-            // An error only means that the stream is already closed.
-            let _ = send.finish();
-            return Ok(());
-        }
-        encode_frames(batch.iter().map(Frame::as_frame_ref), &mut chunks);
-        batch.clear();
+    mut writer: FrameWriter,
+) -> Result<(), WriteError> {
+    writer.write(&mut responses).await?;
+    while let Some(response) = handlers.next().await {
+        responses.extend(response.ok());
+        writer.write(&mut responses).await?;
     }
+    Ok(writer.send.finish()?)
 }

@@ -101,6 +101,7 @@ impl Drop for Subscription {
         self.channel.forget(self.call_id);
         if let Some(slot) = self.cancel_slot.take() {
             slot.send(Frame::empty(FrameKind::Cancel, self.call_id));
+            self.channel.flush();
         }
     }
 }
