@@ -16,6 +16,7 @@ use crate::config::CoreConfig;
 use crate::metrics::VoterHealth;
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::quiescence::Quiescence;
+use crate::raft::role_watch::RoleWatch;
 use crate::raft::tie_break::TieBreak;
 use crate::raft::types::{
     Raft, RaftMetrics, ServerMetrics, ServerMetricsWatch, current_leader, leader_term,
@@ -26,6 +27,7 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
+    role: RoleWatch,
     link: Arc<dyn Link>,
     pub(crate) tie_break: TieBreak,
     pub(crate) quiescence: Arc<Quiescence>,
@@ -74,6 +76,7 @@ impl Group {
     pub(crate) fn new(
         config: CoreConfig,
         raft: Raft,
+        role: RoleWatch,
         link: Arc<dyn Link>,
         tie_break: TieBreak,
         quiescence: Arc<Quiescence>,
@@ -81,6 +84,7 @@ impl Group {
         Self {
             config,
             raft,
+            role,
             link,
             tie_break,
             quiescence,
@@ -98,6 +102,10 @@ impl Group {
             node: self.config.node,
             incarnation: self.config.incarnation,
         }
+    }
+
+    pub(super) fn watch_role(&self) -> RoleWatch {
+        self.role.clone()
     }
 
     /// The current leader, as far as this node knows.
@@ -129,9 +137,8 @@ impl Group {
 
     /// Waits until this node leads, which is never if openraft has stopped.
     pub(crate) async fn wait_for_leadership(&self) {
-        let mut metrics = self.raft.server_metrics();
         let leads = |metrics: &ServerMetrics| leader_term(metrics).is_some();
-        if metrics.wait_until(leads).await.is_err() {
+        if self.watch_role().wait_until(leads).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -186,11 +193,10 @@ impl Group {
 
     /// Waits until this node learns of a leader other than `leader`.
     pub(crate) async fn wait_for_other_leader(&self, leader: NodeId) {
-        let mut metrics = self.raft.server_metrics();
         let is_other_leader = |metrics: &ServerMetrics| {
             current_leader(metrics).is_some_and(|current| current != leader.get())
         };
-        if metrics.wait_until(is_other_leader).await.is_err() {
+        if self.watch_role().wait_until(is_other_leader).await.is_err() {
             // openraft has stopped, so there will be no new leader; let the call finish or time
             // out.
             std::future::pending::<()>().await;

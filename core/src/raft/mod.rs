@@ -6,6 +6,7 @@
 //!
 //! - `replica`: assembles the group and its tasks; start here.
 //! - `group`: state shared by those tasks, leader lookup and leader transfer.
+//! - `role_watch`: waits for a change of leader or membership.
 //! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
 //! - `check_quorum`: silences a leader that has lost its quorum.
@@ -29,6 +30,7 @@ pub(crate) mod propose;
 pub(crate) mod quiescence;
 pub(crate) mod read;
 pub(crate) mod replica;
+pub(crate) mod role_watch;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 pub(crate) mod supervisor;

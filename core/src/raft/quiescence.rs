@@ -217,9 +217,9 @@ pub(crate) async fn run(group: Arc<Group>, kind: GroupKind, clock: Arc<dyn TimeS
 }
 
 async fn control_heartbeats(group: &Group, kind: GroupKind, clock: &dyn TimeSource) {
-    let mut metrics = group.raft.server_metrics();
+    let mut role_watch = group.watch_role();
     loop {
-        let role = Role::new(&metrics.borrow_and_update());
+        let role = role_watch.read(Role::new);
         let control = async {
             match role {
                 Role::SoleMember => {
@@ -235,7 +235,7 @@ async fn control_heartbeats(group: &Group, kind: GroupKind, clock: &dyn TimeSour
         };
         tokio::select! {
             biased;
-            changed = metrics.wait_until(|metrics| Role::new(metrics) != role) => if changed.is_err() {
+            changed = role_watch.wait_until(|metrics| Role::new(metrics) != role) => if changed.is_err() {
                 // openraft has stopped, which the supervisor reports.
                 return std::future::pending().await;
             },

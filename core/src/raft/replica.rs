@@ -40,6 +40,7 @@ use crate::raft::propose::relay;
 use crate::raft::quiescence::{self, Quiescence};
 use crate::raft::read::reader;
 use crate::raft::read::rounds::ReadRounds;
+use crate::raft::role_watch::RoleWatch;
 use crate::raft::server::PeerServer;
 use crate::raft::snapshot::installer::Installer;
 use crate::raft::snapshot::receiver::ValidatorFactory;
@@ -161,13 +162,20 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             None => StartError::Raft(error.to_string()),
         })?;
         quorum_gate.attach(&raft);
-        let group = Arc::new(Group::new(config, raft, link, tie_break, quiescence));
+        let (role, role_notifier) = RoleWatch::new(raft.server_metrics());
+        let group = Arc::new(Group::new(config, raft, role, link, tie_break, quiescence));
         let limits = &group.config.limits;
         let leader_queue = Arc::new(LeaderQueue::new(Arc::clone(&group)));
         let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
         let counters = Arc::<ProposalCounters>::default();
 
         let mut supervisor = Supervisor::new(Arc::clone(&group), health.clone());
+        let stop = group.stop.clone();
+        supervisor.spawn("role notifier", async move {
+            role_notifier.run().await;
+            // The supervisor reports why openraft has stopped.
+            stop.cancelled().await;
+        });
         let snapshot_repair = replace_damaged_snapshots(Arc::clone(&group), health.clone());
         supervisor.spawn("snapshot repair", snapshot_repair);
         let writer = EntryWriter::new(

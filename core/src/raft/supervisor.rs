@@ -109,9 +109,8 @@ impl Supervisor {
 
 /// Waits until openraft's main task ends and returns the reason.
 async fn wait_for_raft_failure(group: &Group) -> String {
-    // This channel closes with that task. Unlike the full metrics, it does not change for each entry.
-    let mut server_metrics = group.raft.server_metrics();
-    while server_metrics.changed().await.is_ok() {}
+    let mut role = group.watch_role();
+    while role.changed().await.is_ok() {}
     match &group.raft.metrics().borrow_watched().running_state {
         Ok(()) => String::from("the Raft task panicked"),
         Err(Fatal::StorageError(error)) => error.to_string(),

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use quorate_model::limits::MAX_ENTRY_BYTES;
@@ -24,7 +23,8 @@ use crate::metrics::ProposalCounters;
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
-use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader, leader_term};
+use crate::raft::role_watch::RoleWatch;
+use crate::raft::types::{Outcomes, current_leader, leader_term};
 use crate::raft::wire::message::Refusal;
 
 pub(crate) struct EntryWriter<C: RaftCommand> {
@@ -33,7 +33,7 @@ pub(crate) struct EntryWriter<C: RaftCommand> {
     batch_cache: Arc<BatchCache<C>>,
     clock: Arc<dyn TimeSource>,
     counters: Arc<ProposalCounters>,
-    server_metrics: ServerMetricsWatch,
+    role: RoleWatch,
     /// Entries that were submitted to openraft and whose results have not arrived yet.
     in_flight: FutureSet<'static, FinishedEntry>,
 }
@@ -54,7 +54,7 @@ impl<C: RaftCommand> EntryWriter<C> {
         counters: Arc<ProposalCounters>,
     ) -> Self {
         Self {
-            server_metrics: group.raft.server_metrics(),
+            role: group.watch_role(),
             group,
             leader_queue,
             batch_cache,
@@ -66,7 +66,7 @@ impl<C: RaftCommand> EntryWriter<C> {
 
     pub(crate) async fn run(mut self) {
         let stop = self.group.stop.clone();
-        let mut last_term = leader_term(&self.server_metrics.borrow_and_update());
+        let mut last_term = self.role.read(leader_term);
         let max_in_flight = self.group.config.limits.entries_in_flight.max(1);
         // An entry with a wrong time would make expiries fire too early or too late.
         let mut clock_ready = pin!(self.clock.ready().fuse());
@@ -76,8 +76,8 @@ impl<C: RaftCommand> EntryWriter<C> {
                 biased;
                 () = stop.cancelled() => break,
                 Some(finished) = self.in_flight.next() => self.respond(finished),
-                Ok(()) = self.server_metrics.changed() => {
-                    let term = leader_term(&self.server_metrics.borrow_and_update());
+                Ok(()) = self.role.changed() => {
+                    let term = self.role.read(leader_term);
                     // This node led in `last_term`, and has since lost that leadership.
                     if last_term.is_some() && term != last_term {
                         self.abandon_in_flight();
@@ -100,7 +100,7 @@ impl<C: RaftCommand> EntryWriter<C> {
     fn abandon_in_flight(&mut self) {
         self.in_flight = FutureSet::default();
         self.batch_cache.clear();
-        let leader = current_leader(&self.server_metrics.borrow_watched());
+        let leader = self.role.read(current_leader);
         self.leader_queue.refuse_all(&Refusal::NotLeader { leader });
     }
 
