@@ -157,8 +157,9 @@ fn metrics_page_is_up_to_date() {
     let cluster = Cluster::start(dir.path(), 1, 1);
     let create = cluster.cores[0].cli("queue create jobs --topic jobs");
     create.expect_success();
-    // Some metrics appear only once their component has started: wait for the per-shard metrics of
-    // the core's message log, and for those of the replicant's MQTT broker.
+    // Some metrics appear only once their component has started: wait for the core's first sample
+    // of the cluster, the per-shard metrics of its message log, and the replicant's MQTT broker.
+    wait_for_metrics(&cluster.cores[0], "quorate_tolerated_core_failures");
     wait_for_metrics(&cluster.cores[0], "{kind=");
     let core_metrics = wait_for_metrics(&cluster.cores[0], "{shard=");
     let replicant_metrics = wait_for_metrics(&cluster.replicants[0], "quorate_connections");
