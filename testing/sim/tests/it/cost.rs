@@ -7,12 +7,12 @@ type Bounds = [f64; 4];
 
 /// For three nodes with both roles, at 100 messages per second. `None` is an idle second.
 const BOUNDS: [(Option<Kind>, Bounds); 6] = [
-    (Some(Kind::CleanQos0), [0.0, 0.0, 0.0, 0.0]),
-    (Some(Kind::RetainedQos0), [0.0, 0.0, 0.0, 0.0]),
-    (Some(Kind::RetainedQos1), [0.0, 0.0, 0.0, 0.0]),
-    (Some(Kind::PersistentQos1), [0.0, 0.0, 0.0, 0.0]),
-    (Some(Kind::PersistentQos2), [0.0, 0.0, 0.0, 0.0]),
-    (None, [0.0, 0.0, 0.0, 0.0]),
+    (Some(Kind::CleanQos0), [0.0, 2.5, 15.0, 0.0]),
+    (Some(Kind::RetainedQos0), [0.35, 6.5, 48.0, 1.0]),
+    (Some(Kind::RetainedQos1), [1.0, 13.5, 110.0, 3.0]),
+    (Some(Kind::PersistentQos1), [1.0, 8.0, 85.0, 3.0]),
+    (Some(Kind::PersistentQos2), [3.3, 30.0, 290.0, 10.0]),
+    (None, [0.0, 100.0, 720.0, 0.0]),
 ];
 
 /// Two heartbeats every 167 ms in the metadata group, the cluster time, and the rare heartbeats of the
