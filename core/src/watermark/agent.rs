@@ -16,7 +16,8 @@ use crate::watermark::table::raise_watermark;
 
 /// Progress that no subscription waits for is reported at this interval.
 const QUIET_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The leader holds a poll for up to 1.25 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_750);
 /// Retries of progress reports and watermark polls are frequent, because their delay adds to that
 /// of a SUBACK after an election.
 const WATERMARK_BACKOFF: Backoff =
