@@ -1936,7 +1936,9 @@ impl Reactor {
     }
 
     fn repeat_handler(&mut self) -> RepeatHandler<'_> {
-        handler!(self => RepeatHandler { shared, turn, connections, sessions, delivery, repeats })
+        handler!(self => RepeatHandler {
+            shared, turn, connections, sessions, delivery, log_reader, repeats
+        })
     }
 
     fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {

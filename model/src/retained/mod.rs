@@ -3,9 +3,7 @@
 //!
 //! `scan` finds the messages that match a filter, `list` pages through them, and `totals` tracks
 //! their size and expiry. `replaced` has the former messages that are still being delivered.
-//! `handovers` orders the QoS 0 updates that have lingered.
 
-pub(crate) mod handovers;
 pub mod list;
 pub(crate) mod replaced;
 pub mod scan;
@@ -17,7 +15,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
-use crate::stable_hash::ClientHash;
 use crate::table::Schema;
 use crate::text::Text;
 use crate::topic::name::TopicName;
@@ -70,8 +67,8 @@ impl RetainedOwner {
         Self { user, client_hash }
     }
 
-    pub const fn client(&self) -> ClientHash {
-        ClientHash(self.client_hash)
+    pub const fn client_hash(&self) -> u64 {
+        self.client_hash
     }
 
     pub fn user(&self) -> Option<&str> {

@@ -18,7 +18,6 @@ use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::{MAX_EVENTS, MAX_SHARDS};
 use crate::object::connector::ConnectorStates;
-use crate::retained::handovers::RetainedHandovers;
 use crate::session::PersistentSession;
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
@@ -31,6 +30,7 @@ use crate::state::clients::table::ClientTable;
 use crate::state::clients::totals::OwnedCount;
 use crate::state::clients::{Client, Clients};
 use crate::state::ended_readers::EndedReaders;
+use crate::state::retained_writes::RetainedWrites;
 use crate::state::schema::{
     Authorities, ConfigSecrets, Events, Groups, RemovedUsers, Requests, SessionDrops, TakenWills,
     Tokens, Tombstones,
@@ -85,7 +85,7 @@ pub(super) struct CoreRows {
     pub(super) publish_audit_log: Table<PublishAuditLog>,
     pub(super) alarm_history: Table<AlarmHistory>,
     pub(super) last_backup: Table<LastBackup>,
-    pub(super) retained_handovers: Table<RetainedHandovers>,
+    pub(super) retained_writes: Table<RetainedWrites>,
     pub(super) connectors: Table<ConnectorStates>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
@@ -122,7 +122,7 @@ impl CoreRows {
             self.connectors.digest(),
             self.alarm_history.digest(),
             self.last_backup.digest(),
-            self.retained_handovers.digest(),
+            self.retained_writes.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -146,7 +146,7 @@ impl CoreRows {
         self.connectors.validate();
         self.alarm_history.validate();
         self.last_backup.validate();
-        self.retained_handovers.validate();
+        self.retained_writes.validate();
     }
 
     /// The newest audit entry, in either table, whose ID is at most `id`.

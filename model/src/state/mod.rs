@@ -18,6 +18,7 @@
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
 //! - `clients`: the packed rows of owners, sessions, wills and subscriptions.
 //! - `ended_readers`, `session_scan`: derived data and queries for sessions and groups.
+//! - `retained_writes`: orders the QoS 0 updates of retained messages that have lingered.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`, `client_check`: snapshots, and the invariants checked on restore.
 //! - `rebuild`: starting over from a backup or from surviving cores.
@@ -36,6 +37,7 @@ pub mod notice;
 pub mod permissions;
 mod rebuild;
 pub mod reply;
+mod retained_writes;
 pub(crate) mod schema;
 mod session_scan;
 pub(crate) mod snapshot;

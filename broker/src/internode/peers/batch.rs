@@ -630,7 +630,8 @@ mod tests {
             assert_eq!(split_marker(&bytes).0, Some(marker));
             read_entries(&bytes, NOW, |entry| panic!("{entry:?}")).unwrap();
         }
-        let (id, revision) = (7, Revision::new(9));
+        let id = 7;
+        let revision = Revision::new(9);
         for (tag, marker) in [
             (111, Marker::CommitQuery { id }),
             (143, Marker::CommitReport { id, revision }),

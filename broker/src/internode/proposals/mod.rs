@@ -262,7 +262,7 @@ impl Proposals {
 
     /// Puts `update` in the place of the command at `index`.
     fn merge(&self, queue: &mut Queue, index: usize, update: QueuedCommand) {
-        let (bytes, cost) = (update.bytes, update.cost);
+        let QueuedCommand { bytes, cost, .. } = update;
         let replaced = mem::replace(&mut queue.commands[index], update);
         queue.bytes = queue.bytes + bytes - replaced.bytes;
         queue.batcher.grow(cost.saturating_sub(replaced.cost));
@@ -723,11 +723,10 @@ mod tests {
     }
 
     fn add_update(proposals: &Proposals, topic: &str, payload: &[u8]) {
-        let (command, reactor) = (update(topic, payload), ReactorNumber::new(0));
         proposals.add_with_patience(
-            command,
+            update(topic, payload),
             0,
-            reactor,
+            ReactorNumber::new(0),
             Continuation::Nothing,
             Patience::Background,
         );
@@ -789,7 +788,8 @@ mod tests {
     #[test]
     fn uncommitted_deletion_or_value_of_another_owner_is_another_writer() {
         let proposals = Proposals::default();
-        let (topic, owner) = (TopicName::new("t").unwrap(), RetainedOwner::default());
+        let topic = TopicName::new("t").unwrap();
+        let owner = RetainedOwner::default();
         add_update(&proposals, "t", b"1");
         assert!(!proposals.has_other_writer(&topic, &owner));
         assert!(proposals.has_other_writer(&topic, &RetainedOwner::new(None, 1)));

@@ -81,8 +81,8 @@ pub(crate) struct Contest {
     /// Whether one of the copies was empty. If not, a topic without a retained message has lost it
     /// to a quota, an expiry or an operator, none of which subscribers are told.
     pub(crate) has_deletion: bool,
-    /// The revision of the retained message at the last review.
-    pub(crate) stored: Option<Revision>,
+    /// The retained message at the last review.
+    pub(crate) stored: Option<StoredValue>,
     /// When a copy last arrived, or a review found `stored` changed.
     pub(crate) touched_at: MonotonicTime,
     pub(crate) last_copies: BTreeMap<SessionKey, (SessionNumber, LastCopy)>,
@@ -105,6 +105,15 @@ pub(crate) struct LastCopy {
     /// `None` if it may have overtaken an earlier one in the session's queue.
     pub(crate) payload_hash: Option<u64>,
     /// If it came from the log: its publisher, whose later QoS 1 and 2 messages follow from there.
+    pub(crate) logged_by: Option<ClientHash>,
+}
+
+/// What a review needs of a retained message, which can be too large to read each time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredValue {
+    pub(crate) revision: Revision,
+    pub(crate) payload_hash: u64,
+    /// Its publisher, if it has QoS 1 or 2 and so also goes to the log.
     pub(crate) logged_by: Option<ClientHash>,
 }
 
@@ -347,7 +356,8 @@ mod tests {
 
     #[test]
     fn topic_is_contested_only_when_a_subscription_may_see_two_sources() {
-        let (qos0, qos1) = (QoS::AtMostOnce, QoS::AtLeastOnce);
+        let qos0 = QoS::AtMostOnce;
+        let qos1 = QoS::AtLeastOnce;
         for (copies, is_contested) in [
             (&[(PEER, qos0), (PEER, qos0)][..], false),
             (&[(PEER, qos1), (LOGGED, qos1), (PEER, qos1)], false),

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use contests::Contests;
-pub(crate) use contests::{Contest, LastCopy};
+pub(crate) use contests::{Contest, LastCopy, StoredValue};
 pub(crate) use copies::StoredAt;
 use copies::StoredCopies;
 use dispatch::DispatchBuffers;

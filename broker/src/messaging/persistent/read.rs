@@ -223,6 +223,16 @@ impl LogReader {
         self.recent_reads.contains(session) || self.backlog_reads.contains(session)
     }
 
+    /// A session without a backlog need not be tailing: it joins only at a shard's next batch.
+    pub(crate) fn has_backlog(&self, session: SessionKey, sessions: &Sessions) -> bool {
+        let persistent = sessions[session].persistent.as_ref();
+        persistent.is_some_and(|persistent| {
+            persistent.reading() != Reading::Active
+                || persistent.has_gap()
+                || self.is_queued(session)
+        })
+    }
+
     /// Queues a read of the shards that the session does not tail.
     fn queue_read(&mut self, session: SessionKey, depth: ReadDepth, sessions: &Sessions) {
         let entry = &sessions[session];

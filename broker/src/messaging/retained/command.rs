@@ -66,6 +66,9 @@ pub(crate) fn retain_command(
     }
 }
 
+/// An update does not linger if the value that it replaces expires within this time.
+const EXPIRY_MARGIN_MS: u64 = 2_000;
+
 /// Whether `command`, for which nothing waits, may linger as an update. It must replace a value
 /// that the same client has retained, and that nothing is known to be about to replace or remove:
 /// the update would then be ignored although it came later.
@@ -73,7 +76,8 @@ pub(crate) fn may_linger(shared: &Shared, command: &Command, now: MonotonicTime)
     let Command::Retain { topic, owner, .. } = command else {
         return false;
     };
-    let (proposals, control) = (&shared.proposals, &*shared.control);
+    let proposals = &shared.proposals;
+    let control = &*shared.control;
     // The view is read last, so that a value which commits meanwhile is not missed.
     if !proposals.is_worth_lingering(Patience::Background, shared.config.batch_interval_ms())
         || proposals.has_other_writer(topic, owner)
@@ -81,12 +85,14 @@ pub(crate) fn may_linger(shared: &Shared, command: &Command, now: MonotonicTime)
     {
         return false;
     }
+    let committed_by = control.cluster_time().plus_millis(EXPIRY_MARGIN_MS);
     let mut is_own = false;
     control.view(&mut |view| {
         is_own = view.cluster_version() >= 4
-            && view
-                .retained(topic)
-                .is_some_and(|retained| retained.owner == *owner);
+            && view.retained(topic).is_some_and(|retained| {
+                let expires = retained.message.expires;
+                retained.owner == *owner && expires.is_none_or(|expires| expires > committed_by)
+            });
     });
     is_own
 }

@@ -17,7 +17,8 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::peers::{BatchWriter, Marker};
 use crate::internode::proposals::{CommitQuery, Continuation, Writer};
-use crate::messaging::delivery::{Contest, DeliveryHandler, LastCopy, LocalDelivery};
+use crate::messaging::delivery::{Contest, DeliveryHandler, LastCopy, LocalDelivery, StoredValue};
+use crate::messaging::persistent::LogReader;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::session::{Sessions, Target};
@@ -59,7 +60,7 @@ struct Report {
 struct Stored {
     view_revision: Revision,
     cluster_version: u16,
-    retained: Option<Retained>,
+    value: Option<StoredValue>,
 }
 
 pub(crate) struct RepeatHandler<'a> {
@@ -68,6 +69,7 @@ pub(crate) struct RepeatHandler<'a> {
     pub(crate) connections: &'a mut Connections,
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) log_reader: &'a LogReader,
     pub(crate) repeats: &'a mut Repeats,
 }
 
@@ -102,29 +104,21 @@ impl RepeatHandler<'_> {
         if now >= contest.touched_at.plus_millis(MAX_WAIT_MS) {
             return contest.last_copies.clear();
         }
-        let Some(stored) = self.read_view(&contest.topic) else {
-            return;
-        };
-        let retained = stored.retained.as_ref();
-        let payload = retained.map_or(&[][..], |retained| &retained.message.payload);
-        let payload_work = payload.len() / BYTES_PER_WORK;
-        let review_work = payload_work + contest.last_copies.len() / SUBSCRIBERS_PER_WORK;
+        let review_work = contest.last_copies.len() / SUBSCRIBERS_PER_WORK;
         *budget = budget.saturating_sub(review_work.min(MAX_WORK / 2));
-        let payload_hash = content_hash(payload);
-        let needs_repeat = |last_copy: &LastCopy| {
-            last_copy.payload_hash != Some(payload_hash) && !follows_in_log(retained, last_copy)
+        let Some(stored) = self.read_view(contest, budget) else {
+            return;
         };
         let mut last_copies = contest.last_copies.values();
         let is_settled = !contest.has_several_sources()
             && stored.view_revision >= contest.logged_revision
-            && !last_copies.any(|(_, last_copy)| needs_repeat(last_copy));
+            && !last_copies.any(|(_, last_copy)| needs_repeat(last_copy, stored.value));
         let lacks_reports = stored.cluster_version < 4 && contest.peers().next().is_some();
         if is_settled || lacks_reports {
             return contest.last_copies.clear();
         }
-        let revision = retained.map(|retained| retained.revision);
-        if revision != contest.stored {
-            contest.stored = revision;
+        if stored.value != contest.stored {
+            contest.stored = stored.value;
             contest.touched_at = now;
             return;
         }
@@ -132,39 +126,75 @@ impl RepeatHandler<'_> {
         if settled_revision.is_none_or(|revision| stored.view_revision < revision) {
             return;
         }
-        let Some(message) = self.repeat_of(&contest.topic, retained, contest.has_deletion) else {
-            return contest.last_copies.clear();
-        };
-        // The recipients share one copy.
-        let message = message.to_shared();
-        let message = MessageRef::from_shared(&message);
         contest.last_copies.retain(|key, (number, last_copy)| {
             let session = SessionHandle {
                 key: *key,
                 number: *number,
             };
-            if !needs_repeat(last_copy) || !self.is_connected(session) {
-                return false;
-            }
-            if *budget == 0 || !self.is_caught_up(*key) {
-                return true;
-            }
-            *budget = budget.saturating_sub(1 + payload_work);
-            self.repeat(*key, &message);
-            false
+            needs_repeat(last_copy, stored.value) && self.is_connected(session)
         });
+        let mut sessions = contest.last_copies.keys();
+        if sessions.any(|session| self.is_caught_up(*session)) {
+            self.send_repeats(contest, budget);
+        }
     }
 
-    fn read_view(&self, topic: &TopicName) -> Option<Stored> {
+    /// Hashes the retained message only if it has changed since the last review.
+    fn read_view(&self, contest: &Contest, budget: &mut usize) -> Option<Stored> {
+        let mut summarize = |retained: &Retained| match contest.stored {
+            Some(known) if known.revision == retained.revision => known,
+            _ => {
+                let message = &retained.message;
+                *budget = budget.saturating_sub(message.payload.len() / BYTES_PER_WORK);
+                let publisher = ClientHash(retained.owner.client_hash());
+                StoredValue {
+                    revision: retained.revision,
+                    payload_hash: content_hash(&message.payload),
+                    logged_by: (message.qos != QoS::AtMostOnce).then_some(publisher),
+                }
+            }
+        };
         let mut stored = None;
         self.shared.control.view(&mut |view| {
             stored = Some(Stored {
                 view_revision: view.revision(),
                 cluster_version: view.cluster_version(),
-                retained: view.retained(topic).cloned(),
+                value: view.retained(&contest.topic).map(&mut summarize),
             });
         });
         stored
+    }
+
+    /// Sends at least one, so that a message which is larger than the budget is not copied in vain.
+    fn send_repeats(&mut self, contest: &mut Contest, budget: &mut usize) {
+        let mut unchanged = None;
+        self.shared.control.view(&mut |view| {
+            let retained = view.retained(&contest.topic);
+            let revision = retained.map(|retained| retained.revision);
+            if revision == contest.stored.map(|stored| stored.revision) {
+                unchanged = Some(retained.cloned());
+            }
+        });
+        let Some(retained) = unchanged else {
+            return;
+        };
+        let message = self.repeat_of(&contest.topic, retained.as_ref(), contest.has_deletion);
+        let Some(message) = message else {
+            return contest.last_copies.clear();
+        };
+        let work = 1 + message.payload.len() / BYTES_PER_WORK;
+        // The recipients share one copy.
+        let message = message.to_shared();
+        let message = MessageRef::from_shared(&message);
+        *budget = (*budget).max(1);
+        contest.last_copies.retain(|session, _| {
+            if *budget == 0 || !self.is_caught_up(*session) {
+                return true;
+            }
+            *budget = budget.saturating_sub(work);
+            self.repeat(*session, &message);
+            false
+        });
     }
 
     /// The revision by which all of the contest's copies have committed or failed. `None` if some
@@ -276,7 +306,7 @@ impl RepeatHandler<'_> {
             qos: QoS::AtMostOnce,
             retain: true,
             expires: self.shared.monotonic_expiry(expires, now),
-            publisher: retained.map(|retained| retained.owner.client()),
+            publisher: retained.map(|retained| ClientHash(retained.owner.client_hash())),
         };
         let (properties, payload): (&[u8], &[u8]) = match retained {
             Some(_) if meta.expires <= now => return None,
@@ -295,8 +325,9 @@ impl RepeatHandler<'_> {
     /// Whether no earlier copy could follow a repeat, which has QoS 0.
     fn is_caught_up(&self, session: SessionKey) -> bool {
         let entry = &self.sessions[session];
-        let is_tailing = entry.persistent.as_ref().is_none_or(|log| log.is_tailing());
-        is_tailing && entry.session.queued_messages() == 0 && !entry.is_replaying()
+        !self.log_reader.has_backlog(session, self.sessions)
+            && entry.session.queued_messages() == 0
+            && !entry.is_replaying()
     }
 
     fn repeat(&mut self, session: SessionKey, message: &MessageRef<'_>) {
@@ -319,12 +350,13 @@ impl RepeatHandler<'_> {
     }
 }
 
-/// Whether the retained message is in the log behind `last_copy`, or about to be appended there.
-fn follows_in_log(retained: Option<&Retained>, last_copy: &LastCopy) -> bool {
-    retained.is_some_and(|retained| {
-        let is_logged = retained.message.qos != QoS::AtMostOnce;
-        is_logged && last_copy.logged_by == Some(retained.owner.client())
-    })
+fn needs_repeat(last_copy: &LastCopy, stored: Option<StoredValue>) -> bool {
+    let Some(stored) = stored else {
+        return last_copy.payload_hash != Some(content_hash(&[]));
+    };
+    // The retained message is then in the log behind `last_copy`, or about to be appended there.
+    let follows_in_log = stored.logged_by.is_some() && stored.logged_by == last_copy.logged_by;
+    last_copy.payload_hash != Some(stored.payload_hash) && !follows_in_log
 }
 
 /// A peer without a link has been marked down, so none of its commands can commit any more.

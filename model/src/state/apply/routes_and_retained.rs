@@ -2,12 +2,12 @@
 
 use crate::access::UserName;
 use crate::ids::Timestamp;
-use crate::retained::handovers;
 use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::change::Change;
 use crate::state::reply::Reply;
+use crate::state::retained_writes;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -37,9 +37,7 @@ pub(super) fn retain(
     owner: &RetainedOwner,
 ) -> CommandResult {
     tx.view.check_retained(topic, message, owner)?;
-    if !is_held_by(tx, topic, owner) {
-        record_handover(tx, topic);
-    }
+    record_write(tx, topic);
     keep_if_unacknowledged(tx, topic);
     let topic = topic.clone();
     let retained = Retained {
@@ -58,9 +56,9 @@ pub(super) fn update_retained(
     owner: &RetainedOwner,
     published_at: Timestamp,
 ) -> CommandResult {
-    let handovers = &tx.core.rows.retained_handovers;
-    let handover = handovers.get(&handovers::bucket(topic));
-    let may_be_outdated = handover.is_some_and(|time| *time >= published_at);
+    let writes = &tx.core.rows.retained_writes;
+    let last_write = writes.get(&retained_writes::bucket(topic));
+    let may_be_outdated = last_write.is_some_and(|time| *time >= published_at);
     if may_be_outdated && !is_held_by(tx, topic, owner) {
         return Ok(Reply::Done);
     }
@@ -72,16 +70,16 @@ fn is_held_by(tx: &Transaction<'_>, topic: &TopicName, owner: &RetainedOwner) ->
     retained.is_some_and(|retained| retained.owner == *owner)
 }
 
-fn record_handover(tx: &mut Transaction<'_>, topic: &TopicName) {
+fn record_write(tx: &mut Transaction<'_>, topic: &TopicName) {
     if tx.view.cluster_version() >= 4 {
-        let handovers = &mut tx.core.rows.retained_handovers;
-        handovers.insert(handovers::bucket(topic), tx.time);
+        let writes = &mut tx.core.rows.retained_writes;
+        writes.insert(retained_writes::bucket(topic), tx.time);
     }
 }
 
 pub(super) fn clear_retained(tx: &mut Transaction<'_>, topic: &TopicName) -> CommandResult {
+    record_write(tx, topic);
     if tx.view.retained(topic).is_some() {
-        record_handover(tx, topic);
         keep_if_unacknowledged(tx, topic);
         let topic = topic.clone();
         tx.emit(Change::RetainedCleared { topic });

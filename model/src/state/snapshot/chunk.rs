@@ -122,7 +122,7 @@ pub(in crate::state) enum Chunk {
     Profiles(Vec<(NodeId, Profile)>),
     LastBackup(Vec<((), Timestamp)>),
     LogLimits(Box<LogLimits>),
-    RetainedHandovers(Vec<(u16, Timestamp)>),
+    RetainedWrites(Vec<(u16, Timestamp)>),
 }
 
 /// The parts of the state that are not tables.

@@ -196,7 +196,7 @@ impl Restorer {
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::LastBackup(rows) => self.core.last_backup.extend(rows),
-            Chunk::RetainedHandovers(rows) => self.core.retained_handovers.extend(rows),
+            Chunk::RetainedWrites(rows) => self.core.retained_writes.extend(rows),
             Chunk::ConfigSecrets(rows) => self.core.config_secrets.extend(rows),
             Chunk::Connectors(rows) => self.core.connectors.extend(rows),
             Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),

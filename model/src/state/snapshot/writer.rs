@@ -155,7 +155,7 @@ fn chunks(
         boxed(row_batches(&core.config_secrets).map(Chunk::ConfigSecrets)),
         boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
         boxed(row_batches(&core.last_backup).map(Chunk::LastBackup)),
-        boxed(row_batches(&core.retained_handovers).map(Chunk::RetainedHandovers)),
+        boxed(row_batches(&core.retained_writes).map(Chunk::RetainedWrites)),
         boxed(alarm_history),
     ];
     append_end(contents.into_iter().flatten(), digest)

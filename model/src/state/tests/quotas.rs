@@ -62,7 +62,7 @@ fn purge_spares_a_retained_message_that_another_principal_has_replaced() {
 }
 
 #[test]
-fn lingering_update_loses_only_to_a_later_handover() {
+fn lingering_update_loses_only_to_a_later_write_of_another_client() {
     let update = |published_at| Command::UpdateRetained {
         topic: topic("t"),
         message: message("update"),
@@ -78,19 +78,22 @@ fn lingering_update_loses_only_to_a_later_handover() {
         let retained = cluster.state.view().retained(&topic("t"));
         retained.is_some_and(|retained| retained.message.payload == b"update")
     };
-    for (other_write, is_handover) in [
+    for (other_write, is_foreign) in [
         (retain_as(Some("bob"), 1, "t", 1), true),
         (retain_as(Some("ann"), 2, "t", 1), true),
         (clear, true),
         (retain_as(Some("ann"), 1, "t", 1), false),
     ] {
-        let mut cluster = TestCluster::formed();
+        let mut cluster = access::cluster_at(4);
         cluster.accepts(retain_as(Some("ann"), 1, "t", 1));
+        // The update is published after the first of these, which its node has not yet seen.
+        cluster.accepts(other_write.clone());
+        cluster.time += 10;
         cluster.accepts(other_write);
         let written_at = cluster.state.time();
         assert_eq!(update(written_at).required_version(), Some(4));
         cluster.accepts(update(written_at));
-        assert_eq!(is_updated(&cluster), !is_handover);
+        assert_eq!(is_updated(&cluster), !is_foreign);
         cluster.accepts(update(written_at.plus_millis(1)));
         assert!(is_updated(&cluster));
     }

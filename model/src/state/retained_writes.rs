@@ -1,5 +1,5 @@
-//! When topics last *changed hands*: got a retained message from another client, or lost it. That
-//! orders an update which has lingered on its node against the writes that committed meanwhile.
+//! When retained messages were last stored or cleared. That orders an update which has lingered on
+//! its node against the writes that committed meanwhile.
 
 use crate::digest::RowHasher;
 use crate::ids::Timestamp;
@@ -7,18 +7,18 @@ use crate::stable_hash::stable_hash;
 use crate::table::Schema;
 use crate::topic::name::TopicName;
 
-/// Topics share rows, which bounds the table. A row decides only about a topic that has itself
-/// changed hands, and that its updating node has not yet seen do so.
+/// Topics share rows, which bounds the table. A row decides only about a topic that another client
+/// has written, in a commit that the updating node had not yet seen.
 const BUCKETS: u64 = 4_096;
 
 pub(crate) fn bucket(topic: &TopicName) -> u16 {
     (stable_hash(0, topic.as_str().as_bytes()) % BUCKETS) as u16
 }
 
-/// The time of the latest handover in each bucket, from cluster version 4.
-pub(crate) struct RetainedHandovers;
+/// The time of the latest write in each bucket, from cluster version 4.
+pub(crate) struct RetainedWrites;
 
-impl Schema for RetainedHandovers {
+impl Schema for RetainedWrites {
     const TAG: u8 = 184;
     type Key = u16;
     type Value = Timestamp;
