@@ -199,11 +199,22 @@ impl Script {
         }
     }
 
-    /// Waits until all nodes are up, serve clients and have applied the same entries.
+    /// Waits until all nodes are up and serve clients, and then until each has applied what any had.
+    ///
+    /// Under traffic their revisions may never be equal, because a replicant learns of entries that
+    /// leave its view unchanged only at its next heartbeat.
     #[track_caller]
     pub(crate) fn wait_healthy(&self) {
+        let mut target = None;
         self.wait_until("the cluster is healthy", || {
-            with_cluster(|cluster| convergence::pending_problems(&cluster.machines).is_empty())
+            let applied = with_cluster(|cluster| convergence::applied_revisions(&cluster.machines));
+            let revisions = applied.unwrap_or_default();
+            let Some(&newest) = revisions.last() else {
+                target = None;
+                return false;
+            };
+            let target = *target.get_or_insert(newest);
+            revisions.iter().all(|revision| *revision >= target)
         });
     }
 }

@@ -19,6 +19,15 @@ use crate::scenarios::full_cluster::invariants::{Route, RouteTarget, RunSummary}
 
 /// Describes everything that has not converged yet. Empty once the cluster is healthy.
 pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
+    match applied_revisions(machines) {
+        Ok(revisions) if revisions.len() == 1 => Vec::new(),
+        Ok(revisions) => vec![format!("expected one revision, found {revisions:?}")],
+        Err(problems) => problems,
+    }
+}
+
+/// The revisions that the nodes have applied, or whatever else keeps the cluster from being healthy.
+pub fn applied_revisions(machines: &[Arc<Machine>]) -> Result<BTreeSet<u64>, Vec<String>> {
     let mut problems = Vec::new();
     let mut leaders = 0;
     let mut revisions = BTreeSet::new();
@@ -43,12 +52,14 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
         let with_machine = |problem| format!("machine {} {problem}", machine.id);
         problems.extend(result.err().map(with_machine));
     }
-    if problems.is_empty() && (leaders != 1 || revisions.len() != 1) {
-        problems.push(format!(
-            "expected one leader and one revision, found {leaders} leaders and {revisions:?}"
-        ));
+    if problems.is_empty() && leaders != 1 {
+        problems.push(format!("expected one leader, found {leaders}"));
     }
-    problems
+    if problems.is_empty() {
+        Ok(revisions)
+    } else {
+        Err(problems)
+    }
 }
 
 /// Whether the machine's node would pass its readiness probe.
