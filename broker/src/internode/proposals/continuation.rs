@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
+use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::{Will as StoredWill, WillId, WillKind};
 use quorate_model::stable_hash::ClientHash;
@@ -210,6 +211,8 @@ pub(crate) struct ForwardedTo {
     /// Used after the commit to check that no other message has replaced this one. `None` if the
     /// message clears the topic's retained message.
     pub(crate) payload_hash: Option<u64>,
+    /// Decides which nodes read the message from the log instead.
+    pub(crate) qos: QoS,
     pub(crate) nodes: Box<[NodeId]>,
 }
 

@@ -434,11 +434,9 @@ impl ForwardHandler<'_> {
             return;
         }
         // If the retained message was cleared, an empty message is forwarded.
-        let (qos, expires) = message.as_ref().map_or((QoS::AtMostOnce, None), |message| {
-            (message.qos, message.expires)
-        });
+        let expires = message.as_ref().and_then(|message| message.expires);
         let meta = MessageMeta {
-            qos,
+            qos: forwarded_to.qos,
             retain: true,
             expires: shared.monotonic_expiry(expires, self.turn.now()),
             publisher: None,

@@ -12,6 +12,7 @@ use quorate_model::Target;
 use quorate_model::ids::{NodeId, ObjectId, Revision};
 use quorate_model::message_log::{AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf};
 use quorate_model::object::{Fill, Overflow};
+use quorate_model::retained::QoS;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -243,7 +244,7 @@ impl Routes {
     /// For a command that sets or clears a retained message, returns the peers that the message is
     /// being forwarded to, so that late destinations can be found after the commit. Returns `None`
     /// for other commands, or if this node has no peers.
-    pub(crate) fn forwarded_to(&self, command: &Command) -> Option<Box<ForwardedTo>> {
+    pub(crate) fn forwarded_to(&self, command: &Command, qos: QoS) -> Option<Box<ForwardedTo>> {
         let (topic, payload_hash) = match command {
             Command::Retain { topic, message, .. } => (topic, Some(content_hash(&message.payload))),
             Command::ClearRetained { topic, .. } => (topic, None),
@@ -253,6 +254,7 @@ impl Routes {
             Box::new(ForwardedTo {
                 topic: topic.clone(),
                 payload_hash,
+                qos,
                 nodes: self.peers().collect(),
             })
         })
@@ -630,6 +632,7 @@ mod tests {
         routes.keep_late_destinations(&ForwardedTo {
             topic: TopicName::new("t").unwrap(),
             payload_hash: None,
+            qos: QoS::AtMostOnce,
             nodes: Box::new([earlier]),
         });
         assert!(routes.peers().eq([late]));

@@ -712,7 +712,10 @@ impl PublishHandler<'_> {
                 .record_local(message, control, self.turn.now());
         }
         let forwarded_to = match plan.live {
-            LiveDelivery::Direct => self.forwarder.routes().forwarded_to(&command),
+            LiveDelivery::Direct => self
+                .forwarder
+                .routes()
+                .forwarded_to(&command, message.meta.qos),
             LiveDelivery::Addressed(_) | LiveDelivery::Done => None,
         };
         let filters = self.forwarder.routes().logged_for();

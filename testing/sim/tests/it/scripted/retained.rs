@@ -1,10 +1,13 @@
-//! Publishers on different nodes that write the same retained topics at the same time.
+//! The copies of retained messages that standing subscribers get from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checkers::indexed::IndexedHistory;
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Publish;
 
-use crate::script::{cluster, run_with_traffic};
+use super::{qos1, receive_pending};
+use crate::script::{cluster, run, run_with_traffic};
 
 /// Whether two subscribers got different messages as the last live copy on some topic.
 fn have_copies_crossed(history: &IndexedHistory) -> bool {
@@ -36,4 +39,22 @@ fn subscribers_of_racing_publishers_end_with_the_retained_values() {
         traffic.assert_checked("retained convergence", 40);
         assert!(has_persistent_publishers || have_copies_crossed(&traffic.history));
     }
+}
+
+/// A node with only persistent subscribers reads the deletion from the log, and needs no other copy.
+#[test]
+fn persistent_subscriber_on_another_node_gets_a_deletion_once() {
+    run(cluster(1, 2), |sim| {
+        let mut subscriber = sim.connect_persistent(2, "subscriber");
+        subscriber.subscribe_to("t", QoS::AtLeastOnce);
+        let mut publisher = sim.connect(3, "publisher");
+        for payload in [&b"value"[..], b""] {
+            publisher.publish(&Publish {
+                retain: true,
+                ..qos1("t", payload)
+            });
+            sim.sleep(1_000);
+            assert_eq!(receive_pending(&mut subscriber).len(), 1);
+        }
+    });
 }
