@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from quorate_e2e.cluster import HOST
+from quorate_e2e.cluster import HOST, wait_until
 from quorate_e2e.rig import numbered, stream_messages
 
 
@@ -110,6 +110,7 @@ def test_flood_of_one_topic_drops_only_its_own_dead_letters(rig, source):
 
 def test_message_over_the_retained_quota_does_not_stop_a_source(rig):
     node = rig.other_node(overrides=["quotas.max_retained_messages=1"])
+    wait_until("the quota applies", lambda: node.cluster.count_log_lines("applied .* quotas"))
     url = f"mqtt://{HOST}:{rig.node.mqtt_port}"
     source = rig.source(url, node=node, topic=f"{rig.name}/#")
     rig.publish("first", retain=True)
