@@ -103,7 +103,13 @@ def test_replaced_disk_is_filled_although_old_data_is_damaged(binary):
         replaced.stop(signal.SIGKILL)
         shutil.rmtree(replaced.directory)
         replaced.start()
-        wait_until("the new disk is filled", lambda: are_replicas_equal(cluster), 60)
+
+        def is_filled():
+            # The topology can still show the replicas as they were before the kill.
+            stored = sum(path.stat().st_size for path in replaced.directory.rglob("*.segment"))
+            return stored >= OLD_DATA_MESSAGES * MESSAGE_BYTES and are_replicas_equal(cluster)
+
+        wait_until("the new disk is filled", is_filled, 60)
         assert [stores(core) for core in damaged] == before
         assert any(core.metric("quorate_scrub_repairs_total") == 1 for core in damaged)
         publish(cluster, [OLD_DATA_MESSAGES])
