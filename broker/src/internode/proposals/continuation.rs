@@ -211,7 +211,8 @@ pub(crate) struct ForwardedTo {
     /// Used after the commit to check that no other message has replaced this one. `None` if the
     /// message clears the topic's retained message.
     pub(crate) payload_hash: Option<u64>,
-    /// Decides which nodes read the message from the log instead.
+    /// The QoS of the publish, which the view does not keep for a deletion. At QoS 1 and 2,
+    /// persistent sessions read the message from the log, so their nodes need no late copy.
     pub(crate) qos: QoS,
     pub(crate) nodes: Box<[NodeId]>,
 }

@@ -223,7 +223,8 @@ impl LogReader {
         self.recent_reads.contains(session) || self.backlog_reads.contains(session)
     }
 
-    /// A session without a backlog need not be tailing: it joins only at a shard's next batch.
+    /// Whether the session has yet to read earlier messages from the log. A session without any
+    /// need not be tailing, because it joins a shard's tail only with the next batch.
     pub(crate) fn has_backlog(&self, session: SessionKey, sessions: &Sessions) -> bool {
         let persistent = sessions[session].persistent.as_ref();
         persistent.is_some_and(|persistent| {

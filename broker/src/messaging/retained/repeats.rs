@@ -165,7 +165,7 @@ impl RepeatHandler<'_> {
         stored
     }
 
-    /// Sends at least one, so that a message which is larger than the budget is not copied in vain.
+    /// Sends at least one repeat, so that a message larger than the budget is not copied in vain.
     fn send_repeats(&mut self, contest: &mut Contest, budget: &mut usize) {
         let mut unchanged = None;
         self.shared.control.view(&mut |view| {
@@ -183,7 +183,7 @@ impl RepeatHandler<'_> {
             return contest.last_copies.clear();
         };
         let work = 1 + message.payload.len() / BYTES_PER_WORK;
-        // The recipients share one copy.
+        // All subscribers share one allocation of the repeated message.
         let message = message.to_shared();
         let message = MessageRef::from_shared(&message);
         *budget = (*budget).max(1);
@@ -354,7 +354,8 @@ fn needs_repeat(last_copy: &LastCopy, stored: Option<StoredValue>) -> bool {
     let Some(stored) = stored else {
         return last_copy.payload_hash != Some(content_hash(&[]));
     };
-    // The retained message is then in the log behind `last_copy`, or about to be appended there.
+    // The log keeps one publisher's messages in order. If the publisher of `last_copy` also wrote
+    // the retained message, the subscriber will read that from the log.
     let follows_in_log = stored.logged_by.is_some() && stored.logged_by == last_copy.logged_by;
     last_copy.payload_hash != Some(stored.payload_hash) && !follows_in_log
 }

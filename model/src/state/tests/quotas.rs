@@ -86,7 +86,7 @@ fn lingering_update_loses_only_to_a_later_write_of_another_client() {
     ] {
         let mut cluster = access::cluster_at(4);
         cluster.accepts(retain_as(Some("ann"), 1, "t", 1));
-        // The update is published after the first of these, which its node has not yet seen.
+        // The update is published after the first of these writes, but before its node sees that.
         cluster.accepts(other_write.clone());
         cluster.time += 10;
         cluster.accepts(other_write);

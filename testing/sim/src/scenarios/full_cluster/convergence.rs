@@ -26,7 +26,8 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
     }
 }
 
-/// The revisions that the nodes have applied, or whatever else keeps the cluster from being healthy.
+/// The revisions that the nodes have applied. Fails with the problems if the cluster is unhealthy
+/// for any reason other than differing revisions.
 pub fn applied_revisions(machines: &[Arc<Machine>]) -> Result<BTreeSet<u64>, Vec<String>> {
     let mut problems = Vec::new();
     let mut leaders = 0;
