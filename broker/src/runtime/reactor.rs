@@ -1377,6 +1377,9 @@ impl Reactor {
             Continuation::CommitQuery(query) => {
                 self.repeat_handler().on_barrier_result(query, is_granted);
             }
+            Continuation::RetainedIdRelease(waiter) => self
+                .publish_handler()
+                .on_retained_id_released(&waiter, is_granted),
             Continuation::Retain {
                 append_slots,
                 publisher,

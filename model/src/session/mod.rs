@@ -53,6 +53,9 @@ pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
 // they are not derived from the memory layout. Each is at least the encoded size.
 const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
+const PACKET_ID_BYTES: usize = 2;
+/// Bounds the row that each `RetainOnce` rewrites. This is the default `mqtt.receive_maximum`.
+const MAX_RETAINED_IDS: usize = 1_024;
 const STREAM_CURSOR_BYTES: usize = 32;
 
 /// A session's progress in one shard of the message log.
@@ -199,6 +202,8 @@ pub(crate) struct PersistentSession {
     pub holds: Vec<Hold>,
     /// The range of the last claim.
     pub id_range: IdRange,
+    /// The unreleased packet IDs of the client's retained QoS 2 messages, the oldest first.
+    pub retained_ids: Vec<u16>,
     /// See `SessionGrant::is_rolled_back`.
     pub is_rolled_back: bool,
 }
@@ -350,7 +355,15 @@ impl PersistentSession {
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
         let streams = self.streams.len() * STREAM_CURSOR_BYTES;
         let holds = hold::total_bytes(&self.holds);
-        Self::min_size(client) + user + self.cursors.bytes() + replay + streams + holds
+        let progress = self.cursors.bytes() + replay + streams + holds;
+        Self::min_size(client) + user + progress + self.retained_ids.len() * PACKET_ID_BYTES
+    }
+
+    pub(crate) fn add_retained_id(&mut self, packet_id: u16) {
+        if self.retained_ids.len() >= MAX_RETAINED_IDS {
+            self.retained_ids.remove(0);
+        }
+        self.retained_ids.push(packet_id);
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {

@@ -33,6 +33,7 @@ use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
 use crate::session::hold::Hold;
+use crate::session::publish_id::UnreleasedId;
 use crate::session::reader_id::ReaderId;
 use crate::session::will::{Will, WillId};
 use crate::session::{ReactorCursor, SessionCheckpoint, SessionRequest, SubscriptionRequest};
@@ -426,6 +427,25 @@ pub enum Command {
         #[rkyv(with = AsBox)]
         published_at: Timestamp,
     },
+    /// Like `Retain` or `ClearRetained`, for a QoS 2 message of a persistent session. A
+    /// retransmission succeeds without a change.
+    RetainOnce(Box<RetainOnce>),
+    /// Lets the session use the packet ID of a `RetainOnce` for a new message.
+    ReleaseRetainedId {
+        client: ClientId,
+        epoch: Epoch,
+        packet_id: u16,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct RetainOnce {
+    pub topic: TopicName,
+    /// `None` clears the topic.
+    pub value: Option<(Message, RetainedOwner)>,
+    /// As in `Retain`.
+    pub publisher: ClientId,
+    pub id: UnreleasedId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -454,6 +474,8 @@ impl Command {
             | Self::UpdateLogLimits(_)
             | Self::ClearRetainedOf { .. }
             | Self::UpdateRetained { .. }
+            | Self::RetainOnce(_)
+            | Self::ReleaseRetainedId { .. }
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
@@ -487,11 +509,13 @@ impl Command {
             | Self::TakeWill { .. }
             | Self::RemoveWill { .. }
             | Self::RecordAlarms { .. }
+            | Self::ReleaseRetainedId { .. }
             | Self::Barrier => Reach::Proposers,
             _ if self.is_cursor_commit() => Reach::Proposers,
             Self::Retain { .. }
             | Self::ClearRetained { .. }
             | Self::ClearRetainedOf { .. }
+            | Self::RetainOnce(_)
             | Self::UpdateRetained { .. } => Reach::Views,
             _ => Reach::Watermark,
         }

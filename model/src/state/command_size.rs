@@ -72,6 +72,7 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Claim { client, .. }
         | Command::Release { client, .. }
         | Command::DropSession { client }
+        | Command::ReleaseRetainedId { client, .. }
         | Command::LeaveSession { client, .. } => client.as_str().len(),
         Command::TakeWill { id } | Command::RemoveWill { id } => id.client.as_str().len(),
         Command::Retain {
@@ -89,6 +90,13 @@ fn heap_bytes(command: &Command) -> usize {
         } => {
             let owner_bytes = size_of_val(owner) + owner.user().map_or(0, str::len);
             topic.as_str().len() + message.bytes() + owner_bytes + client_bytes(publisher.as_ref())
+        }
+        Command::RetainOnce(command) => {
+            let value_bytes = command.value.as_ref().map_or(0, |(message, owner)| {
+                message.bytes() + owner.user().map_or(0, str::len)
+            });
+            let name_bytes = command.topic.as_str().len() + command.publisher.as_str().len();
+            size_of_val(&**command) + 2 * SLACK_BYTES + name_bytes + value_bytes
         }
         Command::DropSessions { user } => user.as_str().len(),
         Command::TransferSession { client, user } => client.as_str().len() + user.as_str().len(),

@@ -28,6 +28,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RemoveWill { .. }
         | Command::Retain { .. }
         | Command::UpdateRetained { .. }
+        | Command::RetainOnce(_)
+        | Command::ReleaseRetainedId { .. }
         | Command::ClearRetained { .. }
         | Command::Barrier
         | Command::ClaimSession { .. }

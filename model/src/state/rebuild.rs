@@ -252,6 +252,8 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
             if let Some(session) = &mut client.session {
                 session.epoch = epoch;
                 session.is_rolled_back = true;
+                // The client may have released them since, and would lose its next messages.
+                session.retained_ids.clear();
             }
             tx.core.clients.store(&stored, &client);
         }

@@ -436,7 +436,9 @@ impl OwnershipHandler<'_> {
                 // The client has reconnected in the meantime, so do not mark the session offline.
                 Command::LeaveSession { .. } if is_connected => continue,
                 Command::Subscribe { request, .. } => request.epoch = current_epoch,
-                Command::Unsubscribe { epoch, .. } | Command::LeaveSession { epoch, .. } => {
+                Command::Unsubscribe { epoch, .. }
+                | Command::LeaveSession { epoch, .. }
+                | Command::ReleaseRetainedId { epoch, .. } => {
                     *epoch = current_epoch;
                 }
                 other => panic!("unexpected deferred command: {other:?}"),

@@ -16,6 +16,7 @@ use quorate_mqtt::session::{AckToken, Will};
 use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
+use crate::internode::message_log::IdWaiter;
 use crate::util::PreciseTime;
 use crate::util::ids::{ConnectionKey, PendingAckId, ReactorNumber, SessionHandle};
 
@@ -65,6 +66,8 @@ pub(crate) enum Continuation {
     ReactorCursor,
     /// The barrier that a report waits for.
     CommitQuery(CommitQuery),
+    /// The packet ID of a retained QoS 2 message is released.
+    RetainedIdRelease(IdWaiter),
     /// A retained message is set or cleared.
     Retain {
         /// Present if the message also goes to the message log. Identifies that append, which is

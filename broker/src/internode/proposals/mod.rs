@@ -73,6 +73,21 @@ pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
     filters * SUBSCRIPTION_COST + 2 * bytes
 }
 
+/// The topic whose retained message `command` sets or clears, and the owner of a new message.
+fn retained_write(command: &Command) -> Option<(&TopicName, Option<&RetainedOwner>)> {
+    match command {
+        Command::Retain { topic, owner, .. } | Command::UpdateRetained { topic, owner, .. } => {
+            Some((topic, Some(owner)))
+        }
+        Command::ClearRetained { topic, .. } => Some((topic, None)),
+        Command::RetainOnce(command) => {
+            let owner = command.value.as_ref().map(|(_, owner)| owner);
+            Some((&command.topic, owner))
+        }
+        _ => None,
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     queue: Mutex<Queue>,
@@ -192,23 +207,17 @@ impl Proposals {
     ) -> usize {
         let bytes = command_bytes(&command);
         let mut owner_hash = None;
-        let retained_topic = match &command {
-            Command::Retain { topic, owner, .. } | Command::UpdateRetained { topic, owner, .. } => {
-                self.pending_retains.add(topic);
+        let retained_topic = retained_write(&command).map(|(topic, owner)| {
+            self.pending_retains.add(topic);
+            if let Some(owner) = owner {
                 self.pending_owners
                     .add(owner_hash.insert(self.hash_owner(topic, owner)));
-                Some(topic.clone())
             }
-            Command::ClearRetained { topic, .. } => {
-                self.pending_retains.add(topic);
-                Some(topic.clone())
-            }
-            Command::AddRoute { filter } | Command::AddGroupRoute { filter, .. } => {
-                self.pending_routes.add(&self.hash(filter));
-                None
-            }
-            _ => None,
-        };
+            topic.clone()
+        });
+        if let Command::AddRoute { filter } | Command::AddGroupRoute { filter, .. } = &command {
+            self.pending_routes.add(&self.hash(filter));
+        }
         let is_update = matches!(command, Command::UpdateRetained { .. });
         if is_update {
             self.pending_updates.fetch_add(1, Ordering::Relaxed);

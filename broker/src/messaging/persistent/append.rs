@@ -24,6 +24,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
@@ -33,11 +34,11 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::batching::Patience;
 use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter, WindowCharge};
-use crate::internode::proposals::AppendSlot;
+use crate::internode::proposals::{AppendSlot, Continuation};
 use crate::messaging::forwarding::Forwarder;
 use crate::shared::Shared;
 use crate::state::connection::{Connections, Resource};
-use crate::state::session::Sessions;
+use crate::state::session::{IdHolder, Sessions};
 use crate::state::turn::{Effect, Turn};
 use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
 
@@ -505,12 +506,37 @@ impl AppendHandler<'_> {
     /// Records that the shard may hold the packet ID, which must then be released there.
     pub(crate) fn mark_unreleased(&mut self, session: SessionKey, packet_id: PacketId, shard: u8) {
         if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.mark_unreleased(packet_id, shard);
+            persistent.mark_unreleased(packet_id, IdHolder::Shard(shard));
         }
     }
 
+    /// Records that the cluster state may hold the packet ID of a retained message, and returns
+    /// that ID. `None` unless the session is persistent, and the cluster version has such IDs.
+    pub(crate) fn mark_retained(
+        &mut self,
+        session: SessionKey,
+        packet_id: PacketId,
+    ) -> Option<UnreleasedId> {
+        let id = self.publish_id(session, packet_id)?;
+        let mut has_retained_ids = false;
+        let control = &self.shared.control;
+        control.view(&mut |view| has_retained_ids = view.cluster_version() >= 4);
+        let persistent = self.sessions[session].persistent.as_mut();
+        let persistent = persistent.filter(|_| has_retained_ids)?;
+        persistent.mark_unreleased(packet_id, IdHolder::ClusterState);
+        Some(id.unreleased)
+    }
+
     /// Like [`Self::mark_unreleased`], for a message that another node may have appended.
-    pub(crate) fn mark_unreleased_everywhere(&mut self, session: SessionKey, packet_id: PacketId) {
+    pub(crate) fn mark_unreleased_everywhere(
+        &mut self,
+        session: SessionKey,
+        packet_id: PacketId,
+        may_be_retained: bool,
+    ) {
+        if may_be_retained {
+            self.mark_retained(session, packet_id);
+        }
         for shard in self.shards_of(session) {
             self.mark_unreleased(session, packet_id, shard);
         }
@@ -596,7 +622,7 @@ impl AppendHandler<'_> {
         // The log may hold an ID that the session does not know, if another node handled the
         // PUBLISH.
         if reason != ReasonCode::Success {
-            self.mark_unreleased_everywhere(session, ack_token.packet_id());
+            self.mark_unreleased_everywhere(session, ack_token.packet_id(), true);
         }
         if !self.start_release(session, ack_token, None) {
             let input = Input::ReleaseCommitted(ack_token);
@@ -605,8 +631,9 @@ impl AppendHandler<'_> {
         }
     }
 
-    /// Releases the packet ID in each shard that may hold it. Returns false if there is none.
-    /// `refusal` is the reason for an error PUBREC that is to follow.
+    /// Releases the packet ID wherever it may be held. Returns false if that is nowhere. `refusal`
+    /// is the reason for an error PUBREC that is to follow. The cluster state comes first, and its
+    /// reply leads to another call.
     pub(crate) fn start_release(
         &mut self,
         session: SessionKey,
@@ -617,8 +644,13 @@ impl AppendHandler<'_> {
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return false;
         };
+        let packet_id = ack_token.packet_id();
+        if persistent.take_unreleased(packet_id, IdHolder::ClusterState) {
+            self.release_retained_id(session, ack_token, refusal);
+            return true;
+        }
         let marked =
-            shards.filter(|shard| persistent.take_unreleased(ack_token.packet_id(), *shard));
+            shards.filter(|shard| persistent.take_unreleased(packet_id, IdHolder::Shard(*shard)));
         let marked: Vec<u8> = marked.collect();
         self.start_id_operation(
             session,
@@ -626,6 +658,28 @@ impl AppendHandler<'_> {
             IdOperation::Release { refusal },
             &marked,
         )
+    }
+
+    fn release_retained_id(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        refusal: Option<ReasonCode>,
+    ) {
+        let waiter = IdWaiter {
+            received_at: self.turn.now(),
+            session: self.sessions.handle(session),
+            ack_token,
+            operation: IdOperation::Release { refusal },
+            pair: None,
+        };
+        let entry = &mut self.sessions[session];
+        let command = Command::ReleaseRetainedId {
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
+            packet_id: ack_token.packet_id().get(),
+        };
+        entry.propose(command, Continuation::RetainedIdRelease(waiter), self.turn);
     }
 
     /// Asks whether all of `shards` hold the packet ID. Returns false if there are none, or if one
@@ -640,7 +694,9 @@ impl AppendHandler<'_> {
         let Some(persistent) = &self.sessions[session].persistent else {
             return false;
         };
-        let may_hold = |shard: &u8| persistent.is_marked_unreleased(ack_token.packet_id(), *shard);
+        let may_hold = |shard: &u8| {
+            persistent.is_marked_unreleased(ack_token.packet_id(), IdHolder::Shard(*shard))
+        };
         if !shards.iter().all(may_hold) {
             return false;
         }

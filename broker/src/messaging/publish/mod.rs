@@ -185,8 +185,11 @@ impl PublishHandler<'_> {
             && inbound.publish.duplicate
             && inbound.publish.qos == QoS::ExactlyOnce
         {
-            self.append_handler()
-                .mark_unreleased_everywhere(session, ack_token.packet_id());
+            self.append_handler().mark_unreleased_everywhere(
+                session,
+                ack_token.packet_id(),
+                inbound.publish.retain,
+            );
         }
         if !authorization::refresh(
             session,
@@ -733,6 +736,7 @@ impl PublishHandler<'_> {
             forwarded_to,
         };
         let Some(session) = lingering_session else {
+            let command = self.deduplicate_retain(command, publisher);
             return self.turn.propose(command, continuation);
         };
         self.sessions[session].has_lingering_retain = true;

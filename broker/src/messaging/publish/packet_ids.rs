@@ -4,6 +4,7 @@
 //! the one that has filled a queue. A lookup finds that out. See `docs/design/durable-delivery.md`.
 
 use quorate_model::retained::QoS;
+use quorate_model::state::command::Command;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, Input};
@@ -11,9 +12,49 @@ use quorate_mqtt::session::{Accepted, Input};
 use super::{PublishHandler, PublishOrigin};
 use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter};
 use crate::internode::proposals::Publisher;
+use crate::messaging::retained;
 use crate::state::routing::Router;
 
 impl PublishHandler<'_> {
+    /// Has the cluster state remember the packet ID of a retained message that its persistent
+    /// session may retransmit.
+    pub(super) fn deduplicate_retain(
+        &mut self,
+        command: Command,
+        publisher: Option<Publisher>,
+    ) -> Command {
+        let is_qos2 = |publisher: &Publisher| publisher.ack_token.qos() == QoS::ExactlyOnce;
+        let Some(publisher) = publisher.filter(is_qos2) else {
+            return command;
+        };
+        let session = publisher.session.key;
+        let packet_id = publisher.ack_token.packet_id();
+        match self.append_handler().mark_retained(session, packet_id) {
+            Some(id) => {
+                let client = self.sessions[session].session.client_id().clone();
+                retained::into_once(command, client, id)
+            }
+            None => command,
+        }
+    }
+
+    /// Goes on to release the packet ID in the shards, once the cluster state has.
+    pub(crate) fn on_retained_id_released(&mut self, waiter: &IdWaiter, is_released: bool) {
+        let IdOperation::Release { refusal } = waiter.operation else {
+            panic!("the cluster state only releases packet IDs: {waiter:?}");
+        };
+        if !is_released {
+            return self.on_id_outcome(waiter, IdOutcome::Failed);
+        }
+        let is_releasing = self.sessions.contains(waiter.session)
+            && self
+                .append_handler()
+                .start_release(waiter.session.key, waiter.ack_token, refusal);
+        if !is_releasing {
+            self.on_id_outcome(waiter, IdOutcome::Succeeded);
+        }
+    }
+
     /// If all these shards have an earlier transmission of the message, it has gone everywhere that
     /// it must go. Empty if shards cannot show that.
     #[cold]

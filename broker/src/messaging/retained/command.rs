@@ -3,11 +3,12 @@
 use quorate_model::access::UserName;
 use quorate_model::ids::Timestamp;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
+use quorate_model::message_log::UnreleasedId;
 use quorate_model::retained::{self, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::RETAINED_EXPIRY_GRACE_MS;
-use quorate_model::state::command::Command;
+use quorate_model::state::command::{Command, RetainOnce};
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
@@ -115,6 +116,26 @@ pub(crate) fn into_update(command: Command, published_at: Timestamp) -> Command 
         publisher,
         published_at,
     }
+}
+
+/// Makes the result of [`retain_command`] take effect only once for the QoS 2 message `id`.
+pub(crate) fn into_once(command: Command, publisher: ClientId, id: UnreleasedId) -> Command {
+    let (topic, value) = match command {
+        Command::Retain {
+            topic,
+            message,
+            owner,
+            ..
+        } => (topic, Some((message, owner))),
+        Command::ClearRetained { topic, .. } => (topic, None),
+        other => panic!("not a retain command: {other:?}"),
+    };
+    Command::RetainOnce(Box::new(RetainOnce {
+        topic,
+        value,
+        publisher,
+        id,
+    }))
 }
 
 /// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be skipped.

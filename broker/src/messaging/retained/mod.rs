@@ -5,6 +5,8 @@ mod command;
 mod repeats;
 mod replay;
 
-pub(crate) use command::{exceeds_quota, into_update, may_linger, owner, retain_command};
+pub(crate) use command::{
+    exceeds_quota, into_once, into_update, may_linger, owner, retain_command,
+};
 pub(crate) use repeats::{RepeatHandler, Repeats};
 pub(crate) use replay::{ReplayHandler, Replays};

@@ -32,7 +32,7 @@ use hashbrown::HashTable;
 use pace::Pace;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
-pub(crate) use persistent::{LogStamp, PersistentSession, Progress, qos2_positions};
+pub(crate) use persistent::{IdHolder, LogStamp, PersistentSession, Progress, qos2_positions};
 use quorate_auth::scram::Exchange;
 use quorate_model::ids::{Epoch, Timestamp};
 use quorate_model::session::Subscription;

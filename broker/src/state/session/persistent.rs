@@ -34,6 +34,14 @@ use crate::util::ids::ReactorNumber;
 /// The assumed maximum difference between two cores' estimates of cluster time.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
+/// Remembers the packet ID of a client's QoS 2 message, to recognise a retransmission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IdHolder {
+    Shard(u8),
+    /// Only for a retained message.
+    ClusterState,
+}
+
 #[derive(Debug)]
 pub(crate) struct PersistentSession {
     /// Distinguishes this session from earlier and later ones with the same client ID.
@@ -57,8 +65,8 @@ pub(crate) struct PersistentSession {
     last_served_at: Timestamp,
     /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
-    /// Each is listed with the shard that remembers it.
-    unreleased: BTreeSet<(PacketId, u8)>,
+    /// Each is listed with whatever remembers it.
+    unreleased: BTreeSet<(PacketId, IdHolder)>,
     /// As in `SessionCheckpoint`.
     streams: Vec<StreamCursor>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
@@ -335,17 +343,17 @@ impl PersistentSession {
 
     // The client's QoS 2 publishes.
 
-    pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId, shard: u8) {
-        self.unreleased.insert((packet_id, shard));
+    pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId, holder: IdHolder) {
+        self.unreleased.insert((packet_id, holder));
     }
 
-    pub(crate) fn is_marked_unreleased(&self, packet_id: PacketId, shard: u8) -> bool {
-        self.unreleased.contains(&(packet_id, shard))
+    pub(crate) fn is_marked_unreleased(&self, packet_id: PacketId, holder: IdHolder) -> bool {
+        self.unreleased.contains(&(packet_id, holder))
     }
 
     /// Returns whether the packet ID was marked.
-    pub(crate) fn take_unreleased(&mut self, packet_id: PacketId, shard: u8) -> bool {
-        self.unreleased.remove(&(packet_id, shard))
+    pub(crate) fn take_unreleased(&mut self, packet_id: PacketId, holder: IdHolder) -> bool {
+        self.unreleased.remove(&(packet_id, holder))
     }
 
     // Streams.

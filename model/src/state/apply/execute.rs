@@ -111,6 +111,19 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             clients::check_publisher(tx, publisher.as_ref())
                 .and_then(|()| routes_and_retained::clear_retained(tx, topic))
         }
+        Command::RetainOnce(command) => clients::check_publisher(tx, Some(&command.publisher))
+            .and_then(|()| {
+                tx.with_client(&command.publisher, |tx, client| {
+                    routes_and_retained::retain_once(tx, client, command)
+                })
+            }),
+        Command::ReleaseRetainedId {
+            client,
+            epoch,
+            packet_id,
+        } => tx.with_client(client, |tx, client| {
+            sessions::release_retained_id(tx, client, *epoch, *packet_id)
+        }),
         Command::ClearRetainedOf { topic, user } => {
             routes_and_retained::clear_retained_of(tx, topic, user)
         }

@@ -6,6 +6,8 @@ use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::change::Change;
+use crate::state::clients::Client;
+use crate::state::command::RetainOnce;
 use crate::state::reply::Reply;
 use crate::state::retained_writes;
 use crate::topic::filter::TopicFilter;
@@ -46,6 +48,29 @@ pub(super) fn retain(
         owner: owner.clone(),
     };
     tx.emit(Change::RetainedSet { topic, retained });
+    Ok(Reply::Done)
+}
+
+pub(super) fn retain_once(
+    tx: &mut Transaction<'_>,
+    client: &mut Client,
+    command: &RetainOnce,
+) -> CommandResult {
+    let packet_id = command.id.packet_id;
+    let session = client.session.as_mut();
+    let session = session.filter(|session| session.id == command.id.session);
+    if let Some(session) = &session
+        && session.retained_ids.contains(&packet_id)
+    {
+        return Ok(Reply::Done);
+    }
+    match &command.value {
+        Some((message, owner)) => retain(tx, &command.topic, message, owner)?,
+        None => clear_retained(tx, &command.topic)?,
+    };
+    if let Some(session) = session {
+        session.add_retained_id(packet_id);
+    }
     Ok(Reply::Done)
 }
 

@@ -192,6 +192,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         streams: Vec::new(),
         holds: Vec::new(),
         id_range: IdRange::default(),
+        retained_ids: Vec::new(),
         is_rolled_back: false,
     }
 }
@@ -369,6 +370,18 @@ pub(super) fn commit_cursors(
             .follows
             .map(|reactor| ReactorId { origin, reactor });
     }
+    Ok(Reply::Done)
+}
+
+pub(super) fn release_retained_id(
+    tx: &Transaction<'_>,
+    client: &mut Client,
+    epoch: Epoch,
+    packet_id: u16,
+) -> CommandResult {
+    check_owner(tx, client, epoch)?;
+    let session = client.session.as_mut().ok_or(Rejection::NoSuchClient)?;
+    session.retained_ids.retain(|other| *other != packet_id);
     Ok(Reply::Done)
 }
 

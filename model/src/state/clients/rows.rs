@@ -238,6 +238,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         streams,
         holds,
         id_range,
+        retained_ids,
         is_rolled_back,
     } = session;
     let has_id_range = *id_range != IdRange::default();
@@ -249,6 +250,7 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
         !streams.is_empty(),
         !holds.is_empty(),
         has_id_range,
+        !retained_ids.is_empty(),
     ]);
     out.varint(epoch.revision().get());
     out.varint(user_since.get());
@@ -274,6 +276,17 @@ fn write_session(out: &mut Writer, session: &PersistentSession) {
     if has_id_range {
         out.byte(id_range.index());
     }
+    if !retained_ids.is_empty() {
+        out.varint(retained_ids.len() as u64);
+        for packet_id in retained_ids {
+            out.raw(&packet_id.to_le_bytes());
+        }
+    }
+}
+
+fn read_packet_ids(input: &mut Reader<'_>) -> Option<Vec<u16>> {
+    let ids = (0..input.varint()?).map(|_| input.array().map(u16::from_le_bytes));
+    ids.collect()
 }
 
 fn write_holds(out: &mut Writer, holds: &[Hold]) {
@@ -352,6 +365,7 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
         has_streams,
         has_holds,
         has_id_range,
+        has_retained_ids,
     ] = input.flags()?;
     Some(PersistentSession {
         id: summary.session?,
@@ -374,6 +388,9 @@ fn read_session(input: &mut Reader<'_>, summary: ClientSummary<'_>) -> Option<Pe
             .unwrap_or_default(),
         holds: input.optional(has_holds, read_holds)?.unwrap_or_default(),
         id_range: IdRange::new(input.optional(has_id_range, Reader::byte)?.unwrap_or(0)),
+        retained_ids: input
+            .optional(has_retained_ids, read_packet_ids)?
+            .unwrap_or_default(),
         is_rolled_back,
     })
 }

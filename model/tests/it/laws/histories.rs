@@ -20,8 +20,10 @@ use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, SessionId,
+    Timestamp, TokenId,
 };
+use quorate_model::message_log::UnreleasedId;
 use quorate_model::object::{
     CatalogCommand, Holding, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, ObjectUsage,
     Options, Publisher,
@@ -37,7 +39,7 @@ use quorate_model::session::{
 };
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
-use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::command::{Batch, Command, Request, RetainOnce};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
@@ -290,6 +292,14 @@ fn command() -> impl Strategy<Value = Command> {
             let published_at = Timestamp::new(if is_new { u64::MAX } else { 0 });
             Command::UpdateRetained { publisher: None, topic, message, owner, published_at }
         }),
+        2 => (topic(), message(), retained_owner(), client(), 0..40_u64, 1..3_u16).prop_map(
+            |(topic, message, owner, publisher, revision, packet_id)| {
+                let session = SessionId::from_revision(Revision::new(revision), 1);
+                let id = UnreleasedId { session, packet_id };
+                let value = Some((message, owner));
+                Command::RetainOnce(Box::new(RetainOnce { topic, value, publisher, id }))
+            }
+        ),
         1 => quotas().prop_map(Command::SetQuotas),
         1 => (0..3_u8).prop_map(|shards| Command::CreateLog { shards, replication: 2 }),
         1 => alarm().prop_map(Command::RaiseAlarm),

@@ -66,6 +66,50 @@ fn qos_2_retransmission_reaches_clean_sessions_once() {
     });
 }
 
+/// Another client writes between the two transmissions. Once the packet ID has been released, even
+/// through a third node, the same packet is a new message.
+#[test]
+fn retransmitted_qos_2_message_is_retained_once() {
+    run(cluster(1, 2), |sim| {
+        let retained = |payload| Publish {
+            retain: true,
+            ..message(TOPIC, QoS::ExactlyOnce, payload)
+        };
+        let transmit = |publisher: &mut Client, payload, duplicate| {
+            publisher.send_publish(&Publish {
+                duplicate,
+                packet_id: Some(to_packet_id(PACKET_ID.into())),
+                ..retained(payload)
+            });
+            publisher.expect_response(PUBREC, PACKET_ID.into());
+        };
+        let expect_retained = |payload: &[u8]| {
+            let mut reader = sim.subscribed(2, "reader", TOPIC);
+            reader.expect_and_ack(TOPIC, payload);
+            reader.disconnect();
+        };
+        let mut other = sim.connect(2, "other");
+        for payload in [&b""[..], b"first"] {
+            let mut publisher = sim.connect_persistent(3, "publisher");
+            transmit(&mut publisher, payload, false);
+            sim.restart(&[3]);
+            other.publish(&retained(b"second"));
+            publisher = sim.connect_persistent(2, "publisher");
+            transmit(&mut publisher, payload, true);
+            expect_retained(b"second");
+            publisher = sim.connect_persistent(3, "publisher");
+            release(&mut publisher);
+        }
+        let mut publisher = sim.connect_persistent(2, "publisher");
+        for _ in 0..2 {
+            transmit(&mut publisher, b"first", true);
+            release(&mut publisher);
+            expect_retained(b"first");
+            other.publish(&retained(b"second"));
+        }
+    });
+}
+
 /// The former owner is cut off with the append until the shard has forgotten the ended session. The
 /// append waits behind its retain command, so the node's next incarnation sends it.
 #[test]
