@@ -32,6 +32,46 @@ pub struct BrokerConfig {
     pub max_descriptors: Option<usize>,
     /// The bytes of memory that the node may use, if known.
     pub memory_limit: Option<u64>,
+    pub slices: Slices,
+}
+
+/// How much of a task that concerns many clients a reactor does in one turn. Each default takes
+/// 5 to 20 ms. The simulator lowers them to the size of its fleet.
+#[derive(Clone, Copy, Debug)]
+pub struct Slices {
+    /// A message with more subscribers on a reactor becomes a broadcast.
+    pub direct_targets: NonZeroUsize,
+    /// The deliveries of broadcasts, both for the live ones and for those from the log.
+    pub deliveries: NonZeroUsize,
+    /// The sockets that are written to for fan-outs of this turn, and again for earlier ones.
+    pub writes: NonZeroUsize,
+    /// The sessions that are reviewed for a periodic checkpoint.
+    pub checkpoints: NonZeroUsize,
+    /// The clients that are sent to other nodes.
+    pub departures: NonZeroUsize,
+}
+
+impl Slices {
+    pub const SMALLEST: Self = Self {
+        direct_targets: NonZeroUsize::MIN,
+        deliveries: NonZeroUsize::MIN,
+        writes: NonZeroUsize::MIN,
+        checkpoints: NonZeroUsize::MIN,
+        departures: NonZeroUsize::MIN,
+    };
+}
+
+impl Default for Slices {
+    fn default() -> Self {
+        let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
+        Self {
+            direct_targets: count(8_192),
+            deliveries: count(16_384),
+            writes: count(2_048),
+            checkpoints: count(4_096),
+            departures: count(512),
+        }
+    }
 }
 
 impl BrokerConfig {
@@ -49,6 +89,7 @@ impl BrokerConfig {
             hash_seed,
             max_descriptors: None,
             memory_limit: None,
+            slices: Slices::default(),
         }
     }
 

@@ -39,7 +39,7 @@ mod telemetry;
 mod util;
 
 pub use cluster::{Peers, ServingLease};
-pub use config::BrokerConfig;
+pub use config::{BrokerConfig, Slices};
 pub use internode::control_plane::{
     Committed, ControlPlane, MAX_VISIBILITY_WAIT, ProposalCallback, Unavailable,
 };

@@ -115,7 +115,12 @@ impl Shared {
             (clock, config.timing),
         );
         let strategy = config.mqtt.shared_subscription_strategy;
-        let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
+        let router = Router::new(
+            config.hash_seed,
+            strategy,
+            config.mqtt.keep_qos_0,
+            config.slices.direct_targets.get(),
+        );
         Self {
             limits: LiveLimits::new(&config.mqtt),
             auth: RwLock::new(config.auth.clone()),

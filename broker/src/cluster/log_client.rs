@@ -6,11 +6,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorate_model::ids::{NodeId, Offset};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
-    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead,
+    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, MessageId,
     ShardCommand, ShardReply, TailMessages,
 };
 use quorate_model::session::Cursor;
@@ -52,6 +52,8 @@ pub(crate) struct LogShard {
     pub(crate) writer: LogWriter,
     pub(crate) tail: Tail,
     appended: AtomicU64,
+    /// The offsets of the messages that the tail has passed, but that a reactor still broadcasts.
+    broadcasts: Mutex<Vec<Offset>>,
     /// The numbers of writes and of tail fetches that have succeeded, which reveal a stall.
     pub(crate) completed_writes: AtomicU64,
     pub(crate) completed_fetches: AtomicU64,
@@ -356,10 +358,28 @@ impl LogClient {
     }
 
     /// Returns whether this node's subscribers have their messages of `shard` that precede `end`.
-    /// If not, the reactors get [`ReactorEvent::TailDelivered`] after the next batch.
+    /// If not, the reactors get [`ReactorEvent::TailDelivered`] after the next batch or broadcast.
     pub(crate) fn poll_delivered(&self, shard: u8, end: Offset) -> bool {
         let shard = self.shards().get(usize::from(shard));
-        shard.is_none_or(|shard| shard.tail.poll_delivered(end))
+        // A broadcast starts before its batch ends, so it is checked last.
+        shard.is_none_or(|shard| {
+            shard.tail.poll_delivered(end)
+                && shard.broadcasts.lock().iter().all(|offset| *offset >= end)
+        })
+    }
+
+    pub(crate) fn start_broadcast(&self, id: MessageId) {
+        self.shard(id.shard).broadcasts.lock().push(id.offset);
+    }
+
+    pub(crate) fn finish_broadcast(&self, id: MessageId) {
+        let mut offsets = self.shard(id.shard).broadcasts.lock();
+        let Some(index) = offsets.iter().position(|offset| *offset == id.offset) else {
+            panic!("the broadcast of {id} has not started");
+        };
+        offsets.swap_remove(index);
+        drop(offsets);
+        self.mailboxes.broadcast(|| ReactorEvent::TailDelivered);
     }
 
     /// Fetches new messages on behalf of all sessions that are up to date with a shard.

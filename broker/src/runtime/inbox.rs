@@ -52,7 +52,7 @@ impl Inbox {
     }
 
     fn has_deliverable_batch(&self, turn: &Turn) -> bool {
-        let must_wait = turn.awaits_policy() && !turn.is_draining();
+        let must_wait = turn.awaits_policy() && !turn.is_vacated();
         !self.admitted.is_empty() && !must_wait
     }
 
@@ -241,7 +241,7 @@ mod tests {
         let mut inbox = inbox_with([peer(1)]);
         fixture.turn.set_awaits_policy(true);
         assert!(drain(&mut inbox, &mut fixture).is_empty());
-        fixture.turn.start_draining();
+        fixture.turn.set_vacated();
         assert_eq!(drain(&mut inbox, &mut fixture), [1]);
     }
 }

@@ -14,6 +14,7 @@
 //! must stop between two items to do so. A session never leaves its reactor; reactors interact only
 //! through their mailboxes and the parts in [`Shared`].
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -64,7 +65,9 @@ use crate::messaging::publish::{PublishHandler, Publishes};
 use crate::messaging::retained::{RepeatHandler, Repeats, ReplayHandler, Replays};
 use crate::messaging::subscribe::{self, SubscribeHandler, Subscriptions};
 use crate::shared::Shared;
-use crate::state::connection::{Connections, PauseReason, Received, Resource, key_for_token};
+use crate::state::connection::{
+    Connection, Connections, PauseReason, Received, Resource, key_for_token,
+};
 use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient, StreamReadId};
 use crate::state::session::{Loss, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
@@ -127,6 +130,8 @@ pub(crate) struct Reactor {
     /// Finds the connections and sessions that a change of the lease may have unblocked. Fencing
     /// does not depend on it, because each packet is checked when it is handled or sent.
     wake_ups: Sweep,
+    /// The connections that a drain or a redirection has yet to end.
+    departures: VecDeque<ConnectionKey>,
     shedder: Shedder,
     /// The latest period of the lease that the mailbox has announced.
     lease_period: LeasePeriod,
@@ -194,6 +199,7 @@ impl Reactor {
             acceptor: Acceptor::default(),
             sweep: Sweep::default(),
             wake_ups: Sweep::default(),
+            departures: VecDeque::new(),
             shedder: Shedder::default(),
             lease_period: LeasePeriod::default(),
             reading: None,
@@ -230,7 +236,7 @@ impl Reactor {
     /// and notes when all have. While a client delays the node's exit, all reactors keep running, so
     /// that they return the messages of logged groups that were in transit.
     pub(crate) fn track_drain(&mut self) {
-        if self.turn.is_draining() && self.connections.is_empty() {
+        if self.turn.is_vacated() && self.connections.is_empty() {
             drop(self.drain_guard.take());
             if self.shared.mailboxes.are_all_drained() {
                 self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());
@@ -250,6 +256,9 @@ impl Reactor {
         self.wake_ups.start_turn(WAKE_UP_SLOTS_PER_TURN);
         self.waiting.admission.start_turn();
         self.turn.start();
+        if self.has_full_broadcasts() {
+            self.turn.spend_budget();
+        }
         let yielded = self.connections.take_yielded();
         self.handle_events(events, yielded);
         self.serve_waiters();
@@ -264,6 +273,8 @@ impl Reactor {
             self.handle_events(events, Vec::new());
         }
         self.run_expired_timers();
+        self.advance_checkpoints();
+        self.advance_departures();
         self.ownership_handler().advance_resync();
         self.end_waiting_hangups();
         self.admit_waiting();
@@ -280,6 +291,7 @@ impl Reactor {
         self.advance_queue_review();
         self.queue_handler().advance();
         self.run_effects();
+        self.advance_broadcasts();
         for session in self.delivery.take_overflowed() {
             self.evict(session, Loss::QueueFull);
         }
@@ -287,6 +299,7 @@ impl Reactor {
         // After the checkpoints, because some SUBACKs rely on the barrier to wait for one.
         self.subscriptions.propose_barrier(&mut self.turn);
         self.send_queued();
+        self.connections.resume_postponed_writes();
         // A connection is *dirty* if it has output to write. A write can let its session send more,
         // which makes it dirty again.
         while let Some(dirty) = self.connections.take_dirty() {
@@ -334,7 +347,10 @@ impl Reactor {
             || self.connections.awaited_resources().any(has_room)
             || self.waiting.admission.has_due_handshakes()
             || self.replays.has_scheduled()
-            || self.checkpoints.has_urgent()
+            || self.connections.has_postponed_writes()
+            || self.has_due_broadcasts()
+            || !self.departures.is_empty()
+            || self.checkpoints.has_work()
             || self.sessions.has_due_announcements()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
@@ -571,6 +587,7 @@ impl Reactor {
 
     #[inline]
     fn handle_session_packet(&mut self, key: ConnectionKey, session: SessionKey, frame: Frame<'_>) {
+        self.delivery_handler().bring_up_to_date(session);
         let version = self.sessions[session].session.negotiated().version;
         let input = match decode(version, frame) {
             Ok(packet) => Input::Packet(packet),
@@ -771,10 +788,10 @@ impl Reactor {
         self.hangups.record_end(&self.shared.proposals);
     }
 
-    /// A drain has detached the sessions already, and only the sockets remain.
+    /// After a drain has detached the sessions, only the sockets remain.
     fn has_due_hangups(&self) -> bool {
         self.hangups.has_waiting()
-            && (self.turn.is_draining() || self.hangups.has_room(&self.shared.proposals))
+            && (self.turn.is_vacated() || self.hangups.has_room(&self.shared.proposals))
     }
 
     fn end_waiting_hangups(&mut self) {
@@ -1211,9 +1228,11 @@ impl Reactor {
                 self.check_policy_freshness(now);
             }
             ReactorEvent::Probe => self.on_probe(),
-            ReactorEvent::RedirectClients => {
-                self.send_away(self.sessions.handles(), ReasonCode::UseAnotherServer);
+            ReactorEvent::RedirectClients if self.departures.is_empty() => {
+                let has_session = |connection: &Connection| connection.session().is_some();
+                self.departures = self.connections.keys_where(has_session).into();
             }
+            ReactorEvent::RedirectClients => {}
             ReactorEvent::RedirectSome { count, reply } => {
                 let sessions = self.sessions.next_connected(count);
                 let _ = reply.send(sessions.len());
@@ -1402,6 +1421,38 @@ impl Reactor {
     }
 
     // Batches of messages, during which large outputs are written.
+
+    /// Like the tail, broadcasts from the log wait while the node is fenced.
+    fn has_due_broadcasts(&self) -> bool {
+        let has_logged = !self.log_reader.broadcasts().is_empty() && !self.turn.is_fenced();
+        has_logged || !self.delivery.broadcasts().is_empty()
+    }
+
+    fn has_full_broadcasts(&self) -> bool {
+        let is_log_full = self.log_reader.broadcasts().is_full() && !self.turn.is_fenced();
+        is_log_full || self.delivery.broadcasts().is_full()
+    }
+
+    fn advance_broadcasts(&mut self) {
+        let slice = self.shared.config.slices.deliveries.get();
+        let end = self.turn.work() + slice;
+        while self.turn.work() < end && self.delivery_handler().advance_broadcast() {
+            self.settle();
+        }
+        let end = self.turn.work() + slice;
+        while self.turn.work() < end
+            && !self.turn.is_fenced()
+            && self.read_handler().advance_broadcast()
+        {
+            self.settle();
+        }
+    }
+
+    fn advance_checkpoints(&mut self) {
+        let slice = self.shared.config.slices.checkpoints.get();
+        self.checkpoint_handler().advance_period(slice);
+        self.run_effects();
+    }
 
     fn on_dispatches(&mut self, dispatches: Vec<Dispatch>) {
         let mut dispatches = dispatches.into_iter();
@@ -1883,6 +1934,7 @@ impl Reactor {
                 .resolve(session)
                 .and_then(|entry| entry.connection)
             {
+                self.delivery_handler().bring_up_to_date(session.key);
                 self.flush_packet_queue(key);
                 self.look_for_disconnect(key);
                 // Otherwise the receive buffers of all these clients would be in memory at once.
@@ -1906,19 +1958,47 @@ impl Reactor {
         true
     }
 
-    /// Starts shutdown: stops accepting connections and disconnects all clients.
+    /// Starts shutdown: stops accepting connections, and has all clients disconnected.
     fn drain(&mut self) {
         self.turn.start_draining();
         self.queue_handler().review_delayed();
-        self.publish_handler().confirm_delivered_wills();
         self.acceptor.close();
-        self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
+        let is_open = |connection: &Connection| !connection.is_closing();
+        self.departures = self.connections.keys_where(is_open).into();
+    }
+
+    fn advance_departures(&mut self) {
+        let is_draining = self.turn.is_draining() && !self.turn.is_vacated();
+        if self.departures.is_empty() && !is_draining {
+            return;
+        }
+        let count = self
+            .departures
+            .len()
+            .min(self.shared.config.slices.departures.get());
+        let keys: Vec<ConnectionKey> = self.departures.drain(..count).collect();
+        let sessions = keys.iter().filter_map(|key| self.connections.session(*key));
+        let sessions = sessions
+            .map(|session| self.sessions.handle(session))
+            .collect();
+        if !is_draining {
+            return self.send_away(sessions, ReasonCode::UseAnotherServer);
+        }
+        self.send_away(sessions, ReasonCode::ServerShuttingDown);
         // Connected clients are now `Closing`; the others have not completed their CONNECT.
-        for key in self
-            .connections
-            .keys_where(|connection| !connection.is_closing())
-        {
-            self.connections.remove(key);
+        for key in keys {
+            if self
+                .connections
+                .get(key)
+                .is_some_and(|connection| !connection.is_closing())
+            {
+                self.connections.remove(key);
+            }
+        }
+        if self.departures.is_empty() {
+            self.turn.set_vacated();
+            self.publish_handler().confirm_delivered_wills();
+            self.run_effects();
         }
     }
 
@@ -2054,12 +2134,13 @@ mod tests {
     use quorate_model::topic::filter::TopicFilter;
 
     use super::*;
+    use crate::config::Slices;
     use crate::runtime::fixture::{Fixture, message};
 
-    #[test]
-    fn fan_out_of_mailbox_events_stops_at_the_work_budget_and_resumes_in_order() {
+    /// A reactor with `count` offline sessions that subscribe to `t`, and queue what they get.
+    fn reactor_with_subscribers(count: usize) -> Reactor {
         let mut fixture = Fixture::new();
-        for number in 0..64 {
+        for number in 0..count {
             let session = fixture.session(&format!("c{number}"));
             let subscription = Subscription {
                 filter: TopicFilter::new("t").unwrap(),
@@ -2081,6 +2162,41 @@ mod tests {
         let number = ReactorNumber::new(0);
         let mut reactor = Reactor::new(number, poll, Arc::clone(&shared)).unwrap();
         reactor.sessions = fixture.sessions;
+        reactor
+    }
+
+    #[test]
+    fn broadcast_takes_a_bounded_part_of_each_turn() {
+        let slices = Slices::default();
+        let count = 2 * slices.deliveries.get() + 1;
+        let mut reactor = reactor_with_subscribers(count);
+        let message = message(QoS::AtMostOnce, b"x");
+        reactor.delivery_handler().deliver_locally(&message);
+        let has_passed = |reactor: &Reactor| {
+            let sessions = reactor.sessions.handles().into_iter();
+            let markers = sessions.map(|session| reactor.sessions[session.key].passed_broadcast);
+            markers.sum::<u64>() as usize
+        };
+        assert_eq!(has_passed(&reactor), 0);
+        reactor
+            .delivery_handler()
+            .bring_up_to_date(SessionKey(count as u32 - 1));
+        assert_eq!(has_passed(&reactor), 1);
+        let mut turns = 0;
+        while reactor.has_due_broadcasts() {
+            assert_eq!(reactor.poll_timeout(), Some(Duration::ZERO));
+            let before = has_passed(&reactor);
+            reactor.advance_broadcasts();
+            assert!(has_passed(&reactor) - before <= slices.deliveries.get());
+            turns += 1;
+        }
+        assert!(turns > 2 && has_passed(&reactor) == count);
+    }
+
+    #[test]
+    fn fan_out_of_mailbox_events_stops_at_the_work_budget_and_resumes_in_order() {
+        let mut reactor = reactor_with_subscribers(64);
+        let shared = Arc::clone(&reactor.shared);
         // These messages take 1.5 times one turn's work budget to deliver.
         let dispatches = (0..3 * 1024).map(|_| Dispatch {
             message: message(QoS::AtMostOnce, b"x").to_shared(),

@@ -24,6 +24,7 @@
 mod authentication;
 mod authorization;
 mod bridges;
+mod broadcasts;
 mod broken_invariant;
 mod catch_up;
 mod conformance;

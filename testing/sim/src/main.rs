@@ -92,6 +92,9 @@ struct Arguments {
     /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
+    /// Print only the violation of a failing seed, without searching for a smaller plan.
+    #[arg(long)]
+    no_shrink: bool,
     /// Print node logs that match this filter, such as debug or quorate_replicant=debug. Most
     /// useful with a single seed.
     #[arg(long, value_name = "FILTER")]
@@ -114,6 +117,7 @@ fn main() -> Result<ExitCode> {
         jobs: arguments.jobs.max(1),
         verbose: arguments.verbose,
         keep_going: arguments.keep_going,
+        shrinks: !arguments.no_shrink,
     };
     let passed = if let Some(replicants) = arguments.core_load {
         report_core_load(replicants)?;

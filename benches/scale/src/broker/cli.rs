@@ -13,6 +13,7 @@ use super::node::Node;
 use super::options::Options;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A phase fails if it completes nothing for this long and two keep-alive periods.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,7 +102,14 @@ impl<'a> Run<'a> {
     fn broadcast(&mut self) -> Result<()> {
         let survivors = self.options.connections - SILENT_DEVICES;
         self.fleet.broadcast();
+        let published = self.fleet.counts.published;
+        let started_at = Instant::now();
         self.phase("broadcast", "device", |fleet| {
+            // Commands to single devices go on, and show how long a bystander waits.
+            if fleet.counts.broadcasts < survivors {
+                let commands = started_at.elapsed().div_duration_f64(COMMAND_INTERVAL);
+                fleet.publish_up_to(published + commands as u64);
+            }
             Ok(Status {
                 units: u64::from(fleet.counts.broadcasts),
                 is_complete: fleet.counts.broadcasts == survivors && fleet.outstanding() == 0,
@@ -179,9 +187,10 @@ impl<'a> Run<'a> {
         )?;
         writeln!(
             out,
-            "  worst probe: {} ms, longest turn: {} ms",
+            "  worst probe: {} ms, longest turn: {} ms, worst delivery: {} ms",
             self.fleet.take_worst_probe().as_millis(),
             self.node.take_longest_turn().as_millis(),
+            self.fleet.take_worst_delivery().as_millis(),
         )?;
         Ok(())
     }

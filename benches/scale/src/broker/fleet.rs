@@ -75,12 +75,14 @@ pub(super) struct Fleet<'a> {
     ping_position: u64,
     /// When each silent device sent its last packet.
     silent_since: BTreeMap<u32, Instant>,
-    /// The device that each message is for, by the number in its payload.
-    undelivered: BTreeMap<u64, u32>,
+    /// The device that each message is for and when it was sent, by the number in its payload.
+    undelivered: BTreeMap<u64, (u32, Instant)>,
+    published_before_broadcast: u64,
     unacked: usize,
     next_packet_id: PacketId,
     probed_at: Instant,
     worst_probe: Duration,
+    worst_delivery: Duration,
     buffer: Vec<u8>,
 }
 
@@ -97,10 +99,12 @@ impl<'a> Fleet<'a> {
             ping_position: 0,
             silent_since: BTreeMap::new(),
             undelivered: BTreeMap::new(),
+            published_before_broadcast: u64::MAX,
             unacked: 0,
             next_packet_id: PacketId::FIRST,
             probed_at: now,
             worst_probe: Duration::ZERO,
+            worst_delivery: Duration::ZERO,
             buffer: Vec::new(),
         };
         let backend = fleet.backend();
@@ -166,7 +170,7 @@ impl<'a> Fleet<'a> {
                 device = (device + 1) % self.options.connections;
             }
             self.publish(&device_topic(device), &payload);
-            self.undelivered.insert(number, device);
+            self.undelivered.insert(number, (device, Instant::now()));
             self.counts.published += 1;
         }
     }
@@ -177,6 +181,7 @@ impl<'a> Fleet<'a> {
     }
 
     pub(super) fn broadcast(&mut self) {
+        self.published_before_broadcast = self.counts.published;
         self.publish(BROADCAST_TOPIC, b"hello");
     }
 
@@ -189,6 +194,10 @@ impl<'a> Fleet<'a> {
 
     pub(super) fn take_worst_probe(&mut self) -> Duration {
         mem::take(&mut self.worst_probe)
+    }
+
+    pub(super) fn take_worst_delivery(&mut self) -> Duration {
+        mem::take(&mut self.worst_delivery)
     }
 
     /// Handles what the broker has sent, and sends the pings that are due.
@@ -338,8 +347,14 @@ impl<'a> Fleet<'a> {
         } else {
             let payload = <[u8; 8]>::try_from(message.payload)?;
             let number = u64::from_le_bytes(payload);
-            let is_expected = self.undelivered.remove(&number) == Some(device);
-            ensure!(is_expected, "message {number} is duplicated or misrouted");
+            let sent = self.undelivered.remove(&number);
+            let Some((_, sent_at)) = sent.filter(|(recipient, _)| *recipient == device) else {
+                bail!("message {number} is duplicated or misrouted");
+            };
+            let is_in_order = number < self.published_before_broadcast
+                || self.clients[device as usize].has_broadcast;
+            ensure!(is_in_order, "message {number} has overtaken the broadcast");
+            self.worst_delivery = self.worst_delivery.max(sent_at.elapsed());
             self.counts.delivered += 1;
         }
         let packet_id = message.packet_id.context("got a message at QoS 0")?;

@@ -4,6 +4,7 @@
 //! it to another reactor. Every message for a session, whether live, retained or from the log, goes
 //! through [`DeliveryHandler::deliver_to_session`].
 
+mod broadcasts;
 mod contests;
 mod copies;
 mod dispatch;
@@ -15,6 +16,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub(crate) use broadcasts::{Broadcast, Broadcasts};
 use contests::Contests;
 pub(crate) use contests::{Contest, LastCopy, StoredValue};
 pub(crate) use copies::StoredAt;
@@ -46,12 +48,15 @@ use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 /// queues are full and the message is not from the log, as many attempts follow in which a member
 /// may use its *reserve*: its queue may grow to `RESERVE_FACTOR` times its limits.
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
+/// A broadcast is routed, and its large outputs are written, this many subscribers at a time.
+const MAX_SLICE_TARGETS: usize = 256;
 
 pub(crate) struct LocalDelivery {
     reactor: ReactorNumber,
     router_cache: RouterCache,
     /// The result of the latest routing, until it is delivered.
     recipients: Recipients,
+    broadcasts: Broadcasts<Path>,
     dispatches: DispatchBuffers,
     copies: StoredCopies,
     contests: Contests,
@@ -68,6 +73,7 @@ impl LocalDelivery {
             reactor,
             router_cache: Router::new_cache(),
             recipients: Recipients::default(),
+            broadcasts: Broadcasts::default(),
             dispatches: DispatchBuffers::new(reactor_count),
             copies: StoredCopies::default(),
             contests: Contests::default(),
@@ -78,6 +84,10 @@ impl LocalDelivery {
 
     pub(crate) const fn router_cache(&mut self) -> &mut RouterCache {
         &mut self.router_cache
+    }
+
+    pub(crate) const fn broadcasts(&self) -> &Broadcasts<Path> {
+        &self.broadcasts
     }
 
     pub(crate) const fn copies(&mut self) -> &mut StoredCopies {
@@ -137,6 +147,11 @@ impl LocalDelivery {
     }
 }
 
+/// The most subscribers of one filter in a slice of a broadcast.
+pub(crate) fn slice_targets(shared: &Shared) -> usize {
+    MAX_SLICE_TARGETS.min(shared.config.slices.deliveries.get())
+}
+
 pub(crate) struct DeliveryHandler<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) turn: &'a mut Turn,
@@ -151,21 +166,116 @@ impl DeliveryHandler<'_> {
         self.deliver_routed_from(message, self.delivery.own_path());
     }
 
+    /// Like [`Self::deliver_routed`], but pauses a `publisher` that adds to too many broadcasts.
+    pub(crate) fn deliver_published(
+        &mut self,
+        message: &MessageRef<'_>,
+        publisher: Option<SessionKey>,
+    ) {
+        let is_broadcast = self.delivery.recipients.is_broadcast;
+        self.deliver_routed(message);
+        if is_broadcast
+            && self.delivery.broadcasts.is_congested()
+            && let Some(publisher) = publisher
+        {
+            self.sessions.pause_publisher(publisher, self.connections);
+        }
+    }
+
     /// Like [`Self::deliver_routed`], for a message that this reactor has not published.
     pub(crate) fn deliver_routed_from(&mut self, message: &MessageRef<'_>, path: Path) {
         let mut recipients = mem::take(&mut self.delivery.recipients);
-        if message.meta.retain {
-            let targets = recipients.targets.iter();
-            let non_shared = targets.filter(|target| target.source.group().is_none());
-            self.track_retained(message, path, non_shared.map(|target| target.session));
+        if !self.delivery.broadcasts.is_empty() {
+            for target in &recipients.targets {
+                self.bring_up_to_date(target.session);
+            }
         }
         let mailboxes = &self.shared.mailboxes;
         for reactor in mem::take(&mut recipients.other_reactors) {
             let dispatches = &mut self.delivery.dispatches;
             dispatches.add(reactor, message, Recipient::Subscribers(path), mailboxes);
         }
-        self.deliver_all(message, &mut recipients);
+        self.fan_out(message, path, &mut recipients);
+        if mem::take(&mut recipients.is_broadcast) {
+            self.delivery.broadcasts.push(message, path);
+            self.turn
+                .add_work(self.shared.config.slices.direct_targets.get());
+        }
         self.delivery.recipients = recipients;
+    }
+
+    fn fan_out(&mut self, message: &MessageRef<'_>, path: Path, recipients: &mut Recipients) {
+        if message.meta.retain {
+            let targets = recipients.targets.iter();
+            let non_shared = targets.filter(|target| target.source.group().is_none());
+            self.track_retained(message, path, non_shared.map(|target| target.session));
+        }
+        let start = self.connections.start_fan_out();
+        self.deliver_all(message, recipients);
+        self.connections.end_fan_out(start);
+    }
+
+    /// Delivers the next slice of the oldest live broadcast. Returns false if there is none.
+    pub(crate) fn advance_broadcast(&mut self) -> bool {
+        let Some((broadcast, first)) = self.delivery.broadcasts.oldest() else {
+            return false;
+        };
+        let message = MessageRef::from_shared(&broadcast.message);
+        let mut recipients = mem::take(&mut self.delivery.recipients);
+        let router = self.shared.router.read();
+        let next = router.route_slice(
+            &message,
+            self.turn.addr(first),
+            slice_targets(self.shared),
+            &mut self.delivery.router_cache,
+            self.sessions,
+            &mut recipients,
+        );
+        self.turn.add_work(1 + recipients.targets.len());
+        router.remove_logged_targets(&message, &mut recipients);
+        drop(router);
+        recipients.targets.retain(|target| {
+            let passed = &mut self.sessions[target.session].passed_broadcast;
+            mem::replace(passed, broadcast.number.max(*passed)) < broadcast.number
+        });
+        self.turn
+            .add_work(recipients.targets.len() * (broadcast.work_per_target() - 1));
+        self.fan_out(&message, broadcast.origin, &mut recipients);
+        self.delivery.recipients = recipients;
+        let was_congested = self.delivery.broadcasts.is_congested();
+        self.delivery.broadcasts.advance(next);
+        if was_congested && !self.delivery.broadcasts.is_congested() {
+            self.turn.emit(Effect::ResumePublishers);
+        }
+        true
+    }
+
+    /// Gives the session the live broadcasts that have yet to reach it. Must precede whatever would
+    /// otherwise overtake them: another message, a change of its subscriptions or its disconnect.
+    #[inline]
+    pub(crate) fn bring_up_to_date(&mut self, session: SessionKey) {
+        if !self.delivery.broadcasts.is_empty() {
+            self.deliver_pending_broadcasts(session);
+        }
+    }
+
+    fn deliver_pending_broadcasts(&mut self, session: SessionKey) {
+        let mut recipients = Recipients::default();
+        while let Some(broadcast) = self
+            .delivery
+            .broadcasts
+            .next_for(&mut self.sessions[session].passed_broadcast)
+        {
+            let message = MessageRef::from_shared(&broadcast.message);
+            let addr = self.turn.addr(session);
+            let cache = &mut self.delivery.router_cache;
+            let router = self.shared.router.read();
+            router.route_to(&message, addr, cache, self.sessions, &mut recipients);
+            router.remove_logged_targets(&message, &mut recipients);
+            drop(router);
+            self.turn.add_work(1);
+            self.fan_out(&message, broadcast.origin, &mut recipients);
+        }
     }
 
     /// Records that the non-shared subscriptions of `sessions` get this message, if it is retained.

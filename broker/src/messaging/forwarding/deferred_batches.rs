@@ -75,7 +75,7 @@ fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
     match split_marker(&batch.messages).0 {
         // A draining node has no subscribers left, and its tail stops with its first reactor.
         Some(Marker::Barrier(TailPosition { shard, end })) => {
-            turn.is_draining() || shared.log.poll_delivered(shard, end)
+            turn.is_vacated() || shared.log.poll_delivered(shard, end)
         }
         _ => true,
     }

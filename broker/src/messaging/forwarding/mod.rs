@@ -590,6 +590,7 @@ impl ForwardHandler<'_> {
             }
             (Some(_), _) => {}
         }
+        self.delivery_handler().bring_up_to_date(target.session);
         self.delivery_handler().deliver(message, target);
     }
 

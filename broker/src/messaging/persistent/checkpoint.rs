@@ -10,7 +10,7 @@
 //! QoS 2 state changes. The reactor's cursor never passes that of a session which the cluster may
 //! regard as a follower.
 
-use std::mem;
+use std::{mem, vec};
 
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::protocol::feed::HEARTBEAT_INTERVAL;
@@ -45,6 +45,17 @@ pub(crate) struct Checkpoints {
     previously_dispatched: Vec<Offset>,
     /// A follower has made progress that the reactor's cursor may not show yet.
     is_reactor_cursor_due: bool,
+    period: Option<PeriodEnd>,
+}
+
+/// A periodic checkpoint in progress, which can take several turns.
+#[derive(Debug)]
+struct PeriodEnd {
+    remaining: vec::IntoIter<SessionHandle>,
+    /// `previously_dispatched`, as it was when this began.
+    previous: Vec<Offset>,
+    /// The reactor's cursor, as far as the sessions so far allow.
+    offsets: Vec<Offset>,
 }
 
 impl Checkpoints {
@@ -99,8 +110,8 @@ impl Checkpoints {
         }
     }
 
-    pub(crate) const fn has_urgent(&self) -> bool {
-        !self.urgent.is_empty()
+    pub(crate) const fn has_work(&self) -> bool {
+        !self.urgent.is_empty() || self.period.is_some()
     }
 }
 
@@ -139,56 +150,81 @@ impl CheckpointHandler<'_> {
 
     pub(crate) fn on_timer(&mut self) {
         self.checkpoints.is_timer_armed = false;
+        if self.checkpoints.period.is_some() {
+            return self.checkpoints.arm_timer(self.turn);
+        }
+        let dispatched = self.dispatched.to_vec();
+        self.checkpoints.period = Some(PeriodEnd {
+            remaining: mem::take(&mut self.checkpoints.scheduled).into_iter(),
+            previous: mem::replace(
+                &mut self.checkpoints.previously_dispatched,
+                dispatched.clone(),
+            ),
+            // A follower that is not scheduled has consumed everything that was dispatched.
+            offsets: dispatched,
+        });
+    }
+
+    /// Continues the periodic checkpoint for up to `max_sessions`.
+    pub(crate) fn advance_period(&mut self, max_sessions: usize) {
+        let Some(mut period) = self.checkpoints.period.take() else {
+            return;
+        };
+        for _ in 0..max_sessions {
+            let Some(session) = period.remaining.next() else {
+                break;
+            };
+            self.end_period(session, &mut period);
+        }
+        if period.remaining.len() > 0 {
+            self.checkpoints.period = Some(period);
+        } else if mem::take(&mut self.checkpoints.is_reactor_cursor_due) {
+            let command = Command::CommitReactorCursor {
+                reactor: self.turn.reactor().0,
+                offsets: period.offsets,
+            };
+            self.turn.propose(command, Continuation::ReactorCursor);
+        }
+    }
+
+    fn end_period(&mut self, session: SessionHandle, period: &mut PeriodEnd) {
         let dispatched = self.dispatched;
-        let previous = mem::replace(
-            &mut self.checkpoints.previously_dispatched,
-            dispatched.to_vec(),
-        );
-        // A follower that is not scheduled has consumed everything that was dispatched.
-        let mut offsets = dispatched.to_vec();
-        for session in mem::take(&mut self.checkpoints.scheduled) {
-            let Some(entry) = self.sessions.resolve_mut(session) else {
-                continue;
-            };
-            let Some(persistent) = &mut entry.persistent else {
-                continue;
-            };
-            let mut cursors = entry
-                .session
-                .cursor_offsets(persistent.next_offsets(dispatched));
-            // The reactor's cursor can commit ahead of the checkpoint that has a new hold.
-            let has_uncommitted_holds = persistent.has_uncommitted_holds();
-            if has_uncommitted_holds {
-                persistent.open_withheld().lower_to_holds(&mut cursors);
-            }
-            let follows = persistent.is_tailing()
-                && !has_uncommitted_holds
-                && cursors
-                    .iter()
-                    .zip(&previous)
-                    .all(|(next, previous)| next >= previous);
-            persistent.checkpoints().end_period(follows);
-            let has_unacked = self.checkpoint(session.key);
-            let persistent = self.sessions[session.key].persistent.as_mut();
-            let may_follow = persistent.is_some_and(|state| state.checkpoints().may_follow());
-            if may_follow {
-                self.checkpoints.is_reactor_cursor_due = true;
-                for (offset, next) in offsets.iter_mut().zip(cursors) {
-                    *offset = next.min(*offset);
-                }
-            }
-            if self.sessions[session.key].is_release_due() {
-                self.turn.emit(Effect::ReleaseWithheld(session));
-            }
-            if has_unacked || may_follow && !follows {
-                self.checkpoints
-                    .schedule(session.key, self.sessions, self.turn);
+        let Some(entry) = self.sessions.resolve_mut(session) else {
+            return;
+        };
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        let mut cursors = entry
+            .session
+            .cursor_offsets(persistent.next_offsets(dispatched));
+        // The reactor's cursor can commit ahead of the checkpoint that has a new hold.
+        let has_uncommitted_holds = persistent.has_uncommitted_holds();
+        if has_uncommitted_holds {
+            persistent.open_withheld().lower_to_holds(&mut cursors);
+        }
+        let follows = persistent.is_tailing()
+            && !has_uncommitted_holds
+            && cursors
+                .iter()
+                .zip(&period.previous)
+                .all(|(next, previous)| next >= previous);
+        persistent.checkpoints().end_period(follows);
+        let has_unacked = self.checkpoint(session.key);
+        let persistent = self.sessions[session.key].persistent.as_mut();
+        let may_follow = persistent.is_some_and(|state| state.checkpoints().may_follow());
+        if may_follow {
+            self.checkpoints.is_reactor_cursor_due = true;
+            for (offset, next) in period.offsets.iter_mut().zip(cursors) {
+                *offset = next.min(*offset);
             }
         }
-        if mem::take(&mut self.checkpoints.is_reactor_cursor_due) {
-            let reactor = self.turn.reactor().0;
-            let command = Command::CommitReactorCursor { reactor, offsets };
-            self.turn.propose(command, Continuation::ReactorCursor);
+        if self.sessions[session.key].is_release_due() {
+            self.turn.emit(Effect::ReleaseWithheld(session));
+        }
+        if has_unacked || may_follow && !follows {
+            self.checkpoints
+                .schedule(session.key, self.sessions, self.turn);
         }
     }
 
@@ -303,6 +339,7 @@ mod tests {
                 handler.on_result(session, 1, None);
             }
             handler.on_timer();
+            handler.advance_period(usize::MAX);
             assert_eq!(fixture.proposed().len(), proposals);
         }
     }
@@ -330,6 +367,7 @@ mod tests {
                 handler.on_result(session, seq, Some(&Reply::Done));
             }
             handler.on_timer();
+            handler.advance_period(usize::MAX);
             let mut result = (None, None);
             for command in fixture.proposed() {
                 match command {

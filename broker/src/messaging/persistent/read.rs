@@ -30,12 +30,12 @@ use super::withholding::{self, Disposition};
 use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, MergedReads, TailBatch};
 use crate::internode::proposals::Continuation;
 use crate::messaging::authorization;
-use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
+use crate::messaging::delivery::{self, Broadcasts, DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::mailbox::Path;
-use crate::state::routing::Recipients;
-use crate::state::session::{Reading, SessionEntry, Sessions, Target};
+use crate::state::routing::{LogOrigin, Recipients};
+use crate::state::session::{LogStamp, Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
@@ -54,8 +54,11 @@ const MIN_READ_KIB: u64 = 2;
 #[derive(Debug)]
 pub(crate) struct LogReader {
     /// For each shard, the offset before which all messages have been delivered to tailing
-    /// sessions.
+    /// sessions. It stays at the shard's oldest broadcast, and otherwise equals `passed`.
     dispatched: Vec<Offset>,
+    /// For each shard, the offset before which all messages have been delivered, or are `broadcasts`.
+    passed: Vec<Offset>,
+    broadcasts: Broadcasts<(LogOrigin, LogStamp)>,
     /// For each shard, the sessions that wait for a tail batch that covers them.
     uncovered: Vec<Vec<SessionHandle>>,
     recent_reads: CatchUpQueue<SessionKey>,
@@ -71,6 +74,8 @@ impl Default for LogReader {
     fn default() -> Self {
         Self {
             dispatched: Vec::new(),
+            passed: Vec::new(),
+            broadcasts: Broadcasts::default(),
             uncovered: Vec::new(),
             recent_reads: CatchUpQueue::new(ReadDepth::Recent),
             backlog_reads: CatchUpQueue::new(ReadDepth::All),
@@ -92,11 +97,25 @@ impl LogReader {
 
     fn init_shards(&mut self, shard_count: usize) {
         self.dispatched.resize(shard_count, Offset::default());
+        self.passed.resize(shard_count, Offset::default());
         self.uncovered.resize_with(shard_count, Vec::new);
     }
 
     pub(crate) fn dispatched(&self) -> &[Offset] {
         &self.dispatched
+    }
+
+    pub(crate) const fn broadcasts(&self) -> &Broadcasts<(LogOrigin, LogStamp)> {
+        &self.broadcasts
+    }
+
+    /// Moves the tail of `shard` to `offset`.
+    #[inline]
+    fn pass_to(&mut self, shard: u8, offset: Offset) {
+        let mut positions = self.broadcasts.origins().map(|(_, stamp)| stamp.position);
+        let oldest = positions.find(|position| position.shard == shard);
+        self.passed[usize::from(shard)] = offset;
+        self.dispatched[usize::from(shard)] = oldest.map_or(offset, |position| position.offset);
     }
 
     /// Must be called when a session is removed.
@@ -299,7 +318,7 @@ impl LogReader {
             NonZeroU16::new(u16::try_from(kib).ok()?)
         });
         for queue in [&mut self.recent_reads, &mut self.backlog_reads] {
-            for read in queue.start_round(&self.dispatched, max_session_kib) {
+            for read in queue.start_round(&self.passed, max_session_kib) {
                 shared.log.send_catch_up_read(reactor, read);
             }
         }
@@ -367,8 +386,8 @@ impl ReadHandler<'_> {
             .call_once(|| self.record_pending_retained(batch));
         let reader = &mut *self.log_reader;
         let shard = usize::from(batch.request.shard);
-        let from = reader.dispatched[shard].max(batch.request.from);
-        reader.dispatched[shard] = from;
+        let from = reader.passed[shard].max(batch.request.from);
+        reader.pass_to(batch.request.shard, from);
         let uncovered = mem::take(&mut reader.uncovered[shard]);
         self.turn.add_work(uncovered.len());
         for session in uncovered {
@@ -422,14 +441,13 @@ impl ReadHandler<'_> {
         fetched: &FetchedMessage<'m>,
     ) -> Option<AddressedMessage<'m>> {
         let shard = batch.request.shard;
-        let index = usize::from(shard);
         // If a session defers this message, it continues here.
-        self.log_reader.dispatched[index] = fetched.offset;
+        self.log_reader.pass_to(shard, fetched.offset);
         let logged = record::decode(self.shared, shard, fetched, self.turn.now());
         if let Some(logged) = &logged {
             self.offer_to_sessions(logged);
         }
-        self.log_reader.dispatched[index] = fetched.offset.next();
+        self.log_reader.pass_to(shard, fetched.offset.next());
         if !self.shared.log.is_addressed_here(fetched.addressees) {
             return None;
         }
@@ -452,22 +470,115 @@ impl ReadHandler<'_> {
             self.sessions,
             &mut recipients,
         );
-        self.turn.add_work(recipients.targets.len());
-        if recipients.targets.len() > MAX_OFFLINE_TARGETS {
-            self.limit_offline_targets(&recipients.targets);
+        if !self.log_reader.broadcasts.is_empty() {
+            for target in &recipients.targets {
+                self.offer_pending_broadcasts(target.session);
+            }
         }
-        for target in recipients.targets.drain(..) {
-            self.offer_tail_message(logged, target);
-        }
-        // The cores count the message in its publisher's backlog until the cursor has passed it.
-        if let Some(session) = recipients.suppressed.take() {
-            self.checkpoints.schedule(session, self.sessions, self.turn);
+        self.fan_out(logged, &mut recipients, MAX_OFFLINE_TARGETS);
+        if mem::take(&mut recipients.is_broadcast) {
+            let broadcasts = &mut self.log_reader.broadcasts;
+            broadcasts.push(&logged.message, (logged.origin, logged.stamp));
+            self.shared.log.start_broadcast(logged.id());
+            self.turn
+                .add_work(self.shared.config.slices.direct_targets.get());
         }
         self.log_reader.recipients = recipients;
     }
 
-    /// Has the offline sessions beyond `MAX_OFFLINE_TARGETS` unloaded, if messages keep coming.
-    fn limit_offline_targets(&mut self, targets: &[Target]) {
+    /// `max_offline` of the recipients may stay loaded although they are offline.
+    fn fan_out(
+        &mut self,
+        logged: &LoggedMessage<'_>,
+        recipients: &mut Recipients,
+        max_offline: usize,
+    ) {
+        self.turn.add_work(recipients.targets.len());
+        if recipients.targets.len() > max_offline {
+            self.limit_offline_targets(&recipients.targets, max_offline);
+        }
+        let start = self.connections.start_fan_out();
+        for target in recipients.targets.drain(..) {
+            self.offer_tail_message(logged, target);
+        }
+        self.connections.end_fan_out(start);
+        // The cores count the message in its publisher's backlog until the cursor has passed it.
+        if let Some(session) = recipients.suppressed.take() {
+            self.checkpoints.schedule(session, self.sessions, self.turn);
+        }
+    }
+
+    /// Delivers the next slice of the oldest broadcast from the log. Returns false if there is none.
+    pub(crate) fn advance_broadcast(&mut self) -> bool {
+        let Some((broadcast, first)) = self.log_reader.broadcasts.oldest() else {
+            return false;
+        };
+        let logged = LoggedMessage::from_broadcast(&broadcast);
+        let message = &logged.message;
+        let mut recipients = mem::take(&mut self.log_reader.recipients);
+        let first = self.turn.addr(first);
+        let limit = delivery::slice_targets(self.shared);
+        let cache = self.delivery.router_cache();
+        let router = self.shared.router.read();
+        let next = router.route_slice(message, first, limit, cache, self.sessions, &mut recipients);
+        self.turn.add_work(1 + recipients.targets.len());
+        let reactor = first.reactor;
+        router.keep_log_readers(
+            message,
+            logged.origin,
+            reactor,
+            cache,
+            self.sessions,
+            &mut recipients,
+        );
+        drop(router);
+        recipients.targets.retain(|target| {
+            let persistent = self.sessions[target.session].persistent.as_mut();
+            persistent.is_some_and(|persistent| {
+                let passed = &mut persistent.passed_broadcast;
+                mem::replace(passed, broadcast.number.max(*passed)) < broadcast.number
+            })
+        });
+        self.turn
+            .add_work(recipients.targets.len() * (broadcast.work_per_target() - 1));
+        self.fan_out(&logged, &mut recipients, 0);
+        let reader = &mut *self.log_reader;
+        reader.recipients = recipients;
+        reader.broadcasts.advance(next);
+        if next.is_none() {
+            let id = logged.id();
+            reader.pass_to(id.shard, reader.passed[usize::from(id.shard)]);
+            self.shared.log.finish_broadcast(id);
+            self.wake_echoes(id.shard);
+        }
+        true
+    }
+
+    /// Offers the session the broadcasts from the log that have yet to reach it.
+    fn offer_pending_broadcasts(&mut self, session: SessionKey) {
+        let mut recipients = Recipients::default();
+        while let Some(persistent) = &mut self.sessions[session].persistent
+            && let Some(broadcast) = self
+                .log_reader
+                .broadcasts
+                .next_for(&mut persistent.passed_broadcast)
+        {
+            let logged = LoggedMessage::from_broadcast(&broadcast);
+            self.shared.router.read().route_from_log_to(
+                &logged.message,
+                logged.origin,
+                self.turn.addr(session),
+                self.delivery.router_cache(),
+                self.sessions,
+                &mut recipients,
+            );
+            self.turn.add_work(1);
+            self.fan_out(&logged, &mut recipients, 0);
+        }
+    }
+
+    /// Has the offline sessions beyond `max_offline` unloaded, if messages keep coming.
+    fn limit_offline_targets(&mut self, targets: &[Target], max_offline: usize) {
         let mut offline = 0;
         for target in targets {
             let entry = &mut self.sessions[target.session];
@@ -475,7 +586,7 @@ impl ReadHandler<'_> {
                 continue;
             }
             offline += 1;
-            if offline > MAX_OFFLINE_TARGETS
+            if offline > max_offline
                 && let Some(persistent) = &mut entry.persistent
                 && persistent
                     .count_missed()
@@ -500,33 +611,41 @@ impl ReadHandler<'_> {
             }
             return;
         }
-        if self.deliver_logged(logged, target) {
-            return;
+        let is_taken = self.deliver_logged(logged, target);
+        if !is_taken {
+            self.log_reader.pause(session, self.sessions);
         }
-        self.log_reader.pause(session, self.sessions);
-        // Now that the session has left the tail, this records that it has missed the message.
-        if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.on_tail_message(position);
+        match &mut self.sessions[session].persistent {
+            Some(persistent) if is_taken => persistent.on_tail_delivery(position),
+            // Now that the session has left the tail, this records that it has missed the message.
+            Some(persistent) => _ = persistent.on_tail_message(position),
+            None => {}
         }
     }
 
     /// Ends a tail batch, and fetches the next.
     pub(crate) fn finish_tail_batch(&mut self, batch: &TailBatch) {
         let shard = batch.request.shard;
+        self.log_reader.pass_to(shard, batch.batch.next);
+        self.wake_echoes(shard);
+        self.shared.log.finish_tail_batch(shard);
+    }
+
+    /// An UNSUBSCRIBE must not take effect before the client's earlier messages have echoed back to
+    /// it, and the tail may just have delivered the echo.
+    fn wake_echoes(&mut self, shard: u8) {
         let reader = &mut *self.log_reader;
-        reader.dispatched[usize::from(shard)] = batch.batch.next;
-        // An UNSUBSCRIBE must not take effect before the client's earlier messages have echoed back
-        // to it, and this batch may have delivered the echo.
         for session in reader.echoes.sessions_in(shard) {
             reader.wake_if_acked(session, self.sessions, self.connections, self.shared);
         }
-        self.shared.log.finish_tail_batch(shard);
     }
 
     /// Returns false if the session has deferred the message, as when its queue is full. The caller
     /// must then pause it, and arrange for the message to be read again.
     fn deliver_logged(&mut self, logged: &LoggedMessage<'_>, target: Target) -> bool {
         let session = target.session;
+        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+            .bring_up_to_date(session);
         // A session that defers or withholds a message must stop following the reactor's cursor.
         self.checkpoints.schedule(session, self.sessions, self.turn);
         authorization::refresh(

@@ -6,6 +6,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::LogPosition;
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::messaging::delivery::Broadcast;
 use crate::shared::Shared;
 use crate::state::routing::LogOrigin;
 use crate::state::session::LogStamp;
@@ -18,7 +19,16 @@ pub(super) struct LoggedMessage<'a> {
     pub(super) stamp: LogStamp,
 }
 
-impl LoggedMessage<'_> {
+impl<'a> LoggedMessage<'a> {
+    pub(super) fn from_broadcast(broadcast: &'a Broadcast<(LogOrigin, LogStamp)>) -> Self {
+        let (origin, stamp) = broadcast.origin;
+        Self {
+            message: MessageRef::from_shared(&broadcast.message),
+            origin,
+            stamp,
+        }
+    }
+
     pub(super) const fn id(&self) -> MessageId {
         MessageId {
             shard: self.stamp.position.shard,

@@ -201,7 +201,7 @@ impl PublishHandler<'_> {
 
     /// A draining node does not wait, because it has no subscribers left.
     fn confirm_once_delivered(&mut self, wills: UndeliveredWills) {
-        if self.turn.is_draining() || self.shared.log.poll_delivered(wills.shard, wills.end) {
+        if self.turn.is_vacated() || self.shared.log.poll_delivered(wills.shard, wills.end) {
             for ack_id in wills.ack_ids {
                 self.confirm(ack_id);
             }

@@ -539,7 +539,7 @@ impl PublishHandler<'_> {
         // `self.forwarder`.
         if plan.live == LiveDelivery::Direct {
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
-                .deliver_routed(message);
+                .deliver_published(message, origin.session);
         }
         if plan.peer_count > 0 {
             handler!(self => ForwardHandler {

@@ -163,7 +163,7 @@ impl ReceivedQuery {
     /// A draining node answers at once, because it has no subscribers left.
     fn try_answer(&self, shared: &Shared, turn: &Turn) -> bool {
         let TailPosition { shard, end } = self.position;
-        let is_reached = turn.is_draining() || shared.log.poll_delivered(shard, end);
+        let is_reached = turn.is_vacated() || shared.log.poll_delivered(shard, end);
         if is_reached {
             send(self.peer, self.lane, Marker::Report(self.position), shared);
         }

@@ -98,6 +98,12 @@ impl RepeatHandler<'_> {
     /// Removes the subscribers that need no further review.
     fn review(&mut self, contest: &mut Contest, budget: &mut usize) {
         let now = self.turn.now();
+        let topic = contest.topic.as_str();
+        if self.delivery.broadcasts().has_topic(topic)
+            || self.log_reader.broadcasts().has_topic(topic)
+        {
+            contest.touched_at = now;
+        }
         if !contest.is_quiet(now) {
             return;
         }

@@ -275,6 +275,8 @@ impl ReplayHandler<'_> {
     /// pending message blocks them. A full output needs no scheduling: this is called again after
     /// the reactor has written to the client, handled a packet from it or committed its checkpoint.
     pub(crate) fn advance(&mut self, session: SessionKey) {
+        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+            .bring_up_to_date(session);
         self.send_window(session);
         self.advance_scans(session);
         let handle = self.sessions.handle(session);

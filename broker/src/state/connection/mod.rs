@@ -60,6 +60,8 @@ pub(crate) struct Connection {
     output: Option<Box<Output>>,
     /// Whether the connection is in the reactor's list of connections to flush.
     is_dirty: bool,
+    /// Whether it is in the list of postponed writes.
+    is_postponed: bool,
     /// The socket may have unread data, so it must be read again without waiting for an event.
     may_have_unread: bool,
     /// Set while reads are paused by backpressure. `input` may then contain complete packets.
@@ -165,6 +167,7 @@ impl Connection {
             input: Vec::new(),
             output: None,
             is_dirty: false,
+            is_postponed: false,
             may_have_unread: false,
             pause: None,
             sequencer: Sequencer::default(),

@@ -11,6 +11,7 @@
 //! packet queue cannot take it.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::mem;
 use std::net::Shutdown;
@@ -58,6 +59,8 @@ const LOOKAHEAD_BYTES: usize = 1024;
 const MAX_READ_AHEAD_BYTES: usize = 40 << 20;
 /// An output buffer of this size is written without waiting for the end of the turn.
 const EARLY_FLUSH_BYTES: usize = 64 * 1024;
+/// A fan-out that adds no more writes is never postponed, so that it does not wait for a broadcast.
+const SMALL_FAN_OUT_WRITES: usize = 32;
 /// The *remainder* is the input left over from the previous read, usually a partial packet. Up to
 /// this size, it is copied to the front of the reactor's shared read buffer before the next read. A
 /// larger remainder grows in the connection's own buffer, `input`.
@@ -82,6 +85,11 @@ pub(crate) struct Connections {
     drain_timeout_ms: u64,
     /// Connections with output to write.
     dirty: Vec<ConnectionKey>,
+    /// Connections that a fan-out has given output, when the turn had enough to write. Any other
+    /// output makes them dirty as usual.
+    postponed: VecDeque<ConnectionKey>,
+    /// See `Slices::writes`.
+    max_writes: usize,
     /// Some output buffer has reached `EARLY_FLUSH_BYTES`.
     needs_early_flush: bool,
     /// Connections whose socket may hold unread data; read again after the next poll.
@@ -159,6 +167,10 @@ impl<'a> Received<'a> {
     }
 }
 
+/// The number of dirty connections before a fan-out.
+#[derive(Clone, Copy)]
+pub(crate) struct FanOutStart(usize);
+
 /// The result of a write. Pass it to [`Connections::finish_write`].
 pub(crate) struct Written {
     /// The connection's session, if all of its output has been written.
@@ -186,6 +198,8 @@ impl Connections {
             metrics,
             drain_timeout_ms: config.mqtt.drain_timeout.get().as_millis() as u64,
             dirty: Vec::new(),
+            postponed: VecDeque::new(),
+            max_writes: config.slices.writes.get(),
             needs_early_flush: false,
             readable: Vec::new(),
             paused: Vec::new(),
@@ -1286,6 +1300,54 @@ impl Connections {
             && !mem::replace(&mut connection.is_dirty, true)
         {
             self.dirty.push(key);
+        }
+    }
+
+    /// Precedes a fan-out. Pass the result to [`Self::end_fan_out`] before anything is written.
+    #[inline]
+    pub(crate) const fn start_fan_out(&self) -> FanOutStart {
+        FanOutStart(self.dirty.len())
+    }
+
+    /// Postpones the writes that the fan-out has added beyond a turn's limit, except large ones.
+    #[inline]
+    pub(crate) fn end_fan_out(&mut self, FanOutStart(earlier_writes): FanOutStart) {
+        let kept = earlier_writes.max(self.max_writes);
+        let small_writes = SMALL_FAN_OUT_WRITES.min(self.max_writes);
+        if self.dirty.len() <= kept.max(earlier_writes + small_writes) {
+            return;
+        }
+        let postpone = |key: &mut ConnectionKey| {
+            let Some(connection) = lookup(&mut self.slots, *key) else {
+                return true;
+            };
+            if connection.is_closing() || connection.pending_bytes() >= EARLY_FLUSH_BYTES {
+                return false;
+            }
+            connection.is_dirty = false;
+            if !mem::replace(&mut connection.is_postponed, true) {
+                self.postponed.push_back(*key);
+            }
+            true
+        };
+        self.dirty.extract_if(kept.., postpone).for_each(drop);
+    }
+
+    pub(crate) fn has_postponed_writes(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    /// Makes the oldest postponed writes part of this turn.
+    pub(crate) fn resume_postponed_writes(&mut self) {
+        for _ in 0..self.max_writes {
+            let Some(key) = self.postponed.pop_front() else {
+                // A broadcast can leave room for every connection.
+                return self.postponed.shrink_to(self.max_writes);
+            };
+            if let Some(connection) = lookup(&mut self.slots, key) {
+                connection.is_postponed = false;
+                self.schedule_write(key);
+            }
         }
     }
 

@@ -27,6 +27,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::slice;
 use std::sync::Arc;
 
 use group::{Group, Member, MemberState, SelectionContext};
@@ -50,7 +51,7 @@ pub(crate) use subscriber::Subscriber;
 
 use crate::state::session::Sessions;
 use crate::util::Slab;
-use crate::util::ids::{ReactorNumber, SessionAddr, SessionHandle};
+use crate::util::ids::{ReactorNumber, SessionAddr, SessionHandle, SessionKey};
 
 /// How many topics each reactor caches with their matching patterns.
 const MATCH_CACHE_CAPACITY: usize = 4096;
@@ -65,6 +66,8 @@ pub(crate) struct Router {
     strategy: SharedStrategy,
     /// Whether QoS 0 messages are also delivered through the message log.
     keep_qos_0: bool,
+    /// See `Slices::direct_targets`.
+    max_direct_targets: usize,
     /// Finds the patterns that match a topic.
     index: FilterIndex<PatternKey>,
     /// The subscribers and groups of each pattern.
@@ -125,11 +128,17 @@ impl GroupSelection<'_> {
 }
 
 impl Router {
-    pub(crate) fn new(hash_seed: u64, strategy: SharedStrategy, keep_qos_0: bool) -> Self {
+    pub(crate) fn new(
+        hash_seed: u64,
+        strategy: SharedStrategy,
+        keep_qos_0: bool,
+        max_direct_targets: usize,
+    ) -> Self {
         Self {
             hash_seed,
             strategy,
             keep_qos_0,
+            max_direct_targets,
             index: FilterIndex::new(hash_seed),
             patterns: Slab::new(),
             object_patterns: BTreeMap::new(),
@@ -443,7 +452,8 @@ impl Router {
                     break;
                 }
                 if reactor == this_reactor {
-                    recipients.add(subscribers, message, match_stamp, sessions);
+                    let max = self.max_direct_targets;
+                    recipients.add_within(max, subscribers, message, match_stamp, sessions);
                 // Skip a reactor whose subscribers will all read the message from the log.
                 } else if !is_logged
                     || pattern.has_live_subscribers()
@@ -491,7 +501,11 @@ impl Router {
     }
 
     /// Removes the targets that will get the message from the log instead.
-    fn remove_logged_targets(&self, message: &MessageRef<'_>, recipients: &mut Recipients) {
+    pub(crate) fn remove_logged_targets(
+        &self,
+        message: &MessageRef<'_>,
+        recipients: &mut Recipients,
+    ) {
         if self.is_logged_qos(message.meta.qos) {
             recipients.targets.retain(|target| !target.is_logged);
         }
@@ -509,6 +523,19 @@ impl Router {
         recipients: &mut Recipients,
     ) {
         self.add_local_subscribers(message, this_reactor, cache, sessions, recipients);
+        self.keep_log_readers(message, origin, this_reactor, cache, sessions, recipients);
+    }
+
+    /// Removes the targets that do not get this message from the log.
+    pub(crate) fn keep_log_readers(
+        &self,
+        message: &MessageRef<'_>,
+        origin: LogOrigin,
+        this_reactor: ReactorNumber,
+        cache: &mut RouterCache,
+        sessions: &Sessions,
+        recipients: &mut Recipients,
+    ) {
         let matching = cache.matches(&self.index, message.topic);
         // A session may match through several subscriptions, and only one needs to be old enough.
         recipients.targets.retain(|target| {
@@ -523,6 +550,54 @@ impl Router {
         });
     }
 
+    /// Adds the non-shared subscribers, both live and logged, of the next slice of a broadcast. That
+    /// starts at `first`, and has at most `limit` subscribers of each filter. Returns the session at
+    /// which the following one starts, if there is one.
+    pub(crate) fn route_slice(
+        &self,
+        message: &MessageRef<'_>,
+        first: SessionAddr,
+        limit: usize,
+        cache: &mut RouterCache,
+        sessions: &mut Sessions,
+        recipients: &mut Recipients,
+    ) -> Option<SessionKey> {
+        let matching = cache.matches(&self.index, message.topic);
+        let subscribers_of =
+            |key: &PatternKey| self.patterns[key.0].subscribers().starting_at(first);
+        let beyond = matching
+            .iter()
+            .filter_map(|key| subscribers_of(key).nth(limit));
+        let end = beyond.map(|subscriber| subscriber.addr.session).min();
+        let is_in_slice =
+            |subscriber: &&Subscriber| end.is_none_or(|end| subscriber.addr.session < end);
+        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        for key in matching {
+            for subscriber in subscribers_of(key).take_while(is_in_slice) {
+                recipients.add(slice::from_ref(subscriber), message, match_stamp, sessions);
+            }
+        }
+        end
+    }
+
+    /// Adds the session at `addr`, if one of its non-shared subscriptions matches.
+    pub(crate) fn route_to(
+        &self,
+        message: &MessageRef<'_>,
+        addr: SessionAddr,
+        cache: &mut RouterCache,
+        sessions: &mut Sessions,
+        recipients: &mut Recipients,
+    ) {
+        let matching = cache.matches(&self.index, message.topic);
+        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        for key in matching {
+            if let Some(subscriber) = self.patterns[key.0].subscribers().get(addr) {
+                recipients.add(slice::from_ref(subscriber), message, match_stamp, sessions);
+            }
+        }
+    }
+
     /// Like [`Self::route_from_log`], but considers only the session at `addr`.
     pub(crate) fn route_from_log_to(
         &self,
@@ -535,15 +610,8 @@ impl Router {
     ) {
         let matching = cache.matches(&self.index, message.topic);
         let client = sessions[addr.session].session.client_id();
-        if !self.wants_logged_message(matching, addr, origin, client) {
-            return;
-        }
-        let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
-        for key in matching {
-            if let Some(subscriber) = self.patterns[key.0].subscribers().get(addr) {
-                let subscriber = std::slice::from_ref(subscriber);
-                recipients.add(subscriber, message, match_stamp, sessions);
-            }
+        if self.wants_logged_message(matching, addr, origin, client) {
+            self.route_to(message, addr, cache, sessions, recipients);
         }
     }
 
@@ -579,7 +647,8 @@ impl Router {
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         for key in matching {
             for subscribers in self.patterns[key.0].subscribers().on_reactor(this_reactor) {
-                recipients.add(subscribers, message, match_stamp, sessions);
+                let max = self.max_direct_targets;
+                recipients.add_within(max, subscribers, message, match_stamp, sessions);
             }
         }
     }

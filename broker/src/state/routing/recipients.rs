@@ -16,6 +16,8 @@ use crate::util::ids::{ReactorNumber, ReactorSet, SessionKey};
 pub(crate) struct Recipients {
     /// The sessions of this reactor, each with the options under which it gets the message.
     pub(crate) targets: Vec<Target>,
+    /// The non-shared subscriptions of this reactor are too many, and are not among the `targets`.
+    pub(crate) is_broadcast: bool,
     /// The session from which No Local has last kept a message.
     pub(crate) suppressed: Option<SessionKey>,
     /// Other reactors with matching non-shared subscribers.
@@ -37,6 +39,7 @@ impl Recipients {
     /// Returns whether the message has any recipient.
     pub(crate) const fn is_matched(&self) -> bool {
         !self.targets.is_empty()
+            || self.is_broadcast
             || !self.remote_members.is_empty()
             || !self.other_reactors.is_empty()
     }
@@ -72,6 +75,27 @@ impl Recipients {
                 None => self.targets.push(subscriber.target(DeliverySource::Live)),
             }
         }
+    }
+
+    /// Like [`Self::add`], unless that would exceed `max_targets` and so make a broadcast.
+    #[inline]
+    pub(super) fn add_within(
+        &mut self,
+        max_targets: usize,
+        subscribers: &[Subscriber],
+        message: &MessageRef<'_>,
+        stamp: Option<u32>,
+        sessions: &mut Sessions,
+    ) {
+        if self.is_broadcast {
+            return;
+        }
+        if self.targets.len() + subscribers.len() <= max_targets {
+            return self.add(subscribers, message, stamp, sessions);
+        }
+        self.is_broadcast = true;
+        self.targets
+            .retain(|target| target.source.group().is_some());
     }
 
     /// Attaches `lease` to every member. The lease stands for one shared subscription message that

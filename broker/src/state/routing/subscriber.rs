@@ -133,6 +133,21 @@ impl Subscribers {
             .filter_map(move |(owner, run)| (owner == reactor).then_some(run))
     }
 
+    /// Returns the subscribers of one reactor, from the session at `first` on.
+    pub(super) fn starting_at(&self, first: SessionAddr) -> impl Iterator<Item = &Subscriber> {
+        let (one, many) = match self {
+            Self::Empty => ([].as_slice(), [].as_slice()),
+            Self::One(subscriber) => (slice::from_ref(subscriber), [].as_slice()),
+            Self::Many(chunks) => {
+                let index = chunk_index(chunks, first);
+                (chunks[index].as_slice(), &chunks[index + 1..])
+            }
+        };
+        let skipped = one.partition_point(|subscriber| subscriber.addr < first);
+        let subscribers = one[skipped..].iter().chain(many.iter().flatten());
+        subscribers.take_while(move |subscriber| subscriber.addr.reactor == first.reactor)
+    }
+
     pub(super) fn get(&self, addr: SessionAddr) -> Option<&Subscriber> {
         let chunk = match self {
             Self::Empty => return None,

@@ -32,7 +32,7 @@ struct Fixture {
 impl Fixture {
     fn new(strategy: SharedStrategy) -> Self {
         Self {
-            router: Router::new(7, strategy, false),
+            router: Router::new(7, strategy, false, usize::MAX),
             cache: Router::new_cache(),
             sessions: Sessions::new(7, &Limits::default(), Default::default()),
         }

@@ -122,6 +122,8 @@ pub(crate) struct SessionEntry {
     pub(crate) filters: FilterSet,
     /// For each new subscription, how far the sending of retained messages has progressed.
     pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
+    /// The number of the last live broadcast that the session has got, or does not subscribe to.
+    pub(crate) passed_broadcast: u64,
     /// The deadline of the session's earliest pending timer, or `NEVER` once a timer has fired.
     next_timer: MonotonicTime,
     /// The *stamp* (a number assigned to each routed message) of the last message that matched this
@@ -368,6 +370,7 @@ impl Sessions {
             persistent: None,
             filters: FilterSet::new(),
             retained_cursors: None,
+            passed_broadcast: 0,
             next_timer: MonotonicTime::NEVER,
             match_stamp: 0,
             target_index: 0,

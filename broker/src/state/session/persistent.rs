@@ -67,6 +67,8 @@ pub(crate) struct PersistentSession {
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
     /// Each is listed with whatever remembers it.
     unreleased: BTreeSet<(PacketId, IdHolder)>,
+    /// Like `SessionEntry::passed_broadcast`, for the broadcasts from the log.
+    pub(crate) passed_broadcast: u64,
     /// As in `SessionCheckpoint`.
     streams: Vec<StreamCursor>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
@@ -124,6 +126,7 @@ impl PersistentSession {
             maybe_sent,
             last_served_at,
             unreleased: BTreeSet::new(),
+            passed_broadcast: 0,
             streams: checkpoint.streams.clone(),
             replay: None,
             withheld: None,
@@ -206,6 +209,11 @@ impl PersistentSession {
     /// Returns whether the session is to get this message from the tail.
     pub(crate) fn on_tail_message(&mut self, position: LogPosition) -> bool {
         self.read_states[usize::from(position.shard)].on_tail_message(position.offset)
+    }
+
+    /// Records that the session has taken a message of the tail.
+    pub(crate) fn on_tail_delivery(&mut self, position: LogPosition) {
+        self.read_states[usize::from(position.shard)].pass(position.offset);
     }
 
     /// Counts a message that this and many other offline sessions have missed. Returns the count.

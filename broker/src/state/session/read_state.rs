@@ -91,15 +91,27 @@ impl ReadState {
     }
 
     /// Handles a message of the tail, and returns whether the session is to get it from there.
+    /// The session must have been offered all earlier ones.
     pub(crate) fn on_tail_message(&mut self, offset: Offset) -> bool {
         match &mut self.mode {
             // A catch-up read may have been ahead of the tail.
-            Mode::Tailing => offset >= self.next,
+            Mode::Tailing if offset < self.next => false,
+            Mode::Tailing => {
+                self.next = offset;
+                true
+            }
             Mode::CatchingUp { tail_from, .. } => {
                 *tail_from = offset.next().max(*tail_from);
                 false
             }
         }
+    }
+
+    /// Records that the session has taken the message at `offset` from the tail. The reactor's
+    /// `dispatched` does not show that while it waits for a broadcast.
+    pub(crate) fn pass(&mut self, offset: Offset) {
+        assert!(self.is_tailing(), "a lagging session has read the tail");
+        self.next = offset.next();
     }
 
     /// Records that catch-up reads have brought all messages before `next`.

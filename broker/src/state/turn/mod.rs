@@ -29,6 +29,15 @@ const WORK_ALLOWANCE: usize = 256;
 /// The work of adding or removing one subscription.
 pub(crate) const FILTER_WORK: usize = 32;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Serving,
+    /// The broker is shutting down, and the reactor is disconnecting its clients.
+    Draining,
+    /// None of them is connected any more.
+    Vacated,
+}
+
 /// Holds no component, so it gives no access to one.
 pub(crate) struct Turn {
     reactor: ReactorNumber,
@@ -39,7 +48,7 @@ pub(crate) struct Turn {
     /// Set while the node is fenced, to the time from which it refuses new clients.
     refuse_connects_at: Option<MonotonicTime>,
     awaits_policy: bool,
-    is_draining: bool,
+    stage: Stage,
     may_yield: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
@@ -63,7 +72,7 @@ impl Turn {
             polled_at: PreciseTime::default(),
             refuse_connects_at: None,
             awaits_policy: false,
-            is_draining: false,
+            stage: Stage::Serving,
             may_yield: true,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
@@ -144,13 +153,22 @@ impl Turn {
         self.awaits_policy = awaits_policy;
     }
 
-    /// Whether the broker is shutting down, and this reactor is disconnecting its clients.
+    /// Whether the broker is shutting down, and this reactor is disconnecting its clients or has.
     pub(crate) const fn is_draining(&self) -> bool {
-        self.is_draining
+        !matches!(self.stage, Stage::Serving)
+    }
+
+    /// Whether a drain has disconnected all clients, so that no message need wait for their sake.
+    pub(crate) fn is_vacated(&self) -> bool {
+        self.stage == Stage::Vacated
+    }
+
+    pub(crate) const fn set_vacated(&mut self) {
+        self.stage = Stage::Vacated;
     }
 
     pub(crate) const fn start_draining(&mut self) {
-        self.is_draining = true;
+        self.stage = Stage::Draining;
     }
 
     /// Metric increments, added to the shared metrics at the end of the turn.
@@ -251,7 +269,7 @@ impl Turn {
 
     /// How long this turn's batches for peers may linger.
     pub(crate) fn forward_patience(&self) -> Patience {
-        if self.is_draining {
+        if self.is_draining() {
             return Patience::None;
         }
         self.forward_patience.unwrap_or_default()
@@ -259,6 +277,11 @@ impl Turn {
 
     pub(crate) const fn add_work(&mut self, work: usize) {
         self.work += work;
+    }
+
+    /// Leaves only the allowance of each connection.
+    pub(crate) fn spend_budget(&mut self) {
+        self.work = self.work.max(WORK_BUDGET);
     }
 
     /// The work done in this turn so far.

@@ -16,6 +16,7 @@ pub struct Options {
     pub jobs: usize,
     pub verbose: bool,
     pub keep_going: bool,
+    pub shrinks: bool,
 }
 
 /// Runs the seeds, shrinks each failing plan and prints the totals. Returns whether all passed.
@@ -46,6 +47,9 @@ pub fn run_seeds<S: Scenario>(options: &Options, plan_for_seed: fn(u64) -> S) ->
         failures += 1;
         println!("FAILED");
         print_outcome(seed, &outcome);
+        if !options.shrinks {
+            return options.keep_going;
+        }
         println!("smallest plan found that still fails:");
         let plan = runner::shrink(plan_for_seed(seed), violation.invariant);
         run_plan(seed, &plan);

@@ -79,6 +79,8 @@ pub struct FullClusterPlan {
     pub max_delayed_bytes: Option<u64>,
     /// Whether brokers drop every offline session from their memory.
     pub unloads_sessions: bool,
+    /// Whether brokers take a turn for each client of a fan-out, a checkpoint or a drain.
+    pub has_small_slices: bool,
     /// Whether cores also serve MQTT clients.
     pub cores_serve: bool,
     /// Number of reactors per broker.
@@ -373,6 +375,7 @@ impl FullClusterPlan {
                 4
             },
             unloads_sessions: seed % 7 < 3,
+            has_small_slices: seed % 11 < 5,
             cores_serve,
             reactors: rng.between(1, 2) as usize,
             max_sync_ms: *rng.pick(&[1, 3, 8]),
@@ -442,6 +445,7 @@ impl FullClusterPlan {
             max_log_bytes: None,
             max_delayed_bytes: None,
             unloads_sessions: false,
+            has_small_slices: false,
             cores_serve: false,
             reactors: 1,
             shared_strategy: SharedStrategy::RoundRobin,

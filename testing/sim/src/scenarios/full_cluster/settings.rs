@@ -4,7 +4,7 @@
 use std::num::NonZeroU16;
 use std::sync::{Arc, LazyLock};
 
-use quorate_broker::{BrokerConfig, Peers};
+use quorate_broker::{BrokerConfig, Peers, Slices};
 use quorate_checkers::rng::Rng;
 use quorate_conf::{AuthMethod, ByteSize, Listener};
 use quorate_core::{BootstrapMode, NodeSettings};
@@ -101,6 +101,9 @@ pub fn broker(process: &Process) -> BrokerConfig {
     };
     if process.world.plan.unloads_sessions {
         config.mqtt.max_offline_sessions = 0;
+    }
+    if process.world.plan.has_small_slices {
+        config.slices = Slices::SMALLEST;
     }
     config.mqtt.shared_subscription_strategy = process.world.plan.shared_strategy;
     config.broker.threads = NonZeroU16::new(process.world.plan.reactors as u16);
