@@ -13,6 +13,8 @@ use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
+use crate::threads::Threads;
+
 /// Allowance for the framing and headers around a peer message's payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 * 1024;
 /// A generous allowance for a batch's framing around its requests.
@@ -53,6 +55,8 @@ pub struct CoreConfig {
     /// Called after a large part of the state was dropped. The allocator may otherwise keep that
     /// memory for the threads that allocated it.
     pub release_free_memory: fn(),
+    /// The threads that load a snapshot of the cluster state.
+    pub load_threads: Threads,
     /// Seed for the caches of matched topics. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
@@ -129,6 +133,7 @@ impl CoreConfig {
             serves_clients: true,
             memory_limit: None,
             release_free_memory: || {},
+            load_threads: Threads::ONE,
             hash_seed: RandomState::new().hash_one(node.get()),
         }
     }

@@ -19,7 +19,7 @@
 //!
 //! From the lowest layer up. A module imports only from those listed before it.
 //!
-//! - `runtime`, `clock`, `metrics`, `config`: task spawning, wall time, status and settings.
+//! - `runtime`, `threads`, `clock`, `metrics`, `config`: tasks, threads, time, status and settings.
 //! - `raft`: runs one openraft group: proposals, reads, snapshots and peer RPCs.
 //! - `leader_task`: periodic work that only a group's leader does.
 //! - `state`: the metadata group's state machine and the [`Core`] handle.
@@ -65,6 +65,7 @@ mod samples;
 mod scrub;
 mod sessions;
 mod state;
+mod threads;
 mod watermark;
 
 pub use api::queries::{ClusterReport, QueryError};
@@ -114,3 +115,4 @@ pub use scrub::discard::{DiscardError, DiscardMode};
 pub use scrub::status::{ScrubStatus, Unrepaired};
 pub use state::core::Core;
 pub use state::observer::{ApplyObserver, NoObserver};
+pub use threads::Threads;

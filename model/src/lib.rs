@@ -8,6 +8,7 @@
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
 //! - `ids`, `limits`, `timing`, `text`, `histogram`, `version`: basic types and constants.
+//! - `workers`: the threads that a driver may lend.
 //! - `fair_map`: a bounded map for what a node remembers about clients. It is not replicated.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
@@ -55,6 +56,7 @@ pub mod state;
 pub mod text;
 pub mod timing;
 pub mod version;
+pub mod workers;
 
 pub use routing::route_list::RouteList;
 pub use routing::route_table::Target;

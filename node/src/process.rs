@@ -190,6 +190,10 @@ pub(crate) fn release_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub(crate) fn release_free_memory() {}
 
+pub(crate) fn load_threads() -> quorate_core::Threads {
+    std::thread::available_parallelism().map_or(quorate_core::Threads::ONE, quorate_core::Threads)
+}
+
 /// The resources that this process uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ResourceUsage {

@@ -1,17 +1,38 @@
-//! Times the steps of a phase on one thread, apart from the work of generating their input.
+//! Times the steps of a phase, apart from the work of generating their input.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_benches::load::process::ProcessSet;
+use quorate_model::workers::{Task, Workers};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Phase {
     name: &'static str,
     busy: Duration,
+    /// The part of `busy` that more threads could shorten.
+    parallel: Duration,
     longest_step: Duration,
     next_progress: Instant,
+}
+
+struct TimedWorkers<'a> {
+    workers: &'a dyn Workers,
+    elapsed: Cell<Duration>,
+}
+
+impl Workers for TimedWorkers<'_> {
+    fn count(&self) -> usize {
+        self.workers.count()
+    }
+
+    fn run(&self, tasks: Vec<Task<'_>>) {
+        let started_at = Instant::now();
+        self.workers.run(tasks);
+        self.elapsed.set(self.elapsed.get() + started_at.elapsed());
+    }
 }
 
 impl Phase {
@@ -19,6 +40,7 @@ impl Phase {
         Self {
             name,
             busy: Duration::ZERO,
+            parallel: Duration::ZERO,
             longest_step: Duration::ZERO,
             next_progress: Instant::now() + PROGRESS_INTERVAL,
         }
@@ -33,6 +55,21 @@ impl Phase {
         result
     }
 
+    /// Like `step`, for one that passes tasks to `workers`.
+    pub(crate) fn step_on<T>(
+        &mut self,
+        workers: &dyn Workers,
+        step: impl FnOnce(&dyn Workers) -> T,
+    ) -> T {
+        let timed = TimedWorkers {
+            workers,
+            elapsed: Cell::default(),
+        };
+        let result = self.step(|| step(&timed));
+        self.parallel += timed.elapsed.get();
+        result
+    }
+
     pub(crate) fn progress(&mut self, done: u32, total: u32) {
         if Instant::now() >= self.next_progress {
             self.next_progress = Instant::now() + PROGRESS_INTERVAL;
@@ -42,8 +79,10 @@ impl Phase {
 
     pub(crate) fn finish(self, count: u32) {
         let each_us = self.busy.as_secs_f64() * 1e6 / f64::from(count);
+        let serial_us = each_us - self.parallel.as_secs_f64() * 1e6 / f64::from(count);
         println!(
-            "{:<34}{count:>10} x {each_us:>9.2} µs = {:>8.1?}, longest step {:.1?}",
+            "{:<34}{count:>10} x {each_us:>9.2} µs = {:>8.1?}, longest step {:.1?}, \
+             serial {serial_us:.2} µs",
             self.name, self.busy, self.longest_step
         );
     }

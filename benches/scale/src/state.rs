@@ -2,12 +2,14 @@
 //! restore take per session. Entries arrive encoded, as they do on a follower.
 
 use std::iter;
+use std::num::NonZeroUsize;
 use std::ops::Range;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, value_parser};
 use quorate_benches::state_fixture::form_command;
 use quorate_conf::QuotasConfig;
+use quorate_core::Threads;
 use quorate_model::access::UserName;
 use quorate_model::cluster::memory::SmallestMemory;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Origin, Sequence, Timestamp};
@@ -42,6 +44,9 @@ pub(crate) struct Options {
     /// Make each client a principal of its own, as a client certificate does
     #[arg(long)]
     principals: bool,
+    /// Number of threads that restore the snapshot
+    #[arg(long, default_value = "2")]
+    threads: NonZeroUsize,
 }
 
 struct Bench<'a> {
@@ -277,7 +282,9 @@ impl<'a> Bench<'a> {
 
         drop(self.state.discard_clients());
         let mut phase = Phase::start("restore a core");
-        self.state = phase.step(|| ClusterState::restore(1, chunks))?;
+        self.state = phase.step_on(&Threads(self.options.threads), |workers| {
+            ClusterState::restore_on(workers, 1, chunks)
+        })?;
         ensure!(self.state.digest() == digest, "the restored state differs");
         phase.finish(sessions);
 

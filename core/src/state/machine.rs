@@ -17,6 +17,7 @@ use crate::config::CoreConfig;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
+use crate::threads::Threads;
 
 /// Adapts [`ClusterState`] to the Raft store, and notifies the observer and readers of each entry.
 pub(crate) struct ClusterMachine {
@@ -27,6 +28,7 @@ pub(crate) struct ClusterMachine {
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
     release_free_memory: fn(),
+    threads: Threads,
 }
 
 pub(crate) type SharedState = Arc<ShardedLock<ClusterState>>;
@@ -44,6 +46,7 @@ impl ClusterMachine {
             batch_cache: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
             release_free_memory: config.release_free_memory,
+            threads: config.load_threads,
         }
     }
 
@@ -120,6 +123,7 @@ impl Machine for ClusterMachine {
         let local_node = view.local_node();
         let current = self.state();
         let release_free_memory = self.release_free_memory;
+        let threads = self.threads;
         Box::new(move |last_index, chunks| {
             // Two states may not fit into memory. Nothing is applied meanwhile, and if the snapshot is
             // rejected, the node stops.
@@ -132,7 +136,7 @@ impl Machine for ClusterMachine {
                 "loading a snapshot of the cluster state"
             );
             let mut restored =
-                ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
+                ClusterState::restore_on(&threads, hash_seed, chunks).map_err(MachineError::new)?;
             version::check(restored.view().cluster_version()).map_err(MachineError::new)?;
             let actual = restored.revision();
             let announced = Revision::new(last_index.unwrap_or(0));

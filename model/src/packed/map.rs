@@ -50,7 +50,38 @@ pub(crate) struct Pages {
     unvisited: Vec<Node>,
 }
 
+/// A page whose encoding has been checked.
+pub(crate) struct ParsedPage(Page);
+
+impl ParsedPage {
+    /// Returns `None` if the page is malformed, or if `check_row` rejects one of its rows.
+    pub(crate) fn new(
+        bytes: &[u8],
+        check_row: impl FnMut(&[u8], &[u8]) -> Option<()>,
+    ) -> Option<Self> {
+        Page::parse(bytes, check_row).map(Self)
+    }
+}
+
 impl PackedMap {
+    /// Keys in ascending order, which divide the rows into parts of roughly equal size. There are
+    /// at least `count`, unless the map has too few pages.
+    pub(crate) fn dividers(&self, count: usize) -> Vec<&[u8]> {
+        let mut dividers = Vec::new();
+        let mut level = vec![&*self.root];
+        while dividers.len() < count && !level.is_empty() {
+            dividers.extend(level.iter().flat_map(|branch| branch.separators.iter()));
+            let children = level.iter().flat_map(|branch| &branch.children);
+            let branches = children.filter_map(|child| match child {
+                Node::Branch(branch) => Some(&**branch),
+                Node::Page(_) => None,
+            });
+            level = branches.collect();
+        }
+        dividers.sort_unstable();
+        dividers
+    }
+
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let mut branch = &*self.root;
         loop {
@@ -146,8 +177,12 @@ impl PackedMap {
         bytes: &[u8],
         check_row: impl FnMut(&[u8], &[u8]) -> Option<()>,
     ) -> Option<()> {
-        let page = Page::parse(bytes, check_row)?;
-        Arc::make_mut(&mut self.root).append_page(page)?;
+        self.append_parsed(ParsedPage::new(bytes, check_row)?)
+    }
+
+    /// Returns `None` if the page is out of order.
+    pub(crate) fn append_parsed(&mut self, page: ParsedPage) -> Option<()> {
+        Arc::make_mut(&mut self.root).append_page(page.0)?;
         self.adjust_height();
         Some(())
     }

@@ -21,4 +21,4 @@ mod tests;
 
 pub(crate) use counters::{Counters, counter_digest};
 pub(crate) use map::{Cursor, PackedMap, Pages};
-pub(crate) use table::PackedTable;
+pub(crate) use table::{PackedTable, TablePage};

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-use super::map::PackedMap;
+use super::map::{PackedMap, ParsedPage};
 use crate::ids::Digest;
 
 #[derive(Clone, Debug)]
@@ -11,6 +11,12 @@ pub(crate) struct PackedTable {
     tag: u8,
     rows: PackedMap,
     /// The wrapping sum of the rows' digests.
+    digest: Digest,
+}
+
+/// A page of a table, with what its rows add to the digest.
+pub(crate) struct TablePage {
+    page: ParsedPage,
     digest: Digest,
 }
 
@@ -62,12 +68,20 @@ impl PackedTable {
         self.replace(key, new, |_| ()).is_some()
     }
 
-    /// See [`PackedMap::append_page`]. After a failure, the table must be discarded.
-    pub(crate) fn append_page(&mut self, page: &[u8]) -> Option<()> {
-        self.rows.append_page(page, |key, value| {
-            self.digest = self.digest.with(row_digest(self.tag, key, value));
+    /// Prepares a page for [`Self::append`]. Returns `None` if it is malformed.
+    pub(crate) fn parse(&self, bytes: &[u8]) -> Option<TablePage> {
+        let mut digest = Digest::EMPTY;
+        let page = ParsedPage::new(bytes, |key, value| {
+            digest = digest.with(self.row_digest(key, value));
             Some(())
-        })
+        })?;
+        Some(TablePage { page, digest })
+    }
+
+    /// See [`PackedMap::append_parsed`]. After a failure, the table must be discarded.
+    pub(crate) fn append(&mut self, page: TablePage) -> Option<()> {
+        self.digest = self.digest.with(page.digest);
+        self.rows.append_parsed(page.page)
     }
 
     /// Asserts that the digest matches the rows.

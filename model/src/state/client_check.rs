@@ -1,10 +1,12 @@
 //! Checks the clients of a restored state, and derives their totals, in one pass over the rows.
+//! Its parts can run on several threads.
 //!
 //! The indexes, counters and routes are not looked up. Their digests are sums, so the pass adds up
 //! what each row should have contributed, and compares the results.
 
 use crate::access::UserName;
 use crate::ids::{Digest, NodeId, Origin};
+use crate::packed::PackedMap;
 use crate::quota::{Charge, Usage};
 use crate::routing::holders::route_digest;
 use crate::session::owner::Owner;
@@ -15,8 +17,11 @@ use crate::state::clients::{Client, StoredClients};
 use crate::state::core_tables::CoreRows;
 use crate::state::view::ViewTables;
 use crate::topic::filter::TopicFilter;
+use crate::workers::{self, Workers};
 
 const MALFORMED: &str = "a row is malformed";
+/// The parts differ in size, so each thread should get several.
+const PARTS_PER_WORKER: usize = 8;
 
 struct Check<'a> {
     view: &'a ViewTables,
@@ -33,16 +38,21 @@ pub(super) fn check_clients(
     view: &ViewTables,
     core: &CoreRows,
     clients: &StoredClients,
+    workers: &dyn Workers,
 ) -> Result<ClientTotals, String> {
-    let mut check = Check {
-        view,
-        clients,
-        totals: ClientTotals::default(),
-        indexes: Digest::EMPTY,
-        usage: Digest::EMPTY,
-        route_refs: Digest::EMPTY,
-    };
-    check.visit_clients()?;
+    let starts = part_starts(
+        clients.table.rows().map(),
+        workers.count() * PARTS_PER_WORKER,
+    );
+    let parts = workers::map(workers, 0..starts.len(), |part| {
+        let mut check = Check::new(view, clients);
+        let end = starts.get(part + 1).map(Vec::as_slice);
+        check.visit_clients(&starts[part], end).map(|()| check)
+    });
+    let mut check = Check::new(view, clients);
+    for part in parts {
+        check.merge(part?);
+    }
     for (id, taken) in core.taken_wills.iter() {
         check.expect_charge(&clients.will_bytes, taken.charge(&id.client));
     }
@@ -69,11 +79,42 @@ pub(super) fn check_clients(
     Ok(check.totals)
 }
 
-impl Check<'_> {
-    fn visit_clients(&mut self) -> Result<(), String> {
-        let mut cursor = self.clients.table.rows().map().seek(&[]);
+/// The first keys of about `count` or more parts, each of which has all the rows of its clients.
+fn part_starts(rows: &PackedMap, count: usize) -> Vec<Vec<u8>> {
+    let mut starts = vec![Vec::new()];
+    for divider in rows.dividers(count) {
+        let id = |key: &[u8], _: &[u8]| Some(rows::split_key(key)?.0.to_vec());
+        starts.extend(rows.scan(divider, id).next());
+    }
+    starts.dedup();
+    starts
+}
+
+impl<'a> Check<'a> {
+    fn new(view: &'a ViewTables, clients: &'a StoredClients) -> Self {
+        Self {
+            view,
+            clients,
+            totals: ClientTotals::default(),
+            indexes: Digest::EMPTY,
+            usage: Digest::EMPTY,
+            route_refs: Digest::EMPTY,
+        }
+    }
+
+    fn merge(&mut self, part: Self) {
+        self.totals.merge(part.totals);
+        self.indexes = self.indexes.with(part.indexes);
+        self.usage = self.usage.with(part.usage);
+        self.route_refs = self.route_refs.with(part.route_refs);
+    }
+
+    fn visit_clients(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), String> {
+        let mut cursor = self.clients.table.rows().map().seek(start);
         let mut current: Option<Client> = None;
-        while let Some((key, value)) = cursor.next_row() {
+        while let Some((key, value)) = cursor.next_row()
+            && end.is_none_or(|end| key < end)
+        {
             let (id, kind) = rows::split_key(key).ok_or(MALFORMED)?;
             let client = match &mut current {
                 Some(client) if client.id.as_str().as_bytes() == id => client,

@@ -38,6 +38,7 @@ use crate::state::schema::{
 use crate::state::view::ViewTables;
 use crate::table::Table;
 use crate::topic::filter::TopicFilter;
+use crate::workers::Inline;
 
 /// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
@@ -488,7 +489,7 @@ impl CoreTables {
         self.rows.validate();
         self.client_table().validate();
         let stored = self.clients.stored.clone();
-        let totals = check_clients(view, &self.rows, &stored);
+        let totals = check_clients(view, &self.rows, &stored, &Inline);
         assert_eq!(totals.as_ref(), Ok(&self.clients.totals));
         let totals = totals.unwrap_or_default();
         let derived = Self::from_rows(self.rows.clone(), Clients { stored, totals }, view);

@@ -75,6 +75,7 @@ use crate::state::reply::{Applied, Reach, Replies, RequestOutcome, RequestReject
 use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
+use crate::workers::{Inline, Workers};
 
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
@@ -146,7 +147,16 @@ impl ClusterState {
         hash_seed: u64,
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self, RestoreError> {
-        let (progress, view, core) = snapshot::restore::restore(hash_seed, chunks)?;
+        Self::restore_on(&Inline, hash_seed, chunks)
+    }
+
+    /// Like [`Self::restore`], with the same result for any `workers`.
+    pub fn restore_on(
+        workers: &dyn Workers,
+        hash_seed: u64,
+        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Self, RestoreError> {
+        let (progress, view, core) = snapshot::restore::restore(hash_seed, chunks, workers)?;
         Ok(Self::from_parts(progress, view, core, hash_seed))
     }
 

@@ -19,6 +19,7 @@ use crate::state::client_check::check_clients;
 use crate::state::core_tables::CoreRows;
 use crate::state::{ClusterState, RestoreError, StateSnapshot, consistency};
 use crate::table::Table;
+use crate::workers::Inline;
 
 /// More than the number of entries, messages or restarts that the source can have missed.
 const JUMP: u64 = 1_000_000_000;
@@ -193,7 +194,7 @@ impl ClusterState {
             }
             RebuildKind::Recover { .. } => {}
         }
-        check_clients(view, core, &self.core.clients.stored)
+        check_clients(view, core, &self.core.clients.stored, &Inline)
             .map_err(|detail| inconsistent(&detail))?;
         match consistency::find_violation(&self.progress, view, core) {
             Some(detail) => Err(inconsistent(&detail)),

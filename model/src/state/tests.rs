@@ -49,6 +49,28 @@ fn retain_until(name: &str, expires: Option<u64>) -> Command {
     retain(name, message, RetainedOwner::default())
 }
 
+/// Enough sessions for many pages, with wills, users and a filter of a complex shape.
+pub(super) fn fleet() -> ClusterState {
+    let mut cluster = TestCluster::formed();
+    let names: Vec<String> = (0..1_000).map(|number| format!("c{number}")).collect();
+    let request = SessionRequest {
+        will: Some(will("offline", 0)),
+        user: crate::access::UserName::new("fleet").ok(),
+        ..session(None, 60)
+    };
+    let claims = names
+        .iter()
+        .map(|name| claim_session(name, request.clone()));
+    cluster.submit(1, 1, claims.collect()).unwrap();
+    let epoch = cluster.epoch_of("c0").unwrap();
+    let filter = "+/a/+/b/+/c/+/d/+/e/+";
+    let subscriptions = names
+        .iter()
+        .map(|name| subscribe(name, epoch, filter, QoS::AtLeastOnce));
+    cluster.submit(1, 1, subscriptions.collect()).unwrap();
+    cluster.state
+}
+
 #[test]
 fn requests_are_rejected_before_cluster_is_formed() {
     let mut cluster = TestCluster::unformed();

@@ -134,10 +134,20 @@ impl ShapeSet {
 
     /// Counts one more pattern with this shape.
     pub fn add(&mut self, shape: Shape) {
+        self.add_many(shape, 1);
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (shape, count) in other.patterns {
+            self.add_many(shape, count);
+        }
+    }
+
+    fn add_many(&mut self, shape: Shape, count: usize) {
         let is_complex = shape.is_complex();
         let patterns = self.patterns.entry(shape).or_default();
         self.complex_count += usize::from(is_complex && *patterns == 0);
-        *patterns += 1;
+        *patterns += count;
     }
 
     /// Undoes one `add`.
@@ -189,8 +199,19 @@ impl PrincipalShapes {
 
     /// Counts one more pattern with this shape.
     pub fn add(&mut self, user: &str, shape: &Shape) {
-        let key = Self::key(user, shape);
-        if increment(&mut self.patterns, key) > 1 {
+        self.add_many(Self::key(user, shape), 1);
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (key, patterns) in other.patterns {
+            self.add_many(key, patterns);
+        }
+    }
+
+    fn add_many(&mut self, key: (u64, u64), added: usize) {
+        let patterns = self.patterns.entry(key).or_default();
+        *patterns += added;
+        if *patterns > added {
             return;
         }
         let count = increment(&mut self.counts, key.0);

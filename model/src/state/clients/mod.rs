@@ -15,7 +15,7 @@ pub(super) mod totals;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Digest, NodeId};
-use crate::packed::PackedMap;
+use crate::packed::{PackedMap, TablePage};
 use crate::quota::Usage;
 use crate::session::PersistentSubscription;
 use crate::session::client_id::ClientId;
@@ -60,6 +60,13 @@ pub(super) enum ClientMap {
     Owned,
     SessionBytes,
     WillBytes,
+}
+
+/// Consecutive pages of one of these maps.
+pub(super) enum ClientPages {
+    /// Of an index, or else of the rows.
+    Table(Option<Index>, Vec<TablePage>),
+    Counters(ClientMap, Vec<Vec<u8>>),
 }
 
 impl Clients {
@@ -162,15 +169,32 @@ impl StoredClients {
         maps
     }
 
+    /// Does the part of [`Self::append_pages`] that needs no exclusive access. Returns `None` if a
+    /// page is malformed.
+    pub(super) fn parse_pages(&self, map: ClientMap, pages: Vec<Vec<u8>>) -> Option<ClientPages> {
+        let index = match map {
+            ClientMap::Rows => None,
+            ClientMap::Index(index) => Some(index),
+            counters => return Some(ClientPages::Counters(counters, pages)),
+        };
+        let table = index.map_or(self.table.rows(), |index| self.table.index(index));
+        let pages = pages.iter().map(|page| table.parse(page));
+        Some(ClientPages::Table(index, pages.collect::<Option<_>>()?))
+    }
+
     /// See [`PackedMap::append_page`]. The rows must be checked before they are used.
-    pub(super) fn append_page(&mut self, map: ClientMap, page: &[u8]) -> Option<()> {
-        match map {
-            ClientMap::Rows => self.table.append_rows(page),
-            ClientMap::Index(index) => self.table.append_index_entries(index, page),
-            ClientMap::RouteRefs(holder) => self.route_refs.append_page(holder, page),
-            ClientMap::Owned => self.owned.counters.append_page(page),
-            ClientMap::SessionBytes => self.session_bytes.counters.append_page(page),
-            ClientMap::WillBytes => self.will_bytes.counters.append_page(page),
+    pub(super) fn append_pages(&mut self, pages: ClientPages) -> Option<()> {
+        match pages {
+            ClientPages::Table(index, pages) => pages
+                .into_iter()
+                .try_for_each(|page| self.table.append(index, page)),
+            ClientPages::Counters(map, pages) => pages.iter().try_for_each(|page| match map {
+                ClientMap::RouteRefs(holder) => self.route_refs.append_page(holder, page),
+                ClientMap::Owned => self.owned.counters.append_page(page),
+                ClientMap::SessionBytes => self.session_bytes.counters.append_page(page),
+                ClientMap::WillBytes => self.will_bytes.counters.append_page(page),
+                ClientMap::Rows | ClientMap::Index(_) => None,
+            }),
         }
     }
 }

@@ -5,8 +5,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::rows::{self, Client, ClientSummary, TERMINATOR};
 use crate::access::UserName;
 use crate::ids::{Digest, Origin, Revision, Timestamp};
-use crate::packed::PackedTable;
 use crate::packed::encoding::{Reader, Writer, well_formed};
+use crate::packed::{PackedTable, TablePage};
 use crate::session::client_id::ClientId;
 use crate::session::will::StoredWill;
 use crate::session::{PersistentSubscription, is_logged};
@@ -350,12 +350,12 @@ impl ClientTable {
         &self.indexes[index as usize]
     }
 
-    pub(super) fn append_rows(&mut self, page: &[u8]) -> Option<()> {
-        self.rows.append_page(page)
-    }
-
-    pub(super) fn append_index_entries(&mut self, index: Index, page: &[u8]) -> Option<()> {
-        self.indexes[index as usize].append_page(page)
+    /// Appends to `index`, or else to the rows.
+    pub(super) fn append(&mut self, index: Option<Index>, page: TablePage) -> Option<()> {
+        match index {
+            Some(index) => self.indexes[index as usize].append(page),
+            None => self.rows.append(page),
+        }
     }
 
     pub(super) fn digest(&self) -> Digest {

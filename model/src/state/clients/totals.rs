@@ -62,6 +62,21 @@ impl ClientTotals {
         }
     }
 
+    /// Adds the totals of other clients.
+    pub(in crate::state) fn merge(&mut self, other: Self) {
+        self.sessions += other.sessions;
+        for (owner, other) in other.by_owner {
+            let count = self.by_owner.entry(owner).or_default();
+            count.clients += other.clients;
+            count.connected += other.connected;
+        }
+        self.complex_shapes.merge(other.complex_shapes);
+        self.principal_shapes.merge(other.principal_shapes);
+        for (id, references) in other.unacknowledged_retained {
+            *self.unacknowledged_retained.entry(id).or_default() += references;
+        }
+    }
+
     /// Counts the filter of a subscription or group.
     pub(in crate::state) fn add_filter(&mut self, user: Option<&str>, filter: &TopicFilter) {
         if let Some(shape) = Shape::if_complex(filter.pattern()) {

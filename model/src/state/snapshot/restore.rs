@@ -7,11 +7,15 @@ use crate::ids::{Digest, NodeId, Revision};
 use crate::routing::route_table::RouteTable;
 use crate::state::Progress;
 use crate::state::client_check::check_clients;
-use crate::state::clients::{Clients, StoredClients};
+use crate::state::clients::{ClientPages, Clients, StoredClients};
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder, Header};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkKind, ChunkOrder, Header};
 use crate::state::view::{ClusterView, ViewTables};
+use crate::workers::{self, Workers};
+
+/// The chunks that are decoded together, for each thread.
+const CHUNKS_PER_WORKER: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
@@ -62,7 +66,8 @@ impl RestoringView {
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        self.restorer.push(bytes)
+        let chunk = decode(bytes, &self.restorer.clients);
+        self.restorer.push(chunk)
     }
 
     /// Checks that the snapshot is complete and matches its digest.
@@ -85,6 +90,22 @@ impl RestoringView {
             digest: computed,
         })
     }
+}
+
+/// A chunk that has been prepared as far as is possible without the preceding ones.
+enum Decoded {
+    /// `None` if a page is malformed.
+    Clients(ChunkKind, Option<ClientPages>),
+    Other(Box<Chunk>),
+}
+
+fn decode(bytes: &[u8], clients: &StoredClients) -> Result<Decoded, FrameError> {
+    let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes)?;
+    let kind = chunk.kind();
+    Ok(match chunk {
+        Chunk::Clients(map, pages) => Decoded::Clients(kind, clients.parse_pages(map, pages)),
+        other => Decoded::Other(Box::new(other)),
+    })
 }
 
 /// Accumulates the rows of a snapshot.
@@ -112,9 +133,18 @@ impl Restorer {
         };
     }
 
-    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
-        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
+    fn push(&mut self, chunk: Result<Decoded, FrameError>) -> Result<(), RestoreError> {
+        match chunk.map_err(|source| self.order.decode_error(source))? {
+            Decoded::Clients(kind, pages) => {
+                self.order.push(kind)?;
+                let appended = pages.and_then(|pages| self.clients.append_pages(pages));
+                appended.ok_or_else(malformed_page)
+            }
+            Decoded::Other(chunk) => self.push_other(*chunk),
+        }
+    }
+
+    fn push_other(&mut self, chunk: Chunk) -> Result<(), RestoreError> {
         let earlier_chunks = self.order.chunks_seen() as u64;
         self.order.push(chunk.kind())?;
         match chunk {
@@ -131,13 +161,7 @@ impl Restorer {
                         .ok_or_else(malformed_page)?;
                 }
             }
-            Chunk::Clients(map, pages) => {
-                for page in pages {
-                    self.clients
-                        .append_page(map, &page)
-                        .ok_or_else(malformed_page)?;
-                }
-            }
+            Chunk::Clients(..) => unreachable!("`decode` has parsed the pages"),
             Chunk::Retained(rows) => self.view.retained.extend(rows),
             Chunk::Replaced(rows) => self.view.replaced.extend(rows),
             Chunk::Bans(rows) => self.view.bans.extend(rows),
@@ -217,7 +241,11 @@ impl Restorer {
         Ok(())
     }
 
-    fn finish(self, hash_seed: u64) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
+    fn finish(
+        self,
+        hash_seed: u64,
+        workers: &dyn Workers,
+    ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
         self.order.finish()?;
         let recorded = self.digest;
         let computed = self
@@ -232,7 +260,7 @@ impl Restorer {
             return Err(RestoreError::Inconsistent { detail });
         }
         let stored = self.clients;
-        let totals = check_clients(&self.view, &self.core, &stored)
+        let totals = check_clients(&self.view, &self.core, &stored, workers)
             .map_err(|detail| RestoreError::Inconsistent { detail })?;
         let view = ClusterView::from_tables(self.view, self.progress.revision, hash_seed);
         let core = CoreTables::from_rows(self.core, Clients { stored, totals }, &view.tables);
@@ -248,12 +276,20 @@ fn malformed_page() -> RestoreError {
 pub(in crate::state) fn restore(
     hash_seed: u64,
     chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    workers: &dyn Workers,
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
-    for bytes in chunks {
-        restorer.push(bytes.as_ref())?;
+    let mut chunks = chunks.into_iter().peekable();
+    while chunks.peek().is_some() {
+        let group = chunks.by_ref().take(workers.count() * CHUNKS_PER_WORKER);
+        let group: Vec<_> = group.collect();
+        let clients = &restorer.clients;
+        let bytes = group.iter().map(AsRef::as_ref);
+        for chunk in workers::map(workers, bytes, |bytes| decode(bytes, clients)) {
+            restorer.push(chunk)?;
+        }
     }
-    restorer.finish(hash_seed)
+    restorer.finish(hash_seed, workers)
 }
 
 #[cfg(test)]
@@ -279,7 +315,9 @@ mod tests {
 
     fn append_row(state: &mut ClusterState, map: ClientMap) {
         let page = [0, 1, 1, b'c', 1];
-        state.core.clients.stored.append_page(map, &page).unwrap();
+        let clients = &mut state.core.clients.stored;
+        let pages = clients.parse_pages(map, vec![page.to_vec()]).unwrap();
+        clients.append_pages(pages).unwrap();
     }
 
     fn set_token(state: &mut ClusterState, id: u64, token: Token) {
@@ -309,6 +347,31 @@ mod tests {
     fn set_member(state: &mut ClusterState, id: u64, roles: Roles) {
         let member = member(candidate(id, roles));
         state.view.apply_change(&Change::MemberSet(member));
+    }
+
+    /// Stands for this many threads, which finish their tasks in the least natural order.
+    struct Reversed(usize);
+
+    impl Workers for Reversed {
+        fn count(&self) -> usize {
+            self.0
+        }
+
+        fn run(&self, tasks: Vec<workers::Task<'_>>) {
+            tasks.into_iter().rev().for_each(|task| task());
+        }
+    }
+
+    #[test]
+    fn state_is_restored_alike_on_any_number_of_threads() {
+        let state = crate::state::tests::fleet();
+        let mut snapshot = state.snapshot();
+        let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
+        for threads in [1, 2, 64] {
+            let restored = ClusterState::restore_on(&Reversed(threads), 1, &chunks).unwrap();
+            assert_eq!(restored.digest(), state.digest());
+            assert_eq!(restored.core.clients.totals, state.core.clients.totals);
+        }
     }
 
     #[test]
