@@ -279,7 +279,8 @@ pub(in crate::state) fn restore(
     workers: &dyn Workers,
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
-    let mut chunks = chunks.into_iter().peekable();
+    // In a backup, other records follow the last chunk.
+    let mut chunks = chunks.into_iter().fuse().peekable();
     while chunks.peek().is_some() {
         let group = chunks.by_ref().take(workers.count() * CHUNKS_PER_WORKER);
         let group: Vec<_> = group.collect();

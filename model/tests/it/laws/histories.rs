@@ -294,7 +294,7 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         2 => (topic(), message(), retained_owner(), client(), 0..40_u64, 1..3_u16).prop_map(
             |(topic, message, owner, publisher, revision, packet_id)| {
-                let session = SessionId::from_revision(Revision::new(revision), 1);
+                let session = SessionId::new(revision << 20 | 1);
                 let id = UnreleasedId { session, packet_id };
                 let value = Some((message, owner));
                 Command::RetainOnce(Box::new(RetainOnce { topic, value, publisher, id }))
