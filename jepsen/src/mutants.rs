@@ -73,6 +73,13 @@ const CASES: &[Case] = &[
         "packet",
         "30",
     ),
+    case(
+        "acknowledged delivery",
+        "SkipHandover",
+        "session",
+        "resize",
+        "40",
+    ),
     case("no duplicates", "ForgetBatches", "qos", "oneway", "40"),
     case("in order", "ReorderMessages", "order", "none", "10"),
     case("message integrity", "TruncatePayload", "qos", "none", "10"),

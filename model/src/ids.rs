@@ -210,6 +210,12 @@ impl SessionId {
     pub(crate) const fn from_revision(revision: Revision, count: u64) -> Self {
         Self(revision.0 << 20 | count)
     }
+
+    /// Whether the session was created after `revision`. A restore jumps to revisions whose high
+    /// bits an ID lacks, and for those this is false.
+    pub const fn is_after(self, revision: Revision) -> bool {
+        self.0 >> 20 > revision.0
+    }
 }
 impl Revision {
     pub const fn next(self) -> Self {

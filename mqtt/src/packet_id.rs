@@ -39,7 +39,8 @@ impl PacketId {
         self.0.get()
     }
 
-    /// Derives the ID of the message at `offset` in `shard` of the message log.
+    /// Derives the ID of the message at `offset` in `shard`, which counts from the first of the
+    /// `shard_count` in its generation.
     ///
     /// Each shard cycles through its own range of IDs, so two messages share an ID only if they are
     /// in the same shard and their offsets differ by a multiple of the size of that range.

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_model::ids::{NodeId, Origin};
-use quorate_model::message_log::{
-    LogLayout, LogReply, LogRequest, ShardCommand, ShardReply, Urgency,
-};
+use quorate_model::message_log::{LogReply, LogRequest, ShardCommand, ShardReply, Urgency};
 use quorate_model::timing::Timing;
 use quorate_transport::{
     LogCores, LogError, LogFuture, LogRole, PushedReplies, Service, ShardClient, Transport,
@@ -61,9 +59,7 @@ impl LogRole for ReplicantLog {
     }
 
     fn object_shard(&self) -> Option<u8> {
-        self.view
-            .read(|view| view.log_layout().map(LogLayout::object_shard))
-            .flatten()
+        self.view.read(|view| view.object_shard()).flatten()
     }
 
     fn check_registered(&self) -> Result<(), LogError> {

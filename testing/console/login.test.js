@@ -134,6 +134,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     ['DELETE', 'cluster/rebalance'],
     ['POST', 'cluster/config', config],
     ['DELETE', 'cluster/config/mqtt.max_inflight'],
+    ['POST', 'cluster/shards/resize', { shards: 2 }],
     ['POST', 'cluster/upgrade/finalize'],
     ['POST', 'backup'],
     ['POST', 'backup/last'],

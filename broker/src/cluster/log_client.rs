@@ -2,18 +2,27 @@
 //!
 //! Sessions that are up to date with a shard share one repeated fetch of its newest messages, the
 //! *tail*; lagging sessions use catch-up reads.
+//!
+//! A resize adds a generation of shards, and closes the previous one. What is known of a shard is
+//! only ever added to, so that the reactors read it without a lock. See `docs/design/resize.md`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::mem;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_model::ids::{NodeId, Offset};
+use quorate_model::cluster::shard_map::{Generation, ShardMap};
+use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::limits::MAX_SHARDS;
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
-    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, MessageId,
+    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageId,
     ShardCommand, ShardReply, TailMessages,
 };
 use quorate_model::session::Cursor;
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::session::LogPosition;
 use quorate_mqtt::time::MonotonicTime;
 use quorate_transport::LogError;
 
@@ -27,8 +36,13 @@ use crate::util::Clock;
 use crate::util::ids::ReactorNumber;
 
 pub(crate) struct LogClient {
-    /// The session shards, and then the object shard, whose tail is never started.
-    shards: OnceLock<Box<[LogShard]>>,
+    /// Every shard that a log can have. To sessions, the object shard is closed and empty.
+    shards: Box<[LogShard]>,
+    /// The end of the current generation's shards. 0 while there is no log.
+    session_end: AtomicU8,
+    object_shard: OnceLock<u8>,
+    /// Whether the node follows the tails. Locked while shards are added or their tails started.
+    is_following: Mutex<bool>,
     pub(crate) windows: ObjectWindows,
     /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
     /// then, publishing skips the check for them.
@@ -51,6 +65,10 @@ pub(crate) struct LogClient {
 pub(crate) struct LogShard {
     pub(crate) writer: LogWriter,
     pub(crate) tail: Tail,
+    /// Without its closure. Never set for the object shard.
+    generation: OnceLock<Generation>,
+    /// Set once the shard is closed.
+    end: OnceLock<Offset>,
     appended: AtomicU64,
     /// The offsets of the messages that the tail has passed, but that a reactor still broadcasts.
     broadcasts: Mutex<Vec<Offset>>,
@@ -60,6 +78,20 @@ pub(crate) struct LogShard {
 }
 
 impl LogShard {
+    pub(crate) fn end(&self) -> Option<Offset> {
+        self.end.get().copied()
+    }
+
+    pub(crate) fn generation(&self) -> Option<&Generation> {
+        self.generation.get()
+    }
+
+    /// Whether the shard is closed, and this node's subscribers have all its messages.
+    fn is_delivered(&self) -> bool {
+        let has_reached_end = self.end().is_some_and(|end| self.tail.delivered() >= end);
+        has_reached_end && self.broadcasts.lock().is_empty()
+    }
+
     /// The offset after the last message that this node has appended.
     pub(crate) fn appended(&self) -> Offset {
         Offset::new(self.appended.load(Ordering::Acquire))
@@ -73,7 +105,10 @@ impl LogClient {
         clock: Clock,
     ) -> Self {
         Self {
-            shards: OnceLock::new(),
+            shards: (0..=MAX_SHARDS).map(|_| LogShard::default()).collect(),
+            session_end: AtomicU8::new(0),
+            object_shard: OnceLock::new(),
+            is_following: Mutex::new(false),
             windows: ObjectWindows::default(),
             is_used: AtomicBool::new(false),
             has_early_clients: AtomicBool::new(false),
@@ -87,43 +122,136 @@ impl LogClient {
         }
     }
 
-    /// Returns the session shards, creating the local state of all shards on first use. `None` while
-    /// this node's view has no message log.
+    /// Returns [`Self::shards`], after learning of them on first use. `None` while this node's view
+    /// has no message log.
     pub(crate) fn open(&self) -> Option<&[LogShard]> {
-        if self.shards.get().is_none() {
-            let mut session_shards = 0;
-            self.control.view(&mut |view| {
-                session_shards = view.log_layout().map_or(0, LogLayout::session_shard_count);
-            });
-            if session_shards == 0 {
-                return None;
-            }
-            self.shards
-                .get_or_init(|| (0..=session_shards).map(|_| LogShard::default()).collect());
+        if self.shards().is_empty() {
+            self.learn_shards();
         }
-        Some(self.shards())
+        Some(self.shards()).filter(|shards| !shards.is_empty())
     }
 
-    /// Returns the session shards; empty until `open` has succeeded.
+    /// Learns of any resize in the view, and starts the tails that it allows to start.
+    pub(crate) fn refresh(self: &Arc<Self>) {
+        self.learn_shards();
+        self.release_tails();
+    }
+
+    /// Whether the view's current generation does not end at `end`.
+    pub(crate) fn has_other_shards(&self, end: u8) -> bool {
+        let mut current = None;
+        self.control.view(&mut |view| {
+            current = view.shard_map().map(|map| map.current().shards.end);
+        });
+        current.is_some_and(|current| current != end)
+    }
+
+    fn learn_shards(&self) {
+        let mut known = None;
+        self.control.view(&mut |view| {
+            known = view
+                .shard_map()
+                .map(|map| (map.into_owned(), view.revision()));
+        });
+        if let Some((map, revision)) = known {
+            self.add_shards(&map, revision);
+        }
+    }
+
+    fn add_shards(&self, map: &ShardMap, revision: Revision) {
+        let is_following = self.is_following.lock();
+        let object_shard = *self.object_shard.get_or_init(|| map.object_shard());
+        self.shard(object_shard).end.get_or_init(Offset::default);
+        for generation in map.generations() {
+            for number in generation.shards.clone() {
+                let shard = self.shard(number);
+                let is_new = shard.generation.get().is_none();
+                shard.generation.get_or_init(|| Generation {
+                    closure: None,
+                    ..generation.clone()
+                });
+                // The sessions that this node already has need the shard from its beginning.
+                if is_new && *is_following {
+                    shard.tail.cover(revision);
+                    shard.tail.hold();
+                }
+            }
+            for (number, end) in generation.ends() {
+                self.shard(number).end.get_or_init(|| end);
+            }
+        }
+        self.session_end
+            .fetch_max(map.current().shards.end, Ordering::Release);
+    }
+
+    /// Starts the tails of each generation whose predecessors have been delivered.
+    fn release_tails(self: &Arc<Self>) {
+        let mut first_undelivered = None;
+        for (number, shard) in (0..).zip(self.shards()) {
+            let start = shard
+                .generation()
+                .map_or(0, |generation| generation.shards.start);
+            if first_undelivered.is_some_and(|undelivered| undelivered < start) {
+                return;
+            }
+            if let Some(request) = shard.tail.release(number) {
+                self.send_tail_fetch(request);
+                // Those who asked before the shard was known must ask again.
+                self.mailboxes.broadcast(|| ReactorEvent::TailDelivered);
+            }
+            if !shard.is_delivered() {
+                first_undelivered.get_or_insert(number);
+            }
+        }
+    }
+
+    /// The shards that a session has a position in, by number. After a resize, that includes the
+    /// object shard. Empty until `open` has succeeded.
     pub(crate) fn shards(&self) -> &[LogShard] {
-        self.all_shards()
-            .split_last()
-            .map_or(&[], |(_, session_shards)| session_shards)
+        &self.shards[..usize::from(self.session_end.load(Ordering::Acquire))]
     }
 
-    /// Includes the object shard.
+    /// Always includes the object shard.
     pub(crate) fn all_shards(&self) -> &[LogShard] {
-        self.shards.get().map_or(&[], |shards| shards)
+        let object_end = self
+            .object_shard
+            .get()
+            .map_or(0, |shard| usize::from(*shard) + 1);
+        &self.shards[..self.shards().len().max(object_end)]
     }
 
-    /// Any shard. The log must be open.
     pub(crate) fn shard(&self, number: u8) -> &LogShard {
-        &self.all_shards()[usize::from(number)]
+        &self.shards[usize::from(number)]
     }
 
     /// Opens the log if necessary.
     pub(crate) fn object_shard(&self) -> Option<u8> {
-        self.open().map(|session_shards| session_shards.len() as u8)
+        self.open()?;
+        self.object_shard.get().copied()
+    }
+
+    /// The generation whose last shard precedes `end`.
+    pub(crate) fn generation_before(&self, end: u8) -> Option<&Generation> {
+        self.shard(end.checked_sub(1)?).generation()
+    }
+
+    /// The shards of the generation that `shard` belongs to.
+    pub(crate) fn peers_of(&self, shard: u8) -> Range<u8> {
+        let generation = self
+            .shards
+            .get(usize::from(shard))
+            .and_then(LogShard::generation);
+        generation.map_or(0..0, |generation| generation.shards.clone())
+    }
+
+    /// The packet ID is derived from the position, so that every node uses the same one.
+    pub(crate) fn position(&self, shard: u8, offset: Offset) -> LogPosition {
+        let peers = self.peers_of(shard);
+        LogPosition {
+            shard,
+            offset,
+            packet_id: PacketId::for_log_message(shard - peers.start, peers.len() as u8, offset),
+        }
     }
 
     pub(crate) fn mark_used(&self) {
@@ -195,9 +323,9 @@ impl LogClient {
             let started = writer.start_write(now, interval_ms, cluster_time, &mut retry_at);
             if let Some((mut batch, urgency)) = started {
                 let bytes = batch.bytes;
-                let waiters = std::mem::take(&mut batch.waiters);
+                let waiters = mem::take(&mut batch.waiters);
                 let client = Arc::clone(self);
-                let charges = std::mem::take(&mut batch.charges);
+                let charges = mem::take(&mut batch.charges);
                 let done = move |outcome| {
                     drop(charges);
                     client.on_written(shard_index, bytes, waiters, outcome, interval_ms);
@@ -262,14 +390,22 @@ impl LogClient {
         outcome: Result<Vec<ShardReply>, LogError>,
         interval_ms: u64,
     ) {
-        let is_rejected = |reply: &ShardReply| matches!(reply, ShardReply::MalformedMessage { .. });
+        let is_rejected = |reply: &ShardReply| {
+            matches!(
+                reply,
+                ShardReply::MalformedMessage { .. } | ShardReply::Sealed { .. }
+            )
+        };
         let is_written = match &outcome {
             Ok(replies) => !replies.iter().any(is_rejected),
             Err(_) => false,
         };
         let log_shard = self.shard(shard);
-        if is_written && let Ok(replies) = &outcome {
+        // The shard executes releases and lookups even if it rejects messages next to them.
+        if let Ok(replies) = &outcome {
             record_id_outcomes(&mut waiters, replies);
+        }
+        if is_written {
             log_shard.completed_writes.fetch_add(1, Ordering::Relaxed);
         } else {
             bytes += log_shard.writer.discard_messages(&mut waiters);
@@ -329,16 +465,40 @@ impl LogClient {
                 return true;
             }
         }
-        let Some(shards) = self.open() else {
+        if self.open().is_none() {
             return false;
-        };
-        let from = self.has_early_clients().then_some(Offset::default());
-        for (shard_index, shard) in (0..).zip(shards) {
-            if let Some(request) = shard.tail.start(shard_index, from) {
-                self.send_tail_fetch(request);
+        }
+        self.start_tails();
+        let mut shards = self.shards().iter();
+        shards.all(|shard| shard.tail.end().is_some())
+    }
+
+    fn start_tails(self: &Arc<Self>) {
+        let mut is_following = self.is_following.lock();
+        if mem::replace(&mut is_following, true) {
+            return;
+        }
+        let objects = self.object_shard.get().map(|shard| self.shard(*shard));
+        objects.inspect(|shard| shard.tail.skip_to(Offset::default()));
+        let mut requests = Vec::new();
+        let mut first_open = None;
+        for (number, shard) in (0..).zip(self.shards()) {
+            let start = self.peers_of(number).start;
+            let follows_open = first_open.is_some_and(|open| open < start);
+            match shard.end() {
+                _ if follows_open || self.has_early_clients() => shard.tail.hold(),
+                Some(end) => shard.tail.skip_to(end),
+                None => {
+                    first_open.get_or_insert(number);
+                    requests.extend(shard.tail.start(number, None));
+                }
             }
         }
-        shards.iter().all(|shard| shard.tail.end().is_some())
+        drop(is_following);
+        for request in requests {
+            self.send_tail_fetch(request);
+        }
+        self.release_tails();
     }
 
     pub(crate) fn has_early_clients(&self) -> bool {
@@ -347,38 +507,47 @@ impl LogClient {
 
     /// Records that a reactor has delivered the latest batch. The last one fetches the next.
     pub(crate) fn finish_tail_batch(self: &Arc<Self>, shard: u8) {
-        let tail = &self.shards()[usize::from(shard)].tail;
+        let log_shard = self.shard(shard);
+        let tail = &log_shard.tail;
         let Some(request) = tail.finish_dispatch(shard) else {
             return;
         };
         if tail.take_watched() {
             self.mailboxes.broadcast(|| ReactorEvent::TailDelivered);
         }
-        self.send_tail_fetch(request);
+        if log_shard.end().is_none_or(|end| request.from < end) {
+            return self.send_tail_fetch(request);
+        }
+        tail.finish();
+        self.mailboxes.broadcast(|| ReactorEvent::LogEndKnown);
+        self.release_tails();
     }
 
     /// Returns whether this node's subscribers have their messages of `shard` that precede `end`.
     /// If not, the reactors get [`ReactorEvent::TailDelivered`] after the next batch or broadcast.
     pub(crate) fn poll_delivered(&self, shard: u8, end: Offset) -> bool {
-        let shard = self.shards().get(usize::from(shard));
+        if usize::from(shard) >= self.shards().len() {
+            // The sender has learned of a resize first.
+            return !*self.is_following.lock();
+        }
+        let shard = self.shard(shard);
         // A broadcast starts before its batch ends, so it is checked last.
-        shard.is_none_or(|shard| {
-            shard.tail.poll_delivered(end)
-                && shard.broadcasts.lock().iter().all(|offset| *offset >= end)
-        })
+        shard.tail.poll_delivered(end)
+            && shard.broadcasts.lock().iter().all(|offset| *offset >= end)
     }
 
     pub(crate) fn start_broadcast(&self, id: MessageId) {
         self.shard(id.shard).broadcasts.lock().push(id.offset);
     }
 
-    pub(crate) fn finish_broadcast(&self, id: MessageId) {
+    pub(crate) fn finish_broadcast(self: &Arc<Self>, id: MessageId) {
         let mut offsets = self.shard(id.shard).broadcasts.lock();
         let Some(index) = offsets.iter().position(|offset| *offset == id.offset) else {
             panic!("the broadcast of {id} has not started");
         };
         offsets.swap_remove(index);
         drop(offsets);
+        self.release_tails();
         self.mailboxes.broadcast(|| ReactorEvent::TailDelivered);
     }
 
@@ -395,7 +564,7 @@ impl LogClient {
         request: LogRead,
         response: Result<TailMessages, LogError>,
     ) {
-        let log_shard = &self.shards()[usize::from(request.shard)];
+        let log_shard = self.shard(request.shard);
         if response.is_ok() {
             log_shard.completed_fetches.fetch_add(1, Ordering::Relaxed);
         }
@@ -406,6 +575,7 @@ impl LogClient {
             FetchOutcome::EndOffset(next) => {
                 self.mailboxes.broadcast(|| ReactorEvent::LogEndKnown);
                 self.send_tail_fetch(next);
+                self.release_tails();
             }
             // Each reactor delivers the messages to its sessions; the last one to finish sends the
             // next fetch.

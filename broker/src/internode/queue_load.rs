@@ -37,6 +37,10 @@ impl QueueLoad {
         self.by_reactor[reactor.index()].fetch_sub(cost, Ordering::Relaxed);
     }
 
+    pub(crate) fn total(&self) -> usize {
+        self.total.load(Ordering::Relaxed)
+    }
+
     /// Whether the queue holds at least `limit`, and `reactor` has used its minimum share.
     #[inline]
     pub(crate) fn is_congested(&self, reactor: ReactorNumber, limit: usize) -> bool {

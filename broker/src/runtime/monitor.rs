@@ -26,14 +26,17 @@ const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// A shard is reported as stalled if its writes or tail fetches make no progress for this long.
 /// Longer than several elections. A tail fetch returns within a second even without messages.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// Longer than a write to a busy shard takes.
+const OUTAGE_AFTER: Duration = Duration::from_secs(2);
+/// A shard is *saturated* once its queue has been backed up for this much longer than it has not.
+const SATURATED_AFTER: Duration = Duration::from_secs(20);
 
 /// Keeps the broker's `Health` current. Call [`tick`](Self::tick) several times a
 /// second, and drop the monitor before draining the broker.
 pub struct Monitor {
     shared: Arc<Shared>,
     reactors: Vec<ProbeWait>,
-    /// The writes and the tail fetches of each shard.
-    shards: Vec<[Progress; 2]>,
+    shards: Vec<ShardWatch>,
     warning: LogThrottle,
 }
 
@@ -43,6 +46,29 @@ struct ProbeWait {
     total: Duration,
     /// The part of `total` since the reactor last completed a turn.
     since_turn: Duration,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ShardWatch {
+    writes: Progress,
+    fetches: Progress,
+    backlog: Backlog,
+}
+
+/// Measures how long a queue has been backed up, less the time for which it has not.
+#[derive(Clone, Copy, Default)]
+struct Backlog(Duration);
+
+impl Backlog {
+    /// Returns whether the shard is saturated. That ends within `SATURATED_AFTER / 2`.
+    fn observe(&mut self, is_backed_up: bool, elapsed: Duration) -> bool {
+        self.0 = if is_backed_up {
+            (self.0 + elapsed).min(SATURATED_AFTER * 3 / 2)
+        } else {
+            self.0.saturating_sub(elapsed)
+        };
+        self.0 >= SATURATED_AFTER
+    }
 }
 
 /// Measures how long a counter has stood still although there was work.
@@ -138,19 +164,30 @@ impl Monitor {
         self.shards.resize(log_shards.len(), Default::default());
         // A fenced node suspends delivery on purpose, and is reported as fenced.
         let is_serving = self.shared.lease.is_valid_at(self.shared.clock.now());
+        let mut saturated = Vec::new();
         for (shard, log_shard) in log_shards.iter().enumerate() {
-            let [writes, fetches] = &mut self.shards[shard];
+            let ShardWatch {
+                writes,
+                fetches,
+                backlog,
+            } = &mut self.shards[shard];
             let count = log_shard.completed_writes.load(Ordering::Relaxed);
             let has_work = is_serving && !log_shard.writer.is_empty();
             if let Some(seconds) = writes.observe(count, has_work, elapsed) {
                 conditions.push(Condition::StalledWrites { shard, seconds });
             }
+            // An outage is not a lack of capacity.
+            let is_backed_up = log_shard.writer.is_backed_up() && writes.stalled_for < OUTAGE_AFTER;
+            if backlog.observe(is_backed_up, elapsed) {
+                saturated.push(shard as u8);
+            }
             let count = log_shard.completed_fetches.load(Ordering::Relaxed);
-            let has_work = is_serving && log_shard.tail.is_started();
+            let has_work = is_serving && log_shard.tail.is_fetching();
             if let Some(seconds) = fetches.observe(count, has_work, elapsed) {
                 conditions.push(Condition::StalledReads { shard, seconds });
             }
         }
+        self.shared.metrics.health.set_saturated_shards(saturated);
     }
 }
 
@@ -158,6 +195,16 @@ impl Monitor {
 mod tests {
     use super::*;
     use crate::runtime::fixture;
+
+    #[test]
+    fn shard_is_saturated_only_while_it_is_backed_up_most_of_the_time() {
+        let mut backlog = Backlog::default();
+        let mut observe = |is_backed_up| backlog.observe(is_backed_up, Duration::from_secs(1));
+        assert!((0..600).all(|second| !observe(second % 30 < 15)));
+        let seconds = (0..600).map(|second| observe(second % 4 > 0));
+        assert!(seconds.skip(60).all(|is_saturated| is_saturated));
+        assert_eq!((0..60).filter(|_| observe(false)).count(), 10);
+    }
 
     #[test]
     fn reactor_with_a_backlog_is_not_hung() {

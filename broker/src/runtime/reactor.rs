@@ -655,6 +655,10 @@ impl Reactor {
             self.settle();
             self.yield_if_over_budget(key, started_at);
         }
+        let sequencer = self.connections.sequencer(key);
+        if let Some(packet_id) = sequencer.and_then(|sequencer| sequencer.next_retransmission()) {
+            self.publish_handler().probe(key, packet_id);
+        }
         if self.connections.is_close_deferred(key) && !self.connections.has_queued_packets(key) {
             self.run_effect(Effect::Close(key));
         } else if was_stalled {
@@ -1154,7 +1158,7 @@ impl Reactor {
                 waiters,
                 end,
             } => self.on_log_write_done(shard, waiters, end),
-            ReactorEvent::LogEndKnown => self.claim_handler().on_log_changed(),
+            ReactorEvent::LogEndKnown => self.on_log_changed(),
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
             ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
             ReactorEvent::TailDelivered => {
@@ -1198,7 +1202,7 @@ impl Reactor {
                 self.repeat_handler().forget_closed_links();
                 self.queue_handler().review_delayed();
                 self.claim_handler().review_handovers();
-                self.claim_handler().on_log_changed();
+                self.on_log_changed();
             }
             ReactorEvent::AccessChanged => {
                 self.sweep.restart(self.sessions.slot_count());
@@ -1218,7 +1222,7 @@ impl Reactor {
                 self.queue_handler().review_delayed();
                 self.claim_handler().refuse_all();
                 self.ownership_handler().resync(guard);
-                self.claim_handler().on_log_changed();
+                self.on_log_changed();
             }
             // The event may be stale, so check the lease against the current time.
             ReactorEvent::LeaseChanged(period) => {
@@ -1262,6 +1266,17 @@ impl Reactor {
         self.run_effects();
     }
 
+    fn follow_view(&mut self) {
+        if self.shared.log.has_other_shards(self.turn.log_shards()) {
+            self.on_log_changed();
+        }
+    }
+
+    fn on_log_changed(&mut self) {
+        self.claim_handler().on_log_changed();
+        self.group_handler().on_log_changed();
+    }
+
     fn on_log_write_done(&mut self, shard: u8, mut waiters: Vec<LogWaiter>, end: Option<Offset>) {
         let is_written = end.is_some();
         if !is_written {
@@ -1271,7 +1286,8 @@ impl Reactor {
         self.publish_handler()
             .await_addressees(shard, &waiters, end);
         for waiter in waiters {
-            self.publish_handler().on_log_written(waiter, is_written);
+            self.publish_handler()
+                .on_log_written(shard, waiter, is_written);
             self.run_effects();
         }
     }
@@ -1711,6 +1727,8 @@ impl Reactor {
         reply: Option<Reply>,
         revision: Revision,
     ) {
+        // The client's previous node may have known of a resize before this reactor.
+        self.follow_view();
         if let Some(epoch) = reply.as_ref().and_then(ownership::granted_epoch)
             && self.connections.pending_connect(key).is_some()
         {

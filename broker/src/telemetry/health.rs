@@ -117,6 +117,8 @@ pub struct Health {
     pub(crate) is_hung: AtomicBool,
     pub(crate) is_log_full: AtomicBool,
     conditions: Mutex<Vec<Condition>>,
+    /// The shards that have long been slower than this node's publishers.
+    saturated_shards: Mutex<Vec<u8>>,
 }
 
 impl Health {
@@ -166,6 +168,14 @@ impl Health {
 
     pub(crate) fn set_conditions(&self, conditions: Vec<Condition>) {
         *self.conditions.lock() = conditions;
+    }
+
+    pub fn saturated_shards(&self) -> Vec<u8> {
+        self.saturated_shards.lock().clone()
+    }
+
+    pub(crate) fn set_saturated_shards(&self, shards: Vec<u8>) {
+        *self.saturated_shards.lock() = shards;
     }
 
     /// Returns whether the reactor has answered its previous probe, so that another is to be sent.

@@ -17,9 +17,8 @@ section! {
     pub struct SessionsConfig {
         /// Number of shards in the message log, each a Raft group. More shards let more core nodes
         /// share the load, but each costs CPU time at low rates. By default there is one, or one
-        /// per core node if `cluster.bootstrap_expect` exceeds `log_replicas`. Set it if the cluster
-        /// will grow beyond that. Takes effect only on the node that forms the cluster, and cannot
-        /// be changed afterwards.
+        /// per core node if `cluster.bootstrap_expect` exceeds `log_replicas`. Takes effect only on
+        /// the node that forms the cluster. Later, use `quorate cluster resize`.
         #[key(integer(1..=MAX_SHARDS as u32).optional(), example = 5)]
         pub log_shards: Option<u8>,
 

@@ -138,8 +138,10 @@ pub(crate) fn check(next: NextRecord<'_>) -> Result<Contents, BackupError> {
     let (mut reader, state) = Reader::start(next)?;
     for shard in 0..shard_count(&state) {
         reader.read_shard(shard, |_, _| Ok(()))?;
+        if state.view().object_shard() == Some(shard) {
+            reader.request_objects()?;
+        }
     }
-    reader.request_objects()?;
     reader.finish()
 }
 
@@ -164,17 +166,24 @@ pub(crate) fn write_stores(
         };
         let copied_end = reader.read_shard(shard, &mut write)?;
         let seen_end = copied_end.max(state.highest_cursor(shard)).min(MAX_OFFSET);
+        let closed_at = state.view().shard_map().and_then(|map| map.end_of(shard));
         // Sessions and replicants may have read messages that the copy lacks, and would skip any
-        // new ones with the same offsets.
-        let end = Offset::new(plan.beyond(seen_end.get()));
+        // new ones with the same offsets. A closed shard gets none.
+        let end = match closed_at {
+            Some(end) => end.max(seen_end),
+            None => Offset::new(plan.beyond(seen_end.get())),
+        };
         write(copied_end, MessageBatch::empty(end))?;
         let mut objects = ObjectTables::default();
-        if state.view().log_layout().map(LogLayout::object_shard) == Some(shard) {
+        if state.view().object_shard() == Some(shard) {
             objects = reader.request_objects()?;
             objects.rebuild(state.view().catalog(), plan.time);
         }
-        let initial =
+        let mut initial =
             ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end, objects);
+        if closed_at.is_some() {
+            initial.seal();
+        }
         let mut snapshot = initial.snapshot();
         seeder.finish(
             plan.node.get(),

@@ -46,6 +46,7 @@ use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
 use crate::membership::{autoclean, awaited_cores, founding, promotion};
 use crate::message_log::push;
+use crate::message_log::resize;
 use crate::message_log::retention::{accountant, adjustments, disk_space, limits};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
@@ -302,6 +303,11 @@ impl ActiveMember {
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
         tasks.spawn(adjustments::run(Arc::clone(&log_server)));
+        tasks.spawn(resize::run(
+            Arc::clone(&log_server),
+            peer_sync.subscribe(),
+            watermark.clone(),
+        ));
         tasks.spawn(accountant::run(Arc::clone(&log_server)));
         tasks.spawn(limits::run(Arc::clone(&log_server), Arc::clone(&health)));
         tasks.spawn(disk_space::monitor(

@@ -278,6 +278,7 @@ impl ShardMachine {
                 | ShardCommand::ReleaseIds { .. }
                 | ShardCommand::LookUpId { .. }
                 | ShardCommand::ReceivedAt { .. }
+                | ShardCommand::Seal
                 | ShardCommand::MarkCounted { .. } => {}
             }
         }

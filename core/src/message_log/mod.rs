@@ -36,6 +36,7 @@ mod machine;
 pub(crate) mod objects;
 mod oldest_state;
 pub(crate) mod push;
+pub(crate) mod resize;
 pub(crate) mod retention;
 pub(crate) mod server;
 mod shard;

@@ -225,6 +225,10 @@ impl Shard {
         machine::read(&self.machine).state().next_offset()
     }
 
+    pub(crate) fn is_sealed(&self) -> bool {
+        machine::read(&self.machine).state().sealed_end().is_some()
+    }
+
     /// The offset before which messages are no longer readable.
     pub(crate) fn trim_offset(&self) -> Offset {
         machine::read(&self.machine).state().trim_offset()

@@ -1,6 +1,7 @@
 //! The message log's shards on this core, and the reports of their leaders.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -216,9 +217,20 @@ impl Shards {
 
     /// Whether every shard's leader confirms that the shard has at least `count` voters.
     pub(crate) async fn have_voters(&self, peers: &Peers, count: usize) -> bool {
+        self.have_voters_in(peers, 0..u8::MAX, count).await
+    }
+
+    /// Like [`Self::have_voters`], for those among `shards` that exist.
+    pub(crate) async fn have_voters_in(
+        &self,
+        peers: &Peers,
+        shards: Range<u8>,
+        count: usize,
+    ) -> bool {
         let has_voters = |report: &ShardLeaderReport| report.voters >= Some(count as u32);
         let reports = self.collect_leader_reports(peers).await;
-        reports.iter().all(|reports| reports.iter().any(has_voters))
+        let mut reports = reports.iter().skip(shards.start.into()).take(shards.len());
+        reports.all(|reports| reports.iter().any(has_voters))
     }
 
     /// The numbers of the shards for which no reachable core is a leader with a quorum.
@@ -300,13 +312,16 @@ impl Shards {
         };
         let config = peers.core().config().clone();
         let link = peers.transport().link(Service::Shard);
-        // The object shard follows the session shards.
-        let kind = match object_shard(peers.core()) {
-            Some(last) if last == number => ShardKind::Objects,
-            last => ShardKind::Sessions {
-                count: last.unwrap_or(1),
-            },
-        };
+        let kind = peers
+            .core()
+            .read_local(|state| match state.view().shard_map() {
+                Some(map) if map.object_shard() == number => ShardKind::Objects,
+                map => {
+                    let generation = map.and_then(|map| map.peers_of(number));
+                    let count = generation.map_or(1, |shards| shards.len() as u8);
+                    ShardKind::Sessions { count }
+                }
+            });
         let io = platform.io_mode();
         let started =
             Shard::start(number, kind, config, Arc::clone(&engine), io, link, clock).await;
@@ -362,9 +377,22 @@ impl Shards {
     }
 }
 
+/// How many of `shards` take new messages, and thus share a budget for them. At least 1.
+pub(super) fn count_open(core: &Core, shards: &[Shard]) -> u64 {
+    core.read_local(|state| {
+        let map = state.view().shard_map();
+        let is_closed = |shard: &Shard| map.as_ref().is_some_and(|map| map.is_closed(shard.number));
+        shards
+            .iter()
+            .filter(|shard| !is_closed(shard))
+            .count()
+            .max(1) as u64
+    })
+}
+
 /// `None` before the cluster is formed.
 pub(super) fn object_shard(core: &Core) -> Option<u8> {
-    core.read_local(|state| state.view().log_layout().map(LogLayout::object_shard))
+    core.read_local(|state| state.view().object_shard())
 }
 
 /// The shards that `core` is to store and that satisfy `predicate`.

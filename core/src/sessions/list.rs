@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_model::ids::{Revision, Timestamp};
-use quorate_model::message_log::{BacklogQuery, BacklogSize, LogLayout, SurveyQuery};
+use quorate_model::message_log::{BacklogQuery, BacklogSize, SurveyQuery};
 use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
@@ -51,9 +51,14 @@ pub(crate) async fn list(
     let (sessions, owners) = snapshot.value;
     let revision = snapshot.revision;
     let shards = session_shards(log);
-    let sizes = join_all(shards.clone().map(|shard| within_timeout(log.size(shard)))).await;
-    let sizes = sizes.into_iter().map(Option::unwrap_or_default);
-    let stored: Vec<_> = sizes.map(|size| size.start..size.end).collect();
+    let sizes = join_all(shards.iter().map(|shard| within_timeout(log.size(*shard)))).await;
+    // Indexed by shard.
+    let mut stored = Vec::new();
+    for (shard, size) in shards.iter().zip(sizes) {
+        let size = size.unwrap_or_default();
+        stored.resize(usize::from(*shard), Range::default());
+        stored.push(size.start..size.end);
+    }
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     let largest = if is_by_backlog {
         largest_backlogs(log, shards, revision).await
@@ -115,8 +120,8 @@ pub(crate) async fn list(
 }
 
 /// The sessions and groups with the most messages, as far as a survey shows.
-async fn largest_backlogs(log: &LogServer, shards: Range<u8>, revision: Revision) -> Vec<ReaderId> {
-    let surveys = shards.map(|shard| {
+async fn largest_backlogs(log: &LogServer, shards: Vec<u8>, revision: Revision) -> Vec<ReaderId> {
+    let surveys = shards.into_iter().map(|shard| {
         within_timeout(log.survey(SurveyQuery {
             shard,
             min_revision: revision,
@@ -136,12 +141,11 @@ async fn largest_backlogs(log: &LogServer, shards: Range<u8>, revision: Revision
     largest.into_iter().map(|(consumer, _)| consumer).collect()
 }
 
-fn session_shards(log: &LogServer) -> Range<u8> {
-    let count = log.peers.core().read_local(|state| {
-        let layout = state.view().log_layout();
-        layout.map_or(0, LogLayout::session_shard_count)
-    });
-    0..count
+fn session_shards(log: &LogServer) -> Vec<u8> {
+    log.peers.core().read_local(|state| {
+        let map = state.view().shard_map();
+        map.map_or_else(Vec::new, |map| map.session_shards().collect())
+    })
 }
 
 /// Returns the backlog of each of `readers`, as of `revision` or later.
@@ -150,7 +154,7 @@ pub(crate) async fn measure_backlogs(
     revision: Revision,
     readers: &[ReaderId],
 ) -> Vec<SessionBacklog> {
-    let queries = session_shards(log).map(|shard| {
+    let queries = session_shards(log).into_iter().map(|shard| {
         within_timeout(log.backlogs(BacklogQuery {
             shard,
             min_revision: revision,

@@ -52,6 +52,23 @@ impl Cluster {
         Ok(report.cores.iter().map(|core| core.repairs).sum())
     }
 
+    pub(crate) async fn start_resize(&self, shards: u8) -> anyhow::Result<()> {
+        let shards = format!("--shards={shards}");
+        let command = ["cluster", "resize", &shards, "--yes", "--no-wait"].map(OsStr::new);
+        self.first_core().run(command).await.map(drop)
+    }
+
+    /// The shards that take new messages. `None` during a resize.
+    pub(crate) async fn settled_shards(&self) -> Option<Vec<u8>> {
+        let shards = self
+            .first_core()
+            .admin_client()
+            .session_shards()
+            .await
+            .ok()?;
+        shards.resize.is_none().then_some(shards.current)
+    }
+
     /// Restores the backup on the first core, and starts all nodes.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<()> {
         let file = self.backup_file();

@@ -219,6 +219,7 @@ impl ActiveFault {
                 ..
             } => format!("{targets} rolled back"),
             FaultKind::Finalize => "upgrade finalized".to_owned(),
+            FaultKind::Resize { shards } => format!("message log resized to {shards} shards"),
             FaultKind::Restore => "all nodes destroyed after a backup".to_owned(),
             FaultKind::AddCore => "an extra core joins".to_owned(),
             FaultKind::ReplaceReplicant(_) => format!("{targets} removed and wiped"),
@@ -238,6 +239,9 @@ impl ActiveFault {
                     .await
                     .map(|evidence| self.evidence = Some(evidence));
                 self.record_admin_command("finalizing the upgrade", result);
+            }
+            FaultKind::Resize { shards } => {
+                self.record_admin_command("starting a resize", cluster.start_resize(shards).await);
             }
             FaultKind::BitRot { seed, .. } => {
                 let mut data_dirs = Vec::new();
@@ -339,6 +343,13 @@ impl ActiveFault {
                 }
                 Err(error) => self.give_up_after_timeout(since).context(error)?,
             }
+        } else if let FaultKind::Resize { .. } = self.kind {
+            let Some(shards) = cluster.settled_shards().await else {
+                return self.give_up_after_timeout(since);
+            };
+            self.evidence = Some(format!("the shards {shards:?} take new messages"));
+            self.try_confirm(cluster).await?;
+            self.end(Stage::Healed);
         } else if let FaultKind::Switch { .. } | FaultKind::Restore = self.kind {
             self.poll_restart(cluster, since).await?;
         } else if let Some(attack) = self.attack.take_if(|attack| attack.is_finished()) {
@@ -489,7 +500,10 @@ impl ActiveFault {
             // `apply` describes the damage that it did.
             FaultKind::Corrupt { .. } | FaultKind::BitRot { .. } => None,
             // These are confirmed by their own steps.
-            FaultKind::Switch { .. } | FaultKind::Finalize | FaultKind::Restore => None,
+            FaultKind::Switch { .. }
+            | FaultKind::Finalize
+            | FaultKind::Resize { .. }
+            | FaultKind::Restore => None,
             FaultKind::Abuse { .. } => {
                 let counts = self.attack.as_ref().map(Attack::counts);
                 let counts = counts.filter(|counts| *counts != Counts::default());
@@ -577,6 +591,7 @@ impl ActiveFault {
             | FaultKind::BitRot { .. }
             | FaultKind::Abuse { .. }
             | FaultKind::Switch { .. }
+            | FaultKind::Resize { .. }
             | FaultKind::Restore => {
                 self.stage = Stage::Ending {
                     since: Instant::now(),

@@ -41,7 +41,7 @@ pub(super) fn affected_nodes(
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
-        FaultKind::Finalize => (Vec::new(), FaultEffect::None),
+        FaultKind::Finalize | FaultKind::Resize { .. } => (Vec::new(), FaultEffect::None),
         FaultKind::Restore => (members.all.clone(), FaultEffect::Rollback),
         // No client may hurt the others.
         FaultKind::Abuse { .. } => (Vec::new(), FaultEffect::None),

@@ -76,6 +76,10 @@ pub(crate) enum FaultKind {
     },
     /// Finalizes an upgrade, and then uses a command that the old release lacks.
     Finalize,
+    /// Starts changing the number of session shards. The fault lasts until that is complete.
+    Resize {
+        shards: u8,
+    },
     /// Takes a backup, and then kills and wipes all nodes. When the fault ends, the first core
     /// starts from the backup and the other nodes join it.
     Restore,
@@ -179,7 +183,11 @@ impl FaultKind {
             | Self::Abuse { target, .. }
             | Self::Switch { target, .. }
             | Self::ReplaceReplicant(target) => vec![*target],
-            Self::Packet(_) | Self::AddCore | Self::Finalize | Self::Restore => Vec::new(),
+            Self::Packet(_)
+            | Self::AddCore
+            | Self::Finalize
+            | Self::Resize { .. }
+            | Self::Restore => Vec::new(),
         }
     }
 

@@ -18,6 +18,7 @@ const NONE: &str = "none";
 const ALL: &str = "all";
 const ABUSE: &str = "abuse";
 const BIT_ROT: &str = "bit-rot";
+const RESIZE: &str = "resize";
 const UPGRADE: &str = "upgrade";
 const RESTORE: &str = "restore";
 
@@ -103,6 +104,17 @@ const NEMESES: &[Nemesis] = &[
         generate: Generator::One(zone),
     },
     Nemesis {
+        name: RESIZE,
+        help: "change the number of session shards, and kill, pause or cut off a node meanwhile",
+        generate: Generator::Overlapping(|settings, rng| {
+            let shards = rng.between(2, 5) as u8;
+            [
+                FaultKind::Resize { shards },
+                outage(any_node(settings, rng), rng),
+            ]
+        }),
+    },
+    Nemesis {
         name: RESTORE,
         help: "back up, destroy all nodes and restore; for session, fleet, stream, queue and sink",
         generate: Generator::One(|_, _| FaultKind::Restore),
@@ -138,6 +150,8 @@ const AFTERMATH_MS: u64 = 4_000;
 /// A core can be rebuilt only from a majority of the cores.
 const MIN_CORES_TO_CORRUPT: u32 = 3;
 
+/// About how long a resize takes without a fault.
+const RESIZE_MS: u64 = 1_000;
 /// The duration of one step of an upgrade, and the gap before the next step.
 const SWITCH_MS: (u64, u64) = (500, 4_000);
 
@@ -147,8 +161,8 @@ pub(crate) fn value_parser() -> PossibleValuesParser {
     let special = [
         (
             ALL,
-            "kill the leader and a replicant, then any fault but abuse, bit-rot, restore, \
-             upgrade and zone",
+            "kill the leader and a replicant, then any fault but abuse, bit-rot, resize, \
+             restore, upgrade and zone",
         ),
         (
             UPGRADE,
@@ -228,7 +242,7 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
     let nemeses = NEMESES
         .iter()
         .filter(|nemesis| match settings.nemesis.as_str() {
-            ALL if [ZONE_NEMESIS, BIT_ROT].contains(&nemesis.name) => false,
+            ALL if [ZONE_NEMESIS, BIT_ROT, RESIZE].contains(&nemesis.name) => false,
             ALL => nemesis.name != RESTORE && (settings.random || nemesis.name != ABUSE),
             name => nemesis.name == name,
         });
@@ -275,6 +289,10 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
         if end_ms < start_ms + min_duration_ms && !faults.is_empty() {
             break;
         }
+        let max_slack_ms = match kind {
+            FaultKind::Resize { .. } => RESIZE_MS,
+            _ => u64::MAX,
+        };
         faults.push(PlannedFault {
             start_ms,
             end_ms,
@@ -282,6 +300,7 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
         });
         if let Some(kind) = second {
             let slack_ms = (end_ms - start_ms).saturating_sub(shortest_duration_ms(&kind)) / 2;
+            let slack_ms = slack_ms.min(max_slack_ms);
             faults.push(PlannedFault {
                 start_ms: start_ms + rng.between(0, slack_ms),
                 end_ms: end_ms - rng.between(0, slack_ms),

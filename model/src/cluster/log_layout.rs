@@ -32,9 +32,8 @@ use crate::table::Row;
 pub struct LogLayout {
     /// The number of cores that store each shard, if the cluster has that many.
     replication: u8,
-    /// At most `MAX_SHARDS` *session shards*, and then the *object shard*, which stores streams,
-    /// queues and delayed messages. Their number is fixed, because it determines which shard holds
-    /// a message.
+    /// At most `MAX_SHARDS` *session shards*, and the *object shard*, which stores streams, queues
+    /// and delayed messages. The view's `ShardMap` says which is which.
     shards: Vec<ShardPlacement>,
 }
 
@@ -210,7 +209,7 @@ impl LogLayout {
 
     /// The layout of the same shards after `node` has been given the only replica of each.
     pub(crate) fn moved_to(&self, node: NodeId) -> Self {
-        let mut layout = Self::new(self.session_shard_count(), self.replication, node);
+        let mut layout = Self::new(self.shard_count().saturating_sub(1), self.replication, node);
         for shard in &mut layout.shards {
             shard.set(node, Some(ReplicaState::Active));
         }
@@ -221,12 +220,14 @@ impl LogLayout {
         self.replication
     }
 
-    pub fn session_shard_count(&self) -> u8 {
-        self.shard_count().saturating_sub(1)
-    }
-
-    pub fn object_shard(&self) -> u8 {
-        self.session_shard_count()
+    /// Adds shards until there are `count`. `founder` gets the first replica of each.
+    pub(crate) fn extend_to(&mut self, count: usize, founder: NodeId) {
+        assert!(count >= self.shards.len(), "a shard is never removed");
+        let placement = ShardPlacement {
+            version: 0,
+            replicas: BTreeMap::from([(founder, ReplicaState::Founding)]),
+        };
+        self.shards.resize(count, placement);
     }
 
     /// Includes the object shard.

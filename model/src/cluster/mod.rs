@@ -8,7 +8,7 @@
 //! - `lease`: the permission to serve clients.
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `profile`, `zone`: what each node reports of its configuration, such as where it runs.
-//! - `log_layout`: which cores store each shard of the message log.
+//! - `log_layout`, `shard_map`: which cores store each shard of the message log, and what for.
 //! - `alarm`: the disks and shards that have no room for more messages.
 //! - `alarm_history`: when each alarm that operators see was active.
 //! - `rebalance`: the request to even out the nodes' connections, and its progress.
@@ -36,6 +36,7 @@ pub mod probe;
 pub mod profile;
 pub mod rebalance;
 pub mod rules;
+pub mod shard_map;
 pub mod token;
 pub mod zone;
 

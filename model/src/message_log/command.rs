@@ -46,6 +46,8 @@ pub enum ShardCommand {
     /// Says when the origin accepted the oldest packet behind the QoS 2 IDs in this request. See
     /// `MAX_PUBLISH_ID_AGE_MS`.
     ReceivedAt { time: Timestamp },
+    /// Ends a session shard that a resize has replaced. It stores no further message.
+    Seal,
 }
 
 const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);
@@ -70,6 +72,10 @@ pub enum ShardReply {
     /// The reply to `LookUpId`.
     LookedUp {
         is_stored: bool,
+    },
+    /// The reply to `Seal`, and to an `Append` with a message that the sealed shard lacks.
+    Sealed {
+        end: Offset,
     },
 }
 

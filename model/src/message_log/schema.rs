@@ -43,6 +43,10 @@ impl Schema for ShardRequests {
                     hasher.write_u64(4);
                     hasher.write_u64(u64::from(*is_stored));
                 }
+                ShardReply::Sealed { end } => {
+                    hasher.write_u64(5);
+                    hasher.write_u64(end.get());
+                }
                 ShardReply::Done => hasher.write_u64(0),
                 ShardReply::Appended { end } => {
                     hasher.write_u64(1);

@@ -6,7 +6,9 @@
 
 use std::ops::Range;
 
-use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use crate::ids::{
+    Digest, Incarnation, NodeId, Offset, Revision, Sequence, SessionId, ShardIndex, Timestamp,
+};
 use crate::limits::MAX_PUBLISH_ID_AGE_MS;
 use crate::message_log::addressed::Addressed;
 use crate::message_log::compaction::Runs;
@@ -223,7 +225,11 @@ impl ShardState {
         discarded: &mut Vec<Offset>,
     ) -> ShardReply {
         match command {
-            ShardCommand::Append { messages, .. } => self.append(messages, discarded),
+            ShardCommand::Append { messages, .. } => match self.sealed_end() {
+                Some(end) => self.append_after_seal(end, messages, discarded),
+                None => self.append(messages, discarded),
+            },
+            ShardCommand::Seal => self.seal(),
             ShardCommand::ReleaseIds { ids } => {
                 // The publishers will not resend these QoS 2 messages, so their packet IDs may be
                 // reused. Ignore a former owner's release: the ID may belong to a new message by
@@ -332,6 +338,45 @@ impl ShardState {
         }
     }
 
+    /// The seal is kept as the reply to a request of the log itself, because the other tables and
+    /// the header have the format of cluster version 3.
+    pub fn seal(&mut self) -> ShardReply {
+        let end = self.sealed_end().unwrap_or(self.next_offset);
+        let reply = ShardReply::Sealed { end };
+        let seal = LastRequest {
+            incarnation: Incarnation::default(),
+            sequence: Sequence::default(),
+            replies: vec![reply],
+        };
+        self.requests.insert(NodeId::LOG, seal);
+        reply
+    }
+
+    /// `None` unless the shard is sealed.
+    pub fn sealed_end(&self) -> Option<Offset> {
+        match self.requests.get(&NodeId::LOG)?.replies[..] {
+            [ShardReply::Sealed { end }] => Some(end),
+            _ => None,
+        }
+    }
+
+    /// Succeeds only for retransmissions of the QoS 2 messages that the shard already has.
+    fn append_after_seal(
+        &mut self,
+        end: Offset,
+        messages: &[u8],
+        discarded: &mut Vec<Offset>,
+    ) -> ShardReply {
+        self.discard_all(messages, discarded);
+        let is_stored = |id: PublishId| self.unreleased.contains(&id.unreleased);
+        let mut messages = read_messages(messages);
+        if messages.all(|message| message.is_ok_and(|message| message.id.is_some_and(is_stored))) {
+            ShardReply::Appended { end }
+        } else {
+            ShardReply::Sealed { end }
+        }
+    }
+
     /// Records a QoS 2 message. Returns `false` if it is a duplicate or comes from a former owner.
     fn register_publish(&mut self, id: PublishId) -> bool {
         self.accept_epoch(id) && self.unreleased.insert(id.unreleased, ()).is_none()
@@ -432,7 +477,8 @@ impl ShardState {
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let requesters = self.requests.iter().map(|(node, _)| *node);
         let addressees = self.addressed.iter().map(|(node, _)| *node);
-        requesters.chain(addressees)
+        let nodes = requesters.chain(addressees);
+        nodes.filter(|node| *node != NodeId::LOG)
     }
 
     /// The sessions that have QoS 2 deduplication state.

@@ -17,6 +17,7 @@ use crate::cluster::log_limits::LogLimits;
 use crate::cluster::member::Member;
 use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::Rebalance;
+use crate::cluster::shard_map::ShardMap;
 use crate::ids::{ApiKeyId, NodeId, Origin, Revision};
 use crate::object::CatalogChange;
 use crate::quota::Quotas;
@@ -116,6 +117,7 @@ pub enum Change {
         profile: Box<Profile>,
     },
     LogLimitsSet(Box<LogLimits>),
+    ShardMapSet(Box<ShardMap>),
 }
 
 const _: () = assert!(size_of::<ArchivedChange>() <= 32);
@@ -149,6 +151,7 @@ impl Change {
                 | Self::MemberRemoved { .. }
                 | Self::HintsSet { .. }
                 | Self::LogLayoutSet(_)
+                | Self::ShardMapSet(_)
         )
     }
 }

@@ -23,6 +23,7 @@ use crate::cluster::log_limits::LogLimitsUpdate;
 use crate::cluster::member::Member;
 use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::RebalanceProgress;
+use crate::cluster::shard_map::ResizeStep;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, Timestamp,
@@ -436,6 +437,8 @@ pub enum Command {
         epoch: Epoch,
         packet_id: u16,
     },
+    /// Changes the number of session shards. The origin founds the new ones.
+    ResizeLog(Box<ResizeStep>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -476,6 +479,7 @@ impl Command {
             | Self::UpdateRetained { .. }
             | Self::RetainOnce(_)
             | Self::ReleaseRetainedId { .. }
+            | Self::ResizeLog(_)
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),

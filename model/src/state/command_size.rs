@@ -12,6 +12,7 @@ use crate::cluster::alarm_history::AlarmPeriod;
 use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
+use crate::cluster::shard_map::ResizeStep;
 use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::client_id::ClientId;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest, hold};
@@ -111,6 +112,13 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::AwaitCores { .. }
         | Command::SetClockOffset { .. }
         | Command::CancelRebalance => 0,
+        Command::ResizeLog(step) => {
+            let ends_bytes = match &**step {
+                ResizeStep::Close { ends, .. } => size_of_val(ends.as_slice()),
+                ResizeStep::Prepare { .. } | ResizeStep::Switch { .. } => 0,
+            };
+            size_of::<ResizeStep>() + SLACK_BYTES + ends_bytes
+        }
         Command::UpdateLogLimits(update) => update.encoded_bytes(),
         Command::SetQuotas(quotas) => size_of_val(quotas),
         Command::ReportRebalance { progress, .. } => size_of_val(progress),

@@ -13,6 +13,19 @@ pub(super) fn find_violation(
     view: &ViewTables,
     core: &CoreRows,
 ) -> Option<String> {
+    let shard_count = view
+        .log_layout
+        .get()
+        .map_or(0, |layout| layout.shard_count());
+    if view
+        .shard_map
+        .get()
+        .is_some_and(|map| !map.is_valid(shard_count))
+    {
+        return Some(String::from(
+            "the map of the shards does not match their layout",
+        ));
+    }
     member_violation(view, core)
         .or_else(|| ownership_violation(view, core))
         .or_else(|| alarm_violation(view))

@@ -14,6 +14,7 @@ use crate::access::UserName;
 use crate::admin::{AuditEntry, AuditLog, LastBackup, Operators, PublishAuditLog};
 use crate::cluster::alarm_history::AlarmHistory;
 use crate::cluster::event::Event;
+use crate::cluster::shard_map::ShardMap;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::{MAX_EVENTS, MAX_SHARDS};
@@ -466,6 +467,33 @@ impl CoreTables {
             since: group.since,
             next: group.cursors.next(shard),
         })
+    }
+
+    /// How many offsets the group has yet to pass in the generations before that of `shard`.
+    pub(super) fn group_backlog_before(
+        &self,
+        filter: &TopicFilter,
+        shard: u8,
+        map: &ShardMap,
+    ) -> u64 {
+        let Some(group) = self.rows.groups.get(filter) else {
+            return 0;
+        };
+        let mut backlog = 0_u64;
+        for generation in map.generations() {
+            match &generation.closure {
+                _ if generation.shards.end > shard => break,
+                None => return u64::MAX,
+                Some(closure) if closure.revision < group.since => {}
+                Some(_) => {
+                    for (closed, end) in generation.ends() {
+                        let unread = end.get().saturating_sub(group.cursors.next(closed).get());
+                        backlog = backlog.saturating_add(unread);
+                    }
+                }
+            }
+        }
+        backlog
     }
 
     /// Appends to the event history, dropping the oldest event if it is full. Events are keyed by

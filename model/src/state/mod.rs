@@ -577,6 +577,13 @@ impl ClusterState {
         self.core.group_cursor(filter, shard)
     }
 
+    /// How many offsets the group has yet to pass in the shards that a resize has replaced with
+    /// `shard`. `u64::MAX` while their ends are unknown.
+    pub fn group_backlog_before(&self, filter: &TopicFilter, shard: u8) -> u64 {
+        let map = self.view.shard_map();
+        map.map_or(0, |map| self.core.group_backlog_before(filter, shard, &map))
+    }
+
     /// The nodes that were removed and cannot rejoin under the same ID.
     pub fn tombstones(&self) -> impl Iterator<Item = NodeId> {
         self.core.rows.tombstones.iter().map(|(node, _)| *node)

@@ -70,6 +70,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ClearAlarm(_)
         | Command::SetQuotas(_)
         | Command::UpdateLogLimits(_)
+        | Command::ResizeLog(_)
         | Command::StartRebalance { .. }
         | Command::ReportRebalance { .. }
         | Command::CancelRebalance

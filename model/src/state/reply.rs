@@ -9,6 +9,7 @@ use crate::access::RuleId;
 use crate::access::command::AccessRejection;
 use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
+use crate::cluster::shard_map::ResizeRejection;
 use crate::ids::{Epoch, Incarnation, NodeId, Origin, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
 use crate::object::CatalogRejection;
@@ -171,6 +172,8 @@ pub enum Rejection {
     Catalog(CatalogRejection),
     #[error("too many client events are waiting to be published")]
     NoRoomForEvent,
+    #[error(transparent)]
+    Resize(ResizeRejection),
 }
 
 impl From<Exceeded> for Rejection {

@@ -446,6 +446,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::ConfigChanged => 24,
         Rejection::Catalog(_) => 25,
         Rejection::NoRoomForEvent => 26,
+        Rejection::Resize(_) => 27,
     }
 }
 

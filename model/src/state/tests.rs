@@ -55,7 +55,7 @@ pub(super) fn fleet() -> ClusterState {
     let names: Vec<String> = (0..1_000).map(|number| format!("c{number}")).collect();
     let request = SessionRequest {
         will: Some(will("offline", 0)),
-        user: crate::access::UserName::new("fleet").ok(),
+        user: UserName::new("fleet").ok(),
         ..session(None, 60)
     };
     let claims = names

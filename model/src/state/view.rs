@@ -5,6 +5,7 @@
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::ops;
 
@@ -24,6 +25,7 @@ use crate::cluster::log_limits::{LogLimits, NO_LOG_LIMITS};
 use crate::cluster::member::Member;
 use crate::cluster::profile::{Profile, Profiles};
 use crate::cluster::rebalance::Rebalance;
+use crate::cluster::shard_map::ShardMap;
 use crate::cluster::zone::Zone;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
@@ -81,6 +83,8 @@ pub(crate) struct ViewTables {
     pub(crate) replaced: Table<ReplacedMessages>,
     pub(crate) bans: Table<Bans>,
     pub(crate) log_layout: SingleRow<LogLayout>,
+    /// Absent until the first resize.
+    pub(crate) shard_map: SingleRow<ShardMap>,
     pub(crate) alarms: Table<LogAlarms>,
     pub(crate) log_limits: SingleRow<LogLimits>,
     pub(crate) quotas: SingleRow<Quotas>,
@@ -236,6 +240,7 @@ impl ClusterView {
             Change::AlarmCleared(alarm) => {
                 tables.alarms.remove(&alarm);
             }
+            Change::ShardMapSet(map) => tables.shard_map.set(Some(*map)),
             Change::LogLimitsSet(limits) => tables.log_limits.set(Some(*limits)),
             Change::QuotasSet(quotas) => tables.quotas.set(Some(quotas)),
             Change::ClockOffsetSet(offset) => tables.clock_offset.set(Some(offset)),
@@ -365,6 +370,19 @@ impl ClusterView {
     /// The shards of the message log and their replicas. `None` before the cluster is formed.
     pub const fn log_layout(&self) -> Option<&LogLayout> {
         self.tables.log_layout.get()
+    }
+
+    /// `None` if there is no message log.
+    pub fn shard_map(&self) -> Option<Cow<'_, ShardMap>> {
+        if let Some(map) = self.tables.shard_map.get() {
+            return Some(Cow::Borrowed(map));
+        }
+        let session_shards = self.log_layout()?.shard_count().saturating_sub(1);
+        Some(Cow::Owned(ShardMap::initial(session_shards)))
+    }
+
+    pub fn object_shard(&self) -> Option<u8> {
+        Some(self.shard_map()?.object_shard())
     }
 
     pub fn log_limits(&self) -> &LogLimits {
@@ -697,6 +715,7 @@ impl ViewTables {
             self.log_layout.digest(),
             self.alarms.digest(),
             self.log_limits.digest(),
+            self.shard_map.digest(),
             self.quotas.digest(),
             self.rebalance.digest(),
             self.clock_offset.digest(),

@@ -22,6 +22,7 @@
 //! they were one more shard.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quorate_model::ids::Offset;
 use quorate_model::session::Cursor;
@@ -84,6 +85,8 @@ pub(super) struct LogProgress {
 struct LastWithheld {
     offset: Offset,
     ids_per_shard: u16,
+    /// The first shard of a later generation, whose packet IDs can be any of this one's.
+    next_generation: u8,
 }
 
 impl LogProgress {
@@ -156,10 +159,11 @@ impl LogProgress {
         self.received.range(cursor..position).count() < MAX_RECEIVED
     }
 
-    pub(super) fn on_withheld(&mut self, position: LogPosition, shard_count: u8) {
+    pub(super) fn on_withheld(&mut self, position: LogPosition, generation: Range<u8>) {
         let last = LastWithheld {
             offset: position.offset,
-            ids_per_shard: PacketId::ids_per_shard(shard_count),
+            ids_per_shard: PacketId::ids_per_shard(generation.len() as u8),
+            next_generation: generation.end,
         };
         self.last_withheld.insert(position.shard, last);
     }
@@ -167,11 +171,16 @@ impl LogProgress {
     /// Whether listing this message could make a withheld one that the cursor has not passed seem
     /// finished. See [`Self::is_superseded`].
     pub(super) fn may_supersede_withheld(&self, position: LogPosition) -> bool {
-        self.last_withheld.get(&position.shard).is_some_and(|last| {
+        let in_same_shard = self.last_withheld.get(&position.shard).is_some_and(|last| {
             let cursor = self.resume_offset(position.shard, position.offset);
             let distance = position.offset.get() - cursor.get();
             cursor <= last.offset && distance >= u64::from(last.ids_per_shard)
-        })
+        });
+        let in_earlier_generation = self.last_withheld.iter().any(|(shard, last)| {
+            (last.next_generation..LogPosition::REPLAY_SHARD).contains(&position.shard)
+                && self.resume_offset(*shard, last.offset.next()) <= last.offset
+        });
+        in_same_shard || in_earlier_generation
     }
 
     pub(super) fn begin_withheld_release(&mut self, position: LogPosition) {
@@ -263,8 +272,9 @@ impl LogProgress {
         self.received.contains(&position) || self.outstanding.contains(&position)
     }
 
-    /// Whether a later message of the shard has taken this one's packet ID, which shows that this
-    /// one was finished. The two would otherwise wait for each other when the shard is read again.
+    /// Whether a later message has taken this one's packet ID, which shows that this one was
+    /// finished. The two would otherwise wait for each other when the shard is read again. The
+    /// shards of one generation share no IDs, and a later generation has higher numbers.
     pub(super) fn is_superseded(&self, position: LogPosition) -> bool {
         // A new replay starts at offset zero again, and its window has no ID twice.
         if position.shard == LogPosition::REPLAY_SHARD {
@@ -274,7 +284,7 @@ impl LogProgress {
             .maybe_committed
             .range(position..)
             .map(|(later, _)| later);
-        let mut later = later.take_while(|later| later.shard == position.shard);
+        let mut later = later.take_while(|later| later.shard != LogPosition::REPLAY_SHARD);
         later.any(|later| later.packet_id == position.packet_id && *later != position)
     }
 

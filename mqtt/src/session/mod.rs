@@ -39,6 +39,7 @@ mod will;
 mod window_budget;
 
 use std::num::NonZeroU16;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ack_order::AckWindow;
@@ -357,8 +358,8 @@ impl Session {
 
     /// Records that a log message is passed over but still owed. If the client may hold its packet
     /// ID, frees that for later messages. Follow with [`Input::Writable`].
-    pub fn withhold(&mut self, position: LogPosition, shard_count: u8) {
-        self.outbound().withhold(position, shard_count);
+    pub fn withhold(&mut self, position: LogPosition, generation: Range<u8>) {
+        self.outbound().withhold(position, generation);
     }
 
     pub const fn client_id(&self) -> &ClientId {

@@ -11,6 +11,7 @@
 //! read from the log again later.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
@@ -885,8 +886,8 @@ impl Outbound {
     }
 
     /// Unlike `release_unsent`, does not count the message as received.
-    pub(super) fn withhold(&mut self, position: LogPosition, shard_count: u8) {
-        self.log_progress.on_withheld(position, shard_count);
+    pub(super) fn withhold(&mut self, position: LogPosition, generation: Range<u8>) {
+        self.log_progress.on_withheld(position, generation);
         if self.log_progress.is_unconfirmed(position) && !self.is_in_flight(position.packet_id) {
             self.log_progress.begin_withheld_release(position);
             self.inflight.release(position.packet_id);

@@ -1,6 +1,7 @@
 //! MQTT framing: finds packet boundaries in a byte stream from the fixed header alone.
 
 use super::error::{DecodeError, Malformed};
+use crate::packet_id::PacketId;
 
 /// The largest number that a variable byte integer can hold.
 pub const MAX_VARIABLE_INTEGER: usize = 268_435_455;
@@ -33,6 +34,17 @@ impl Frame<'_> {
     /// Whether this is a PUBLISH at QoS 1 or 2.
     pub const fn is_reliable_publish(self) -> bool {
         self.is_publish() && self.first_byte & 0b0110 != 0
+    }
+
+    /// The packet ID of a QoS 2 PUBLISH with the DUP flag. `None` for any other, or a malformed one.
+    #[inline]
+    pub fn retransmitted_qos2_id(self) -> Option<PacketId> {
+        if !self.is_publish() || self.first_byte & 0b1110 != 0b1100 {
+            return None;
+        }
+        let (topic_len, rest) = self.body.split_first_chunk()?;
+        let after_topic = rest.get(usize::from(u16::from_be_bytes(*topic_len))..)?;
+        PacketId::new(u16::from_be_bytes(*after_topic.first_chunk()?))
     }
 
     pub const fn is_unsubscribe(self) -> bool {

@@ -9,15 +9,18 @@ import {
   status,
   unreachableNotice,
 } from '../lib/components.js';
+import { confirmDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
-import { count, printable } from '../lib/format.js';
+import { button, field } from '../lib/form.js';
+import { count, plural, printable } from '../lib/format.js';
 import { Resource, live } from '../lib/resource.js';
 import { api } from '../lib/session.js';
-import { bytesColumn, column, countColumn, table } from '../lib/table.js';
+import { bytesColumn, column, countColumn, table, tableFooter } from '../lib/table.js';
 
 /** @import { Column, Empty, TableSpec } from '../lib/table.js' */
 
 const SCRUB_POLL_INTERVAL_MS = 5_000;
+const RESIZE_POLL_INTERVAL_MS = 2_000;
 
 /** @type {TableSpec<Api.CoreScrub>} */
 const SCRUBS = {
@@ -45,11 +48,16 @@ export function shardsPage(signal) {
     (request) => api.get('cluster/scrub', {}, request),
     SCRUB_POLL_INTERVAL_MS,
   );
+  const sessionShards = new Resource(
+    signal,
+    (request) => api.get('cluster/shards', {}, request),
+    RESIZE_POLL_INTERVAL_MS,
+  );
   return {
     description:
       'Stores messages for persistent sessions, shared groups, streams, queues and sinks. Each shard is a Raft group.',
     content: [
-      h('div.card', live(topology, signal, shardTable)),
+      h('div.card', live(topology, signal, shardTable), live(sessionShards, signal, resizeView)),
       card(
         { title: 'Scrub', note: 'Each core verifies its data, and repairs it from the others.' },
         live(scrubs, signal, ({ cores, unreachable }) => [
@@ -59,6 +67,42 @@ export function shardsPage(signal) {
       ),
     ],
   };
+}
+
+/** @param {Api.SessionShards} shards */
+function resizeView({ current, available, resize }) {
+  const progress = resize && status(`Resizing to ${resize.target}: ${resize.stage}`, 'info');
+  const blocked = resize ? 'A resize is in progress.' : undefined;
+  return tableFooter(
+    inline(`${plural(current.length, 'shard')} for new messages of sessions`, progress),
+    button('Resize', () => startResize(current.length, available), { admin: true, blocked }),
+  );
+}
+
+/**
+ * @param {number} current
+ * @param {number} available
+ */
+function startResize(current, available) {
+  const hint = `New shards replace the present ones. This cluster can create ${available} more.`;
+  const limits = { min: 1, max: available, required: true };
+  confirmDialog({
+    title: 'Resize the message log',
+    text: [
+      'Clients stay connected, and no message is lost or reordered. ',
+      'Deliveries to persistent sessions pause for a moment.',
+    ],
+    fields: field('shards', 'Shards', { type: 'number', value: `${current}`, hint, ...limits }),
+    action: 'Resize',
+    submit: ({ shards }) => api.post('cluster/shards/resize', { shards: Number(shards) }),
+    done: 'Resize started',
+  });
+}
+
+/** @param {Api.ShardInfo} shard */
+function shardState({ leader, is_closed: isClosed }) {
+  if (!leader) return badge('No leader', 'bad');
+  return isClosed ? badge('Closed', 'info') : badge('Available', 'good');
 }
 
 /** @param {Api.Topology} topology */
@@ -85,9 +129,7 @@ function shardTable({ shards, nodes }) {
     column('Stores', (shard) =>
       shard.stores_objects ? 'Streams, queues, delayed' : 'Sessions, groups',
     ),
-    column('State', (shard) =>
-      shard.leader ? badge('Available', 'good') : badge('No leader', 'bad'),
-    ),
+    column('State', shardState),
     ...nodes.filter(isCore).map(replicaColumn),
     countColumn('Term', (shard) => largest(shard, 'term')),
     countColumn('Applied index', (shard) => largest(shard, 'applied')),

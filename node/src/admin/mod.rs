@@ -52,6 +52,7 @@ mod revocations;
 mod rule_info;
 mod safe_stop;
 mod search;
+mod shards;
 mod stats_history;
 mod throttle;
 mod tokens;
@@ -121,6 +122,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(revocations::router())
         .merge(safe_stop::router())
         .merge(tokens::router())
+        .merge(shards::router())
         .merge(upgrade::router())
         .merge(users::router())
         .with_state(local_node)

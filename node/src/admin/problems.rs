@@ -9,6 +9,7 @@ use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, 
 use quorate_model::access::command::AccessRejection;
 use quorate_model::admin::AdminRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
+use quorate_model::cluster::shard_map::ResizeRejection;
 use quorate_model::object::CatalogRejection;
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
@@ -239,6 +240,13 @@ pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
         Rejection::Admin(rejection) => from_admin_rejection(rejection),
         Rejection::Catalog(rejection) => from_catalog_rejection(rejection),
         Rejection::ConfigChanged => Problem::new(Code::TryAgain, rejection.to_string()),
+        Rejection::Resize(ResizeRejection::InProgress) => {
+            Problem::new(Code::Conflict, rejection.to_string())
+                .with_hint("run `quorate cluster resize` without options to follow it")
+        }
+        Rejection::Resize(ResizeRejection::TooManyShards { .. }) => {
+            Problem::new(Code::Usage, rejection.to_string())
+        }
         Rejection::NoSuchClient => {
             Problem::new(Code::NotFound, rejection.to_string()).with_hint(UNKNOWN_CLIENT_HINT)
         }

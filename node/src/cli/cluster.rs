@@ -1,5 +1,6 @@
 //! `quorate cluster`: inspects the cluster, removes members and rotates the CA. The larger commands
-//! are in `status`, `watch`, `monitor`, `discovery`, `drain`, `recover`, `scrub` and `upgrade`.
+//! are in `status`, `watch`, `monitor`, `discovery`, `drain`, `recover`, `scrub`, `shards` and
+//! `upgrade`.
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
@@ -11,6 +12,7 @@ use super::drain::{self, RebalanceArgs};
 use super::prompt::{Consent, confirm};
 use super::recover::{self, RecoverArgs};
 use super::scrub::{self, ScrubArgs};
+use super::shards::{self, ResizeArgs};
 use super::upgrade::{self, UpgradeCommand};
 use super::{monitor, status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
@@ -70,6 +72,8 @@ pub(super) enum ClusterCommand {
     Discovery(DiscoveryCommand),
     /// Even out the connections of the nodes, for example after adding one
     Rebalance(RebalanceArgs),
+    /// Change the number of shards that take messages for persistent sessions, while they are in use
+    Resize(ResizeArgs),
     /// Rebuild the cluster from the surviving cores, after a majority is lost for good
     Recover(RecoverArgs),
     /// Show when each core last verified its data, and the damage that it has found
@@ -121,6 +125,7 @@ pub(super) async fn run(
         }
         ClusterCommand::Discovery(command) => discovery::run(client, command, output).await,
         ClusterCommand::Rebalance(args) => drain::rebalance(&client, args, output).await,
+        ClusterCommand::Resize(args) => shards::resize(&client, args, output).await,
         ClusterCommand::Recover(args) => recover::run(&client, args, output).await,
         ClusterCommand::Scrub(args) => scrub::scrub(&client, args, output).await,
         ClusterCommand::DiscardLost(consent) => scrub::discard_lost(&client, consent, output).await,

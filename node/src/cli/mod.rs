@@ -35,6 +35,7 @@ mod revocations;
 mod routes;
 mod scrub;
 mod sessions;
+mod shards;
 mod status;
 mod tokens;
 mod trace;

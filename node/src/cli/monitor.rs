@@ -114,6 +114,8 @@ fn shard_table(shards: &[ShardInfo]) -> Table<'_, ShardInfo> {
         .left("STORES", |shard| {
             if shard.stores_objects {
                 "streams, queues"
+            } else if shard.is_closed {
+                "sessions (closed)"
             } else {
                 "sessions"
             }

@@ -63,6 +63,10 @@ struct Arguments {
     #[arg(long, requires = "full_cluster")]
     #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood", "zones"])]
     bit_rot: bool,
+    /// With --full-cluster: change the number of session shards during the load and its faults.
+    #[arg(long, requires = "full_cluster")]
+    #[arg(conflicts_with_all = ["backlog", "stream", "queue", "connectors", "flood", "zones", "bit_rot"])]
+    resize: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -148,6 +152,8 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, FullClusterPlan::connectors)
     } else if arguments.bit_rot {
         report::run_seeds(&options, FullClusterPlan::bit_rot)
+    } else if arguments.resize {
+        report::run_seeds(&options, FullClusterPlan::resize)
     } else if arguments.zones {
         report::run_seeds(&options, FullClusterPlan::zones)
     } else if arguments.flood {

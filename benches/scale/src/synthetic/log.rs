@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use quorate_model::ids::{Offset, Revision};
-use quorate_model::message_log::{CatchUpRead, LogLayout, LogRead, ReadDepth};
+use quorate_model::message_log::{CatchUpRead, LogRead, ReadDepth};
 use quorate_replicant::Replicant;
 use quorate_transport::{Backoff, LogError, MessageLog};
 use tokio::sync::mpsc::Sender;
@@ -57,8 +57,7 @@ impl LogReader {
         let mut backoff = Backoff::default();
         loop {
             let mut count = None;
-            self.replicant
-                .view(|view| count = view.log_layout().map(LogLayout::session_shard_count));
+            self.replicant.view(|view| count = view.object_shard());
             if let Some(count) = count {
                 return count;
             }

@@ -295,6 +295,8 @@ impl ClaimHandler<'_> {
     /// the tail.
     pub(crate) fn on_log_changed(&mut self) {
         let log = &self.shared.log;
+        log.refresh();
+        self.log_reader.sync(self.shared, self.sessions, self.turn);
         let needs_tail = !self.claims.for_log_ends.is_empty() || log.has_early_clients();
         if needs_tail && log.follow_tail() {
             for key in mem::take(&mut self.claims.for_log_ends) {
@@ -908,8 +910,7 @@ impl ClaimHandler<'_> {
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
     /// nothing if the session is already persistent on this node.
     fn restore_session(&mut self, session: SessionKey, grant: SessionGrant, holds: Vec<Hold>) {
-        self.log_reader.open(self.shared);
-        let shard_count = self.shared.log.shards().len();
+        let shard_count = self.log_reader.dispatched().len();
         let entry = &mut self.sessions[session];
         if entry.persistent.is_some() {
             return;
@@ -917,9 +918,9 @@ impl ClaimHandler<'_> {
         let checkpoint = grant.checkpoint;
         // Unfinished QoS 2 deliveries.
         let cursors = &checkpoint.cursors;
-        let shards = shard_count as u8;
-        let received = qos2_positions(cursors, |cursor| &cursor.received, shards);
-        let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, shards);
+        let position = |shard, offset| self.shared.log.position(shard, offset);
+        let received = qos2_positions(cursors, |cursor| &cursor.received, position);
+        let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, position);
         entry.session.make_persistent(&received);
         if grant.is_rolled_back {
             entry.session.mark_rolled_back();

@@ -17,10 +17,12 @@ use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
 use crate::messaging::forwarding::{Forwarder, LARGE_PUBLISH_BYTES, LinkUser};
+use crate::messaging::persistent;
 use crate::messaging::persistent::LogReader;
 use crate::shared::Shared;
 use crate::state::connection::{
     Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received, Resource,
+    Retransmissions,
 };
 use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
@@ -111,6 +113,7 @@ impl PacketHandler<'_> {
 
     #[inline]
     pub(crate) fn next<'b>(&mut self, key: ConnectionKey, bytes: &'b [u8]) -> Next<'b> {
+        self.follow_resize(key);
         let Some(connection) = self.connections.get(key) else {
             return Next::Skip(bytes.len());
         };
@@ -330,7 +333,10 @@ impl PacketHandler<'_> {
     fn must_enqueue(&self, connection: &Connection, session: SessionKey, frame: Frame<'_>) -> bool {
         let sequencer = &connection.sequencer;
         // A cheap check that rules out most packets; `must_wait` below makes the decision.
-        if !sequencer.may_delay(frame, self.turn.is_fenced() || self.turn.awaits_policy()) {
+        let may_follow_resize = self.sessions[session].log_shards != self.turn.log_shards()
+            || frame.retransmitted_qos2_id().is_some();
+        let has_barriers = self.turn.is_fenced() || self.turn.awaits_policy() || may_follow_resize;
+        if !sequencer.may_delay(frame, has_barriers) {
             return false;
         }
         // While the node is fenced, a QoS 0 message may overtake other messages that wait only for
@@ -357,6 +363,40 @@ impl PacketHandler<'_> {
                 || self.log_reader.expects_addressed_echo(session),
             // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
             expects_echo: self.log_reader.expects_echo(session),
+            awaits_old_shard: entry.log_shards != self.turn.log_shards(),
+            retransmissions: self.retransmissions(entry),
+        }
+    }
+
+    fn retransmissions(&self, entry: &SessionEntry) -> Retransmissions {
+        if persistent::former_shards(entry, self.shared)
+            .next()
+            .is_none()
+        {
+            return Retransmissions::All;
+        }
+        match entry.persistent.as_ref().and_then(|state| state.probe) {
+            Some(probe)
+                if probe.outstanding == 0
+                    && probe.log_shards == entry.log_shards
+                    && entry.connection == Some(probe.connection) =>
+            {
+                Retransmissions::Only(probe.packet_id)
+            }
+            _ => Retransmissions::None,
+        }
+    }
+
+    /// Moves the connection's client to the current generation of shards, once it has no
+    /// unacknowledged publish. Must precede a look at its barriers.
+    #[inline]
+    fn follow_resize(&mut self, key: ConnectionKey) {
+        if let Some(session) = self.connections.session(key)
+            && let entry = &mut self.sessions[session]
+            && entry.log_shards != self.turn.log_shards()
+            && !entry.session.has_unsent_acks()
+        {
+            entry.log_shards = self.turn.log_shards();
         }
     }
 
@@ -370,8 +410,8 @@ impl PacketHandler<'_> {
         if !self.connections.enqueue(key, frame) {
             return self.pause(key, PauseReason::Stalled);
         }
-        if self.turn.is_fenced() {
-            // `next_queued` may let the packet overtake.
+        if self.turn.is_fenced() || frame.retransmitted_qos2_id().is_some() {
+            // `next_queued` may let the packet overtake, or it may need a probe.
             self.connections.wake(key);
         }
         if frame.is_subscription_change() {
@@ -486,6 +526,7 @@ impl PacketHandler<'_> {
     /// Returns the oldest queued packet, unless it must still wait or backpressure applies.
     pub(crate) fn next_queued(&mut self, key: ConnectionKey) -> Option<QueuedPacket> {
         loop {
+            self.follow_resize(key);
             let connection = self.connections.get(key)?;
             let may_proceed = !connection.is_paused() && !connection.is_overdrawn();
             let session = connection.session().filter(|_| may_proceed)?;

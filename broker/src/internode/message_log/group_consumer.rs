@@ -306,6 +306,12 @@ impl GroupConsumer {
         self.is_report_due = true;
     }
 
+    /// The groups that are being consumed, each with the number of its connected members.
+    pub(crate) fn active_groups(&self) -> impl Iterator<Item = (&TopicFilter, u32)> {
+        let active = self.groups.iter().filter(|(_, state)| !state.is_retired);
+        active.map(|(group, state)| (group, state.connected_members))
+    }
+
     /// Stops consuming the group.
     pub(crate) fn retire(&mut self, group: &TopicFilter) {
         if let Some(state) = self.groups.get_mut(group)

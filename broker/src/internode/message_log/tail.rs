@@ -24,7 +24,7 @@ pub(crate) struct Tail(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    is_started: bool,
+    stage: Stage,
     /// The offset up to which the shard has been fetched. `None` until the shard's end is known.
     next: Option<Offset>,
     /// The revision of the cluster state that a core must have applied before it serves a fetch, so
@@ -36,6 +36,17 @@ struct State {
     delivered: Offset,
     /// A reactor waits for `delivered` to advance.
     is_watched: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Unused,
+    /// The first fetch waits until the shards of the earlier generations have been delivered.
+    Held,
+    Fetching,
+    /// The shard is closed, and the tail has no more to bring.
+    Finished,
 }
 
 /// The messages returned by one fetch, shared by all reactors.
@@ -79,16 +90,58 @@ impl Tail {
     /// the shard's end offset.
     pub(crate) fn start(&self, shard: u8, from: Option<Offset>) -> Option<LogRead> {
         let mut state = self.0.lock();
-        if state.is_started {
+        if state.stage != Stage::Unused {
             return None;
         }
-        state.is_started = true;
+        state.stage = Stage::Fetching;
         state.next = from;
         Some(state.next_fetch(shard))
     }
 
-    pub(crate) fn is_started(&self) -> bool {
-        self.0.lock().is_started
+    /// Like `start` at the shard's beginning, but the first request comes from [`Self::release`].
+    pub(crate) fn hold(&self) {
+        let mut state = self.0.lock();
+        if state.stage == Stage::Unused {
+            state.stage = Stage::Held;
+            state.next = Some(Offset::default());
+        }
+    }
+
+    pub(crate) fn release(&self, shard: u8) -> Option<LogRead> {
+        let mut state = self.0.lock();
+        if state.stage != Stage::Held {
+            return None;
+        }
+        state.stage = Stage::Fetching;
+        Some(state.next_fetch(shard))
+    }
+
+    /// Takes the place of `start` for a shard that is closed at `end`.
+    pub(crate) fn skip_to(&self, end: Offset) {
+        let mut state = self.0.lock();
+        if state.stage == Stage::Unused {
+            state.stage = Stage::Finished;
+            state.next = Some(end);
+            state.delivered = end;
+        }
+    }
+
+    /// Ends the tail, instead of sending the request from `finish_dispatch`.
+    pub(crate) fn finish(&self) {
+        self.0.lock().stage = Stage::Finished;
+    }
+
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.0.lock().stage == Stage::Fetching
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.lock().stage == Stage::Finished
+    }
+
+    /// The offset before which all reactors have delivered the shard, apart from their broadcasts.
+    pub(crate) fn delivered(&self) -> Offset {
+        self.0.lock().delivered
     }
 
     /// Makes the fetches that are sent from now on cover a session claimed at `claim_revision`.

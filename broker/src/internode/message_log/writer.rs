@@ -14,6 +14,7 @@ use quorate_model::ids::{Epoch, Revision, SessionId, Timestamp};
 use quorate_model::message_log::{
     MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage, Urgency,
 };
+use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::AckToken;
 
@@ -22,7 +23,7 @@ use quorate_mqtt::time::MonotonicTime;
 use super::object_windows::WindowCharge;
 use crate::internode::batching::{Batcher, Patience};
 use crate::internode::queue_load::QueueLoad;
-use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
+use crate::util::ids::{ConnectionKey, PendingAckId, ReactorNumber, SessionHandle};
 
 /// The size limit of one batch, unless a single message is larger.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
@@ -45,7 +46,16 @@ pub(crate) enum LogWaiter {
         /// `Failed` until `record_id_outcomes` is called.
         outcome: IdOutcome,
     },
+    /// A retransmission that waits to learn whether a shard of an earlier generation has it.
+    Probe {
+        session: SessionHandle,
+        probe: ProbeId,
+        outcome: IdOutcome,
+    },
 }
+
+/// Tells the probes of one session apart.
+pub(crate) type ProbeId = (ConnectionKey, PacketId);
 
 impl LogWaiter {
     pub(crate) const fn is_message(&self) -> bool {
@@ -59,8 +69,8 @@ pub(crate) struct IdWaiter {
     pub(crate) ack_token: AckToken,
     pub(crate) operation: IdOperation,
     pub(crate) received_at: MonotonicTime,
-    /// Set if the response waits for two shards. Both waiters have the same value.
-    pub(crate) pair: Option<u32>,
+    /// Set if the response waits for several shards. All their waiters have the same value.
+    pub(crate) joint: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +81,7 @@ pub(crate) enum IdOperation {
     Lookup { refusal: ReasonCode },
 }
 
-/// The outcome of an `IdOperation`. That of a pair is the lesser of its two.
+/// The outcome of an `IdOperation`. That of a joint one is the least of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum IdOutcome {
     /// The operation may or may not be in the log.
@@ -91,11 +101,16 @@ pub(crate) fn record_id_outcomes(waiters: &mut LogWaiters, replies: &[ShardReply
         _ => None,
     });
     for (_, waiter) in waiters {
-        if let LogWaiter::Id { waiter, outcome } = waiter {
-            *outcome = match waiter.operation {
-                IdOperation::Release { .. } => IdOutcome::Succeeded,
-                IdOperation::Lookup { .. } => lookups.next().unwrap_or(IdOutcome::Failed),
-            };
+        let mut next_lookup = || lookups.next().unwrap_or(IdOutcome::Failed);
+        match waiter {
+            LogWaiter::Message(_) => {}
+            LogWaiter::Id { waiter, outcome } => {
+                *outcome = match waiter.operation {
+                    IdOperation::Release { .. } => IdOutcome::Succeeded,
+                    IdOperation::Lookup { .. } => next_lookup(),
+                };
+            }
+            LogWaiter::Probe { outcome, .. } => *outcome = next_lookup(),
         }
     }
 }
@@ -286,6 +301,12 @@ impl LogWriter {
     #[inline]
     pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
         self.load.is_congested(reactor, MAX_BATCH_BYTES) || self.is_shard_overfull()
+    }
+
+    /// Whether publishers wait for at least half as much as makes the queue congested, although the
+    /// shard has room.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.load.total() >= MAX_BATCH_BYTES / 2 && !self.is_shard_overfull()
     }
 
     fn remove_from_load(&self, batch: &mut LogBatch) {

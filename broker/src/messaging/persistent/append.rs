@@ -12,6 +12,9 @@
 //! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
 //! IDs carry the session's epoch, and the log ignores entries with an outdated one. A *lookup*
 //! entry asks whether an ID is unreleased.
+//!
+//! After a resize, a client's *former* shards may still hold its IDs. A retransmission therefore
+//! waits for a *probe* of them, and goes to the one that has it. See `docs/design/resize.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -33,14 +36,16 @@ use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::batching::Patience;
-use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter, LogWaiter, WindowCharge};
+use crate::internode::message_log::{
+    IdOperation, IdOutcome, IdWaiter, LogWaiter, ProbeId, WindowCharge,
+};
 use crate::internode::proposals::{AppendSlot, Continuation};
 use crate::messaging::forwarding::Forwarder;
 use crate::shared::Shared;
 use crate::state::connection::{Connections, Resource};
-use crate::state::session::{IdHolder, Sessions};
+use crate::state::session::{IdHolder, Probe, SessionEntry, Sessions};
 use crate::state::turn::{Effect, Turn};
-use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle, SessionKey};
 
 /// Larger messages do not fit into a log entry.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
@@ -113,9 +118,9 @@ pub(crate) struct Appender {
     queues: Vec<AppendQueue>,
     /// The addressees and readers of the wills that are being written.
     will_recipients: BTreeMap<PendingAckId, BTreeMap<NodeId, WillRecipient>>,
-    /// The pairs of `IdWaiter`s of which only one has had its outcome.
-    half_finished: BTreeMap<u32, IdOutcome>,
-    last_pair: u32,
+    /// For each operation on several shards: how many have yet to answer, and the least outcome.
+    joints: BTreeMap<u32, (usize, IdOutcome)>,
+    last_joint: u32,
 }
 
 /// One shard's entries that wait, in order, behind a message whose retain command is in flight.
@@ -145,6 +150,11 @@ enum LogEntry {
     },
     /// A release or a lookup.
     Id { id: PublishId, waiter: IdWaiter },
+    Probe {
+        id: PublishId,
+        session: SessionHandle,
+        probe: ProbeId,
+    },
     /// A message that has failed. It stays queued so that the sequence numbers remain valid.
     Discarded { message_bytes: usize },
 }
@@ -165,7 +175,7 @@ impl LogEntry {
                 filters,
                 append,
             } => topic.len() + filters.get().as_str().len() + append.record.len(),
-            Self::Id { .. } => 0,
+            Self::Id { .. } | Self::Probe { .. } => 0,
             Self::Discarded { message_bytes } => *message_bytes,
         }
     }
@@ -240,21 +250,30 @@ impl Appender {
         self.will_recipients.remove(&ack_id).unwrap_or_default()
     }
 
-    /// Records the outcome of one release or lookup. Returns that of its `pair`, or `None` while the
-    /// other's is outstanding.
+    fn start_joint(&mut self, shards: usize) -> u32 {
+        self.last_joint = self.last_joint.wrapping_add(1);
+        self.joints
+            .insert(self.last_joint, (shards, IdOutcome::Succeeded));
+        self.last_joint
+    }
+
+    /// Records the outcome of one release or lookup. Returns that of its `joint`, or `None` while
+    /// another shard's is outstanding.
     pub(crate) fn join_outcomes(
         &mut self,
-        pair: Option<u32>,
+        joint: Option<u32>,
         outcome: IdOutcome,
     ) -> Option<IdOutcome> {
-        let Some(pair) = pair else {
+        let Some(joint) = joint else {
             return Some(outcome);
         };
-        let Some(other) = self.half_finished.remove(&pair) else {
-            self.half_finished.insert(pair, outcome);
+        let (outstanding, least) = self.joints.get_mut(&joint)?;
+        *outstanding -= 1;
+        *least = outcome.min(*least);
+        if *outstanding > 0 {
             return None;
-        };
-        Some(outcome.min(other))
+        }
+        self.joints.remove(&joint).map(|(_, least)| least)
     }
 
     /// Queues a retained message until its retain command has completed. A session whose
@@ -287,6 +306,25 @@ impl Appender {
     }
 }
 
+/// The client's shards in the generations before its current one, in which its session has existed.
+pub(crate) fn former_shards<'a>(
+    entry: &SessionEntry,
+    shared: &'a Shared,
+) -> impl Iterator<Item = u8> + use<'a> {
+    let session = entry.persistent.as_ref().map(|persistent| persistent.id());
+    let client = ClientHash::from_client(entry.session.client_id());
+    let log = &shared.log;
+    let mut later = log.generation_before(entry.log_shards);
+    std::iter::from_fn(move || {
+        let successor =
+            later.filter(|later| session.is_some_and(|id| !id.is_after(later.since)))?;
+        // The object shard lies between the first two generations.
+        let mut ends = (0..=successor.shards.start).rev();
+        later = ends.find_map(|end| log.generation_before(end));
+        Some(later?.shard_of(client.0))
+    })
+}
+
 pub(crate) struct AppendHandler<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) turn: &'a mut Turn,
@@ -307,7 +345,7 @@ impl AppendHandler<'_> {
         if message.meta.qos == QoS::AtMostOnce && !self.shared.config.mqtt.keep_qos_0 {
             return None;
         }
-        let shard = self.shard(message.meta.publisher)?;
+        let shard = self.shard(message.meta.publisher, session, ack_token)?;
         Some(self.source_in(shard, session, ack_token))
     }
 
@@ -340,13 +378,135 @@ impl AppendHandler<'_> {
         }
     }
 
-    /// The shard that holds a client's messages, or `None` if there is no log yet.
-    pub(crate) fn shard(&self, client: Option<ClientHash>) -> Option<u8> {
-        let shard_count = self.shared.log.shards().len() as u64;
-        let shard = client
-            .map_or(0, |client| client.0)
-            .checked_rem(shard_count)?;
-        Some(shard as u8)
+    /// The shard for a client's message, or `None` if there is no log yet.
+    pub(crate) fn shard(
+        &self,
+        client: Option<ClientHash>,
+        session: Option<SessionKey>,
+        ack_token: Option<AckToken>,
+    ) -> Option<u8> {
+        let entry = session.map(|session| &self.sessions[session]);
+        if let Some((entry, ack_token)) = entry.zip(ack_token)
+            && let Some(persistent) = &entry.persistent
+            && let packet_id = ack_token.packet_id()
+            && let Some(probe) = persistent.probe
+            && probe.packet_id == packet_id
+            && entry.connection == Some(probe.connection)
+        {
+            let has_id =
+                |shard: &u8| persistent.is_marked_unreleased(packet_id, IdHolder::Shard(*shard));
+            if let Some(former) = former_shards(entry, self.shared).find(has_id) {
+                return Some(former);
+            }
+        }
+        // Only a message with an ack waits for the client's earlier ones, and so stays with them.
+        let entry = entry.filter(|_| ack_token.is_some());
+        let log_shards = entry.map_or(self.turn.log_shards(), |entry| entry.log_shards);
+        self.shard_in(log_shards, client)
+    }
+
+    /// The client's shard in the generation that ends at `log_shards`.
+    fn shard_in(&self, log_shards: u8, client: Option<ClientHash>) -> Option<u8> {
+        let log = &self.shared.log;
+        // A reactor that has yet to learn of the log takes its current generation.
+        let generation = log.generation_before(log_shards);
+        let generation = generation.or_else(|| log.open()?.last()?.generation())?;
+        Some(generation.shard_of(client.map_or(0, |client| client.0)))
+    }
+
+    /// Starts a probe for the retransmission at the front of the connection's queue, if it needs one.
+    pub(crate) fn probe(&mut self, connection: ConnectionKey, packet_id: PacketId) {
+        let Some(session) = self.connections.session(connection) else {
+            return;
+        };
+        let entry = &self.sessions[session];
+        let Some(id) = self.publish_id(session, packet_id) else {
+            return;
+        };
+        let shards: Vec<u8> = former_shards(entry, self.shared).collect();
+        let probe = Probe {
+            connection,
+            packet_id,
+            log_shards: entry.log_shards,
+            outstanding: shards.len() as u8,
+        };
+        let is_running = |other: Probe| other.connection == connection && other.outstanding > 0;
+        let is_done = |other: Probe| {
+            other
+                == Probe {
+                    outstanding: 0,
+                    ..probe
+                }
+        };
+        let handle = self.sessions.handle(session);
+        let Some(persistent) = &mut self.sessions[session].persistent else {
+            return;
+        };
+        if shards.is_empty()
+            || persistent
+                .probe
+                .is_some_and(|other| is_running(other) || is_done(other))
+        {
+            return;
+        }
+        persistent.probe = Some(probe);
+        let probe = (connection, packet_id);
+        for shard in shards {
+            let queue = self.appender.queue(shard);
+            if queue.entries.is_empty() {
+                self.write_probe(shard, id, handle, probe);
+            } else {
+                queue.push(
+                    LogEntry::Probe {
+                        id,
+                        session: handle,
+                        probe,
+                    },
+                    true,
+                );
+            }
+        }
+    }
+
+    fn write_probe(&self, shard: u8, id: PublishId, session: SessionHandle, probe: ProbeId) {
+        let id = self.with_current_epoch(id, Some(session));
+        let waiter = LogWaiter::Probe {
+            session,
+            probe,
+            outcome: IdOutcome::Failed,
+        };
+        let writer = &self.shared.log.shard(shard).writer;
+        writer.look_up(id, (self.turn.reactor(), waiter), Patience::None);
+    }
+
+    pub(crate) fn on_probed(
+        &mut self,
+        shard: u8,
+        session: SessionHandle,
+        (connection, packet_id): ProbeId,
+        outcome: IdOutcome,
+    ) {
+        let entry = self.sessions.resolve_mut(session);
+        let entry = entry.filter(|entry| entry.connection == Some(connection));
+        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+            return;
+        };
+        match outcome {
+            IdOutcome::Succeeded => persistent.mark_unreleased(packet_id, IdHolder::Shard(shard)),
+            IdOutcome::NotFound => {
+                persistent.take_unreleased(packet_id, IdHolder::Shard(shard));
+            }
+            IdOutcome::Failed => {
+                let reason = ReasonCode::ServerBusy;
+                return self
+                    .sessions
+                    .disconnect(session.key, reason, self.connections, self.turn);
+            }
+        }
+        if let Some(probe) = &mut persistent.probe {
+            probe.outstanding -= 1;
+        }
+        self.connections.wake(connection);
     }
 
     /// The ID by which the log deduplicates a QoS 2 publish. `None` unless the session is
@@ -542,11 +702,12 @@ impl AppendHandler<'_> {
         }
     }
 
-    /// The shards that can hold the client's messages.
+    /// The shards to which the client's new messages go.
     fn shards_of(&self, session: SessionKey) -> impl Iterator<Item = u8> + use<> {
         let client = ClientHash::from_client(self.sessions[session].session.client_id());
         let object_shard = self.shared.log.object_shard();
-        self.shard(Some(client)).into_iter().chain(object_shard)
+        let session_shard = self.shard_in(self.sessions[session].log_shards, Some(client));
+        session_shard.into_iter().chain(object_shard)
     }
 
     /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
@@ -598,6 +759,9 @@ impl AppendHandler<'_> {
                 LogEntry::Id { id, waiter } => {
                     self.write_id_operation(slot.shard, id, waiter);
                 }
+                LogEntry::Probe { id, session, probe } => {
+                    self.write_probe(slot.shard, id, session, probe);
+                }
                 LogEntry::Discarded { .. } => {}
             }
         }
@@ -623,6 +787,16 @@ impl AppendHandler<'_> {
         // PUBLISH.
         if reason != ReasonCode::Success {
             self.mark_unreleased_everywhere(session, ack_token.packet_id(), true);
+            for shard in former_shards(&self.sessions[session], self.shared) {
+                self.mark_unreleased(session, ack_token.packet_id(), shard);
+            }
+        }
+        // The packet ID's next message is a new one.
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            let packet_id = ack_token.packet_id();
+            persistent
+                .probe
+                .take_if(|probe| probe.packet_id == packet_id && probe.outstanding == 0);
         }
         if !self.start_release(session, ack_token, None) {
             let input = Input::ReleaseCommitted(ack_token);
@@ -640,7 +814,6 @@ impl AppendHandler<'_> {
         ack_token: AckToken,
         refusal: Option<ReasonCode>,
     ) -> bool {
-        let shards = self.shards_of(session);
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return false;
         };
@@ -649,9 +822,7 @@ impl AppendHandler<'_> {
             self.release_retained_id(session, ack_token, refusal);
             return true;
         }
-        let marked =
-            shards.filter(|shard| persistent.take_unreleased(packet_id, IdHolder::Shard(*shard)));
-        let marked: Vec<u8> = marked.collect();
+        let marked = persistent.take_unreleased_shards(packet_id);
         self.start_id_operation(
             session,
             ack_token,
@@ -671,7 +842,7 @@ impl AppendHandler<'_> {
             session: self.sessions.handle(session),
             ack_token,
             operation: IdOperation::Release { refusal },
-            pair: None,
+            joint: None,
         };
         let entry = &mut self.sessions[session];
         let command = Command::ReleaseRetainedId {
@@ -711,24 +882,16 @@ impl AppendHandler<'_> {
         operation: IdOperation,
         shards: &[u8],
     ) -> bool {
-        assert!(
-            shards.len() <= 2,
-            "a client publishes to at most two shards"
-        );
         let Some(id) = self.publish_id(session, ack_token.packet_id()) else {
             return false;
         };
-        let mut pair = None;
-        if shards.len() == 2 {
-            self.appender.last_pair = self.appender.last_pair.wrapping_add(1);
-            pair = Some(self.appender.last_pair);
-        }
+        let joint = (shards.len() > 1).then(|| self.appender.start_joint(shards.len()));
         let waiter = IdWaiter {
             received_at: self.turn.now(),
             session: self.sessions.handle(session),
             ack_token,
             operation,
-            pair,
+            joint,
         };
         for shard in shards {
             if self.append_id_operation(*shard, id, waiter) {

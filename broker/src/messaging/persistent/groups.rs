@@ -71,6 +71,15 @@ impl GroupHandler<'_> {
         self.arm_timer();
     }
 
+    /// Consumes the groups from the shards that a resize has added.
+    pub(crate) fn on_log_changed(&mut self) {
+        let known = self.groups.consumers.len();
+        if known > 0 && known < self.shared.log.shards().len() {
+            self.open_consumers();
+            self.send_all_requests();
+        }
+    }
+
     /// The view's revision, if the group is logged.
     fn logged_at(&self, group: &TopicFilter) -> Option<Revision> {
         let mut revision = None;
@@ -94,8 +103,10 @@ impl GroupHandler<'_> {
         {
             self.groups.direct.remove(group);
             self.groups.min_revision = revision;
-            for consumer in &mut self.groups.consumers {
-                consumer.activate(group, connected);
+            for (shard, consumer) in (0..).zip(&mut self.groups.consumers) {
+                if self.shared.log.shard(shard).generation().is_some() {
+                    consumer.activate(group, connected);
+                }
             }
             return;
         }
@@ -115,10 +126,11 @@ impl GroupHandler<'_> {
         let reactor = self.turn.reactor();
         let shard_count = shared.log.open().map_or(0, <[_]>::len);
         for shard in self.groups.consumers.len()..shard_count {
-            // The windows of all shards together fit into the queue of a single member.
+            let generation = shared.log.peers_of(shard as u8);
+            // The windows of a generation's shards together fit into the queue of a single member.
             let limits = &shared.limits.get();
             let by_count = limits.max_queue_messages.saturating_mul(MIN_MESSAGE_COST);
-            let window = limits.max_queue_bytes.min(by_count) / shard_count;
+            let window = limits.max_queue_bytes.min(by_count) / generation.len().max(1);
             let config = ConsumerConfig {
                 max_window: window.clamp(1, MAX_WINDOW) as u64,
                 stuck_after_ms: match placement(shared) {
@@ -134,7 +146,13 @@ impl GroupHandler<'_> {
                     mailboxes[reactor.index()].push(ReactorEvent::GroupOutcomes { shard });
                 }
             });
-            let consumer = GroupConsumer::new(config, ledger, shared.log.leased_bytes());
+            let mut consumer = GroupConsumer::new(config, ledger, shared.log.leased_bytes());
+            // The object shard has no groups. Any other takes over those of the first.
+            let first = self.groups.consumers.first();
+            let active = first.into_iter().flat_map(GroupConsumer::active_groups);
+            for (group, connected) in active.filter(|_| !generation.is_empty()) {
+                consumer.activate(group, connected);
+            }
             self.groups.consumers.push(consumer);
         }
         shard_count > 0

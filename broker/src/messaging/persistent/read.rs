@@ -35,7 +35,7 @@ use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::mailbox::Path;
 use crate::state::routing::{LogOrigin, Recipients};
-use crate::state::session::{LogStamp, Reading, SessionEntry, Sessions, Target};
+use crate::state::session::{LogStamp, PersistentSession, Reading, SessionEntry, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
@@ -87,12 +87,63 @@ impl Default for LogReader {
 }
 
 impl LogReader {
-    /// Initialises the state for each shard, once the message log exists.
-    pub(crate) fn open(&mut self, shared: &Shared) {
-        let shard_count = shared.log.open().map_or(0, <[_]>::len);
-        if self.dispatched.len() < shard_count {
-            self.init_shards(shard_count);
+    /// Catches up with the shards that the node knows of, and with those whose tail has finished.
+    pub(crate) fn sync(&mut self, shared: &Shared, sessions: &mut Sessions, turn: &mut Turn) {
+        let shards = shared.log.shards();
+        if self.dispatched.len() < shards.len() {
+            self.add_shards(shards.len(), sessions);
+            turn.set_log_shards(shards.len() as u8);
         }
+        for (number, shard) in (0..).zip(shards) {
+            let Some(end) = shard.end().filter(|_| shard.tail.is_finished()) else {
+                continue;
+            };
+            let index = usize::from(number);
+            self.pass_to(number, self.passed[index].max(end));
+            for session in mem::take(&mut self.uncovered[index]) {
+                if sessions.contains(session) {
+                    self.join_tail_or_read(session.key, sessions, shared);
+                }
+            }
+        }
+    }
+
+    fn add_shards(&mut self, count: usize, sessions: &mut Sessions) {
+        let previous = self.dispatched.len();
+        self.init_shards(count);
+        for key in sessions.keys() {
+            let entry = sessions.get_mut(key);
+            let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+                continue;
+            };
+            persistent.add_shards(count);
+            if persistent.reading() != Reading::Stopped && !persistent.is_tailing() {
+                for uncovered in &mut self.uncovered[previous..] {
+                    uncovered.push(sessions.handle(key));
+                }
+            }
+        }
+    }
+
+    /// Returns how many shards the session may read: those of each generation whose predecessors it
+    /// has read to their ends. It leaves the closed shards that it has finished, by tailing them.
+    fn readable_shards(&self, persistent: &mut PersistentSession, shared: &Shared) -> usize {
+        let mut readable = self.dispatched.len();
+        for (number, dispatched) in self.dispatched.iter().enumerate() {
+            if number == readable {
+                break;
+            }
+            let shard = shared.log.shard(number as u8);
+            if let Some(end) = shard.end().filter(|end| self.passed[number] >= *end) {
+                persistent.cover(number, end);
+                persistent.try_join_tail(number, *dispatched);
+            }
+            let next = persistent.next_offset(number, *dispatched);
+            if shard.end().is_none_or(|end| next < end) {
+                readable = shared.log.peers_of(number as u8).end.into();
+            }
+        }
+        readable
     }
 
     fn init_shards(&mut self, shard_count: usize) {
@@ -145,14 +196,16 @@ impl LogReader {
             Reading::Paused => ReadDepth::All,
             Reading::Stopped => {
                 for (shard, uncovered) in shared.log.shards().iter().zip(&mut self.uncovered) {
-                    shard.tail.cover(claim_revision);
-                    uncovered.push(handle);
+                    if !shard.tail.is_finished() {
+                        shard.tail.cover(claim_revision);
+                        uncovered.push(handle);
+                    }
                 }
                 ReadDepth::Recent
             }
         };
         self.paused.remove(&session);
-        self.queue_read(session, depth, sessions);
+        self.queue_read(session, depth, sessions, shared);
     }
 
     /// Restarts the session's reads after this node has claimed the session again, so that they are
@@ -253,15 +306,24 @@ impl LogReader {
         })
     }
 
-    /// Queues a read of the shards that the session does not tail.
-    fn queue_read(&mut self, session: SessionKey, depth: ReadDepth, sessions: &Sessions) {
-        let entry = &sessions[session];
-        let Some(persistent) = &entry.persistent else {
+    /// Queues a read of the shards that the session may read, and does not tail.
+    fn queue_read(
+        &mut self,
+        session: SessionKey,
+        depth: ReadDepth,
+        sessions: &mut Sessions,
+        shared: &Shared,
+    ) {
+        let entry = &mut sessions[session];
+        let Some(persistent) = &mut entry.persistent else {
             return;
         };
+        let readable = self.readable_shards(persistent, shared);
+        let mut next = persistent.lagging_positions();
+        next.retain(|position| usize::from(position.shard) < readable);
         let cursor = CatchUpCursor {
             client: entry.session.client_id().clone(),
-            next: persistent.lagging_positions(),
+            next,
             claim_revision: entry.epoch.revision(),
             caught_up_messages: persistent.caught_up_messages(),
         };
@@ -272,18 +334,19 @@ impl LogReader {
 
     /// Lets a session that has read to the end of the log, and waits for nothing else, join the
     /// tail wherever it can. Queues another read if the tail has moved on meanwhile.
-    fn join_tail_or_read(&mut self, session: SessionKey, sessions: &mut Sessions) {
+    fn join_tail_or_read(&mut self, session: SessionKey, sessions: &mut Sessions, shared: &Shared) {
         let Some(persistent) = &mut sessions[session].persistent else {
             return;
         };
         if persistent.reading() != Reading::Active || self.is_queued(session) {
             return;
         }
-        for (shard, dispatched) in self.dispatched.iter().enumerate() {
+        let readable = self.readable_shards(persistent, shared);
+        for (shard, dispatched) in self.dispatched.iter().enumerate().take(readable) {
             persistent.try_join_tail(shard, *dispatched);
         }
         if persistent.has_gap() {
-            self.queue_read(session, ReadDepth::Recent, sessions);
+            self.queue_read(session, ReadDepth::Recent, sessions, shared);
         }
     }
 
@@ -312,7 +375,8 @@ impl LogReader {
         if !self.recent_reads.is_round_due() && !self.backlog_reads.is_round_due() {
             return;
         }
-        let shard_count = self.dispatched.len().max(1) as u64;
+        let current = shared.log.generation_before(self.dispatched.len() as u8);
+        let shard_count = current.map_or(1, |current| current.shards.len()) as u64;
         let max_session_kib = self.read_ahead_share(shared).and_then(|share| {
             let kib = MIN_READ_KIB.max((share / shard_count) >> 10);
             NonZeroU16::new(u16::try_from(kib).ok()?)
@@ -380,7 +444,9 @@ impl ReadHandler<'_> {
     /// Starts a tail batch. Call `deliver_tail_message` for each of its messages, then
     /// `finish_tail_batch`. That may take several turns, but no other batch may start meanwhile.
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
-        self.log_reader.open(self.shared);
+        if self.log_reader.dispatched.len() < self.shared.log.shards().len() {
+            self.log_reader.sync(self.shared, self.sessions, self.turn);
+        }
         batch
             .retained_recorded
             .call_once(|| self.record_pending_retained(batch));
@@ -402,7 +468,7 @@ impl ReadHandler<'_> {
             };
             if batch.covers(claim_revision) {
                 persistent.cover(shard, from);
-                reader.join_tail_or_read(session.key, self.sessions);
+                reader.join_tail_or_read(session.key, self.sessions, self.shared);
             } else {
                 reader.uncovered[shard].push(session);
             }
@@ -607,7 +673,8 @@ impl ReadHandler<'_> {
         };
         if !persistent.on_tail_message(position) {
             if persistent.has_gap() {
-                self.log_reader.join_tail_or_read(session, self.sessions);
+                self.log_reader
+                    .join_tail_or_read(session, self.sessions, self.shared);
             }
             return;
         }
@@ -678,8 +745,9 @@ impl ReadHandler<'_> {
                 .tracer
                 .record(TraceKind::Queued, subject, detail);
         }
-        let shard_count = self.log_reader.dispatched.len() as u8;
-        entry.session.withhold(logged.stamp.position, shard_count);
+        let position = logged.stamp.position;
+        let generation = self.shared.log.peers_of(position.shard);
+        entry.session.withhold(position, generation);
         self.sessions
             .notify(session, Input::Writable, self.connections, self.turn);
     }
@@ -795,7 +863,8 @@ impl ReadHandler<'_> {
             self.turn.add_work(1 + reads.messages.len());
             if reads.next.is_empty() {
                 // All its reads have failed, which does not show that the session has a backlog.
-                self.log_reader.queue_read(session, depth, self.sessions);
+                self.log_reader
+                    .queue_read(session, depth, self.sessions, self.shared);
                 continue;
             }
             self.catch_up_session(session, reads, &messages, share);
@@ -843,7 +912,7 @@ impl ReadHandler<'_> {
         if !deferred.is_empty() || awaits_client {
             reader.pause(session, self.sessions);
         } else if reads.is_at_end && !reads.has_failed_read {
-            reader.join_tail_or_read(session, self.sessions);
+            reader.join_tail_or_read(session, self.sessions, self.shared);
         } else {
             if reads.is_at_end {
                 // The shards that have responded need not wait for one that is unavailable.
@@ -851,7 +920,7 @@ impl ReadHandler<'_> {
                     persistent.try_join_tail(shard, reader.dispatched[shard]);
                 }
             }
-            reader.queue_read(session, ReadDepth::All, self.sessions);
+            reader.queue_read(session, ReadDepth::All, self.sessions, self.shared);
         }
     }
 

@@ -2,8 +2,6 @@
 
 use quorate_model::message_log::{FetchedMessage, MessageId, Record};
 use quorate_mqtt::message::{MessageMeta, MessageRef};
-use quorate_mqtt::packet_id::PacketId;
-use quorate_mqtt::session::LogPosition;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::messaging::delivery::Broadcast;
@@ -58,7 +56,6 @@ pub(super) fn decode<'a>(
         expires: shared.monotonic_expiry(record.expires, now),
         publisher: record.publisher,
     };
-    let shard_count = shared.log.shards().len() as u8;
     Some(LoggedMessage {
         message: MessageRef::new(meta, fetched.topic, record.properties, record.payload),
         origin: LogOrigin {
@@ -66,12 +63,7 @@ pub(super) fn decode<'a>(
             view_revision: fetched.view_revision,
         },
         stamp: LogStamp {
-            position: LogPosition {
-                shard,
-                offset: fetched.offset,
-                // Derived from the position, so that every node uses the same packet ID.
-                packet_id: PacketId::for_log_message(shard, shard_count, fetched.offset),
-            },
+            position: shared.log.position(shard, fetched.offset),
             time: fetched.time,
         },
     })

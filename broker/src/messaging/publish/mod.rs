@@ -891,11 +891,19 @@ impl PublishHandler<'_> {
 
     /// Completes a publish or PUBREL that waited for a write to the log. If `is_written` is false,
     /// its entry may or may not be in the log.
-    pub(crate) fn on_log_written(&mut self, waiter: LogWaiter, is_written: bool) {
+    pub(crate) fn on_log_written(&mut self, shard: u8, waiter: LogWaiter, is_written: bool) {
         match waiter {
             LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id),
             LogWaiter::Message(ack_id) => self.fail(ack_id),
             LogWaiter::Id { waiter, outcome } => self.on_id_outcome(&waiter, outcome),
+            LogWaiter::Probe {
+                session,
+                probe,
+                outcome,
+            } => {
+                self.append_handler()
+                    .on_probed(shard, session, probe, outcome);
+            }
         }
     }
 
@@ -966,6 +974,11 @@ impl PublishHandler<'_> {
         };
         entry.pace.record_ack(self.turn.now());
         let is_persistent = entry.persistent.is_some();
+        if let Some(key) = entry.connection
+            && entry.log_shards != self.turn.log_shards()
+        {
+            self.connections.wake(key);
+        }
         self.sessions
             .notify(session.key, input, self.connections, self.turn);
         if is_persistent {

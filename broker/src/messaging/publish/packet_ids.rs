@@ -6,6 +6,7 @@
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, Input};
 
@@ -14,6 +15,7 @@ use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter};
 use crate::internode::proposals::Publisher;
 use crate::messaging::retained;
 use crate::state::routing::Router;
+use crate::util::ids::ConnectionKey;
 
 impl PublishHandler<'_> {
     /// Has the cluster state remember the packet ID of a retained message that its persistent
@@ -36,6 +38,11 @@ impl PublishHandler<'_> {
             }
             None => command,
         }
+    }
+
+    /// See [`AppendHandler::probe`](crate::messaging::persistent::AppendHandler::probe).
+    pub(crate) fn probe(&mut self, connection: ConnectionKey, packet_id: PacketId) {
+        self.append_handler().probe(connection, packet_id);
     }
 
     /// Goes on to release the packet ID in the shards, once the cluster state has.
@@ -91,7 +98,9 @@ impl PublishHandler<'_> {
             shards.push(object_shard);
         }
         if destinations.log_revision.is_some() {
-            shards.extend(self.append_handler().shard(message.meta.publisher));
+            let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+            let handler = self.append_handler();
+            shards.extend(handler.shard(message.meta.publisher, origin.session, ack_token));
         }
         shards
     }
@@ -115,9 +124,9 @@ impl PublishHandler<'_> {
             .start_lookup(publisher.session.key, ack_token, refusal, shards)
     }
 
-    /// Continues the exchange, unless the outcome in its other shard is outstanding.
+    /// Continues the exchange, unless the outcome in another shard is outstanding.
     pub(super) fn on_id_outcome(&mut self, waiter: &IdWaiter, outcome: IdOutcome) {
-        let Some(outcome) = self.appender.join_outcomes(waiter.pair, outcome) else {
+        let Some(outcome) = self.appender.join_outcomes(waiter.joint, outcome) else {
             return;
         };
         let IdWaiter {

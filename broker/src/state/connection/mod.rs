@@ -33,7 +33,7 @@ use quorate_listener::{ClientNames, Layers, Listener, Output, Peeked, Socket};
 use quorate_mqtt::codec::frame::{self, Split};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
-pub(crate) use sequencer::{Barriers, QueuedPacket};
+pub(crate) use sequencer::{Barriers, QueuedPacket, Retransmissions};
 pub(crate) use table::{Connections, Received, key_for_token};
 
 use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};

@@ -23,6 +23,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::time::MonotonicTime;
 
 /// Queue limit per connection. A single packet may exceed it.
@@ -55,9 +56,32 @@ pub(crate) struct Barriers {
     /// The session has published to its own subscription and not yet read the message back from the
     /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.
     pub(crate) expects_echo: bool,
+    /// The log has been resized, and some of the session's publishes to its old shard are
+    /// unacknowledged. They could still fail after a later one was stored.
+    pub(crate) awaits_old_shard: bool,
+    pub(crate) retransmissions: Retransmissions,
+}
+
+/// The retransmitted QoS 2 messages that can be handled without asking the client's former shards.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Retransmissions {
+    #[default]
+    All,
+    Only(PacketId),
+    None,
 }
 
 impl Barriers {
+    fn awaits_probe(self, frame: Frame<'_>) -> bool {
+        frame
+            .retransmitted_qos2_id()
+            .is_some_and(|id| match self.retransmissions {
+                Retransmissions::All => false,
+                Retransmissions::Only(probed) => id != probed,
+                Retransmissions::None => true,
+            })
+    }
+
     /// Whether the frame is a PUBLISH that this node must not accept for now.
     pub(crate) const fn refuses(self, frame: Frame<'_>) -> bool {
         self.is_fenced && frame.is_reliable_publish() || self.awaits_policy && frame.is_publish()
@@ -143,7 +167,14 @@ impl Sequencer {
                 0
             };
             let follows_change = self.pending_changes > ignored && !self.is_flushing;
-            follows_change || self.awaits_will || barriers.refuses(frame)
+            // A QoS 0 message flows in an outage too, which the acks would wait for.
+            let follows_old_shard =
+                barriers.awaits_old_shard && frame.is_reliable_publish() && !self.is_flushing;
+            follows_change
+                || follows_old_shard
+                || self.awaits_will
+                || barriers.refuses(frame)
+                || barriers.awaits_probe(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unfinished_publishes)
@@ -165,6 +196,16 @@ impl Sequencer {
                 && queue.changes == 0
                 && front.is_some_and(|frame| frame.is_reliable_publish())
         })
+    }
+
+    /// The packet ID of the next queued packet, if that is a retransmitted QoS 2 message.
+    pub(crate) fn next_retransmission(&self) -> Option<PacketId> {
+        self.queue
+            .as_ref()?
+            .packets
+            .front()?
+            .frame()
+            .retransmitted_qos2_id()
     }
 
     /// Whether a new QoS 0 PUBLISH could overtake an earlier one unless `promote` is called first.

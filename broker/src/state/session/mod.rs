@@ -32,7 +32,9 @@ use hashbrown::HashTable;
 use pace::Pace;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
-pub(crate) use persistent::{IdHolder, LogStamp, PersistentSession, Progress, qos2_positions};
+pub(crate) use persistent::{
+    IdHolder, LogStamp, PersistentSession, Probe, Progress, qos2_positions,
+};
 use quorate_auth::scram::Exchange;
 use quorate_model::ids::{Epoch, Timestamp};
 use quorate_model::session::Subscription;
@@ -122,6 +124,9 @@ pub(crate) struct SessionEntry {
     pub(crate) filters: FilterSet,
     /// For each new subscription, how far the sending of retained messages has progressed.
     pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
+    /// `Turn::log_shards` when the client last had no unacknowledged publish. It appends to that
+    /// generation, so that none of its messages can be stored ahead of one that then fails.
+    pub(crate) log_shards: u8,
     /// The number of the last live broadcast that the session has got, or does not subscribe to.
     pub(crate) passed_broadcast: u64,
     /// The deadline of the session's earliest pending timer, or `NEVER` once a timer has fired.
@@ -370,6 +375,7 @@ impl Sessions {
             persistent: None,
             filters: FilterSet::new(),
             retained_cursors: None,
+            log_shards: 0,
             passed_broadcast: 0,
             next_timer: MonotonicTime::NEVER,
             match_stamp: 0,
@@ -483,6 +489,10 @@ impl Sessions {
     /// An upper bound on the session keys in use.
     pub(crate) fn slot_count(&self) -> u32 {
         self.entries.slot_count()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = SessionKey> + use<> {
+        (0..self.slot_count()).map(SessionKey)
     }
 
     pub(crate) fn handles(&self) -> Vec<SessionHandle> {

@@ -29,7 +29,7 @@ use super::replay_window::ReplayWindow;
 use super::withheld::Withheld;
 use crate::internode::proposals::Continuation;
 use crate::util::content_hash;
-use crate::util::ids::ReactorNumber;
+use crate::util::ids::{ConnectionKey, ReactorNumber};
 
 /// The assumed maximum difference between two cores' estimates of cluster time.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
@@ -40,6 +40,17 @@ pub(crate) enum IdHolder {
     Shard(u8),
     /// Only for a retained message.
     ClusterState,
+}
+
+/// Asks the client's shards of earlier generations whether they have its next retransmission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Probe {
+    pub(crate) connection: ConnectionKey,
+    pub(crate) packet_id: PacketId,
+    /// See `SessionEntry::log_shards`.
+    pub(crate) log_shards: u8,
+    /// The lookups that have yet to end.
+    pub(crate) outstanding: u8,
 }
 
 #[derive(Debug)]
@@ -67,6 +78,7 @@ pub(crate) struct PersistentSession {
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
     /// Each is listed with whatever remembers it.
     unreleased: BTreeSet<(PacketId, IdHolder)>,
+    pub(crate) probe: Option<Probe>,
     /// Like `SessionEntry::passed_broadcast`, for the broadcasts from the log.
     pub(crate) passed_broadcast: u64,
     /// As in `SessionCheckpoint`.
@@ -108,7 +120,10 @@ impl PersistentSession {
         shards: usize,
     ) -> Self {
         let mut read_states = vec![ReadState::catching_up(Offset::default()); shards];
-        let mut maybe_sent = vec![Offset::default(); shards];
+        // A lost owner may have sent messages of shards that were added after its last checkpoint.
+        let mut all_sent = checkpoint.cursors.iter().map(|cursor| cursor.sent);
+        let unknown_sent = all_sent.find(|sent| *sent == Offset::MAX);
+        let mut maybe_sent = vec![unknown_sent.unwrap_or_default(); shards];
         for cursor in &checkpoint.cursors {
             let shard = usize::from(cursor.shard);
             if shard < shards {
@@ -126,6 +141,7 @@ impl PersistentSession {
             maybe_sent,
             last_served_at,
             unreleased: BTreeSet::new(),
+            probe: None,
             passed_broadcast: 0,
             streams: checkpoint.streams.clone(),
             replay: None,
@@ -140,6 +156,26 @@ impl PersistentSession {
     }
 
     // Reading the log.
+
+    /// Extends the session's positions to `count` shards, from their beginning. If it follows the
+    /// tail of all others, it follows theirs too, because the node delivers the generations in order.
+    pub(crate) fn add_shards(&mut self, count: usize) {
+        let state = if self.reading == Reading::Active && self.is_tailing() {
+            ReadState::tailing()
+        } else {
+            ReadState::catching_up(Offset::default())
+        };
+        self.read_states.resize(count, state);
+        self.maybe_sent.resize(count, Offset::default());
+        self.checkpointed_sent.resize(count, Offset::default());
+        if let Some(withheld) = &mut self.withheld {
+            withheld.add_shards(count);
+        }
+    }
+
+    pub(crate) fn next_offset(&self, shard: usize, dispatched: Offset) -> Offset {
+        self.read_states[shard].next_offset(dispatched)
+    }
 
     pub(crate) const fn reading(&self) -> Reading {
         self.reading
@@ -355,6 +391,20 @@ impl PersistentSession {
         self.unreleased.insert((packet_id, holder));
     }
 
+    /// Removes and returns the shards that may hold the packet ID.
+    pub(crate) fn take_unreleased_shards(&mut self, packet_id: PacketId) -> Vec<u8> {
+        let [first, last] = [0, u8::MAX].map(|shard| (packet_id, IdHolder::Shard(shard)));
+        let marks: Vec<_> = self.unreleased.range(first..=last).copied().collect();
+        let mut shards = Vec::with_capacity(marks.len());
+        for mark in marks {
+            self.unreleased.remove(&mark);
+            if let (_, IdHolder::Shard(shard)) = mark {
+                shards.push(shard);
+            }
+        }
+        shards
+    }
+
     pub(crate) fn is_marked_unreleased(&self, packet_id: PacketId, holder: IdHolder) -> bool {
         self.unreleased.contains(&(packet_id, holder))
     }
@@ -505,23 +555,18 @@ impl PersistentSession {
     }
 }
 
-/// Returns the log positions of the QoS 2 messages in one `list` of each cursor. `shards` is the
-/// number of shards in the log.
+/// Returns the log positions of the QoS 2 messages in one `list` of each cursor.
 pub(crate) fn qos2_positions(
     cursors: &[Cursor],
     list: fn(&Cursor) -> &[Offset],
-    shards: u8,
+    position: impl Fn(u8, Offset) -> LogPosition,
 ) -> Vec<LogPosition> {
-    let positions = cursors.iter().flat_map(|cursor| {
-        let shard = cursor.shard;
-        list(cursor).iter().map(move |offset| LogPosition {
-            shard,
-            offset: *offset,
-            // The packet ID is derived from the position, so every node uses the same one.
-            packet_id: PacketId::for_log_message(shard, shards, *offset),
-        })
-    });
-    positions.collect()
+    let mut positions = Vec::new();
+    for cursor in cursors {
+        let offsets = list(cursor).iter();
+        positions.extend(offsets.map(|offset| position(cursor.shard, *offset)));
+    }
+    positions
 }
 
 #[cfg(test)]

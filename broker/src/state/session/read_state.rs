@@ -50,7 +50,7 @@ impl ReadState {
         Self { next, mode }
     }
 
-    #[cfg(test)]
+    /// A session that follows the tail from the shard's beginning.
     pub(crate) const fn tailing() -> Self {
         Self {
             next: Offset::new(0),

@@ -87,6 +87,10 @@ impl Withheld {
         }
     }
 
+    pub(super) fn add_shards(&mut self, count: usize) {
+        self.frontier.resize(count, Offset::default());
+    }
+
     /// Where the session reads from, after it has been resumed or its holds have been released.
     pub(super) fn read_offsets(&self) -> Vec<Offset> {
         let shards = (0..).zip(&self.frontier);

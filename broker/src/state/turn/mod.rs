@@ -49,6 +49,8 @@ pub(crate) struct Turn {
     refuse_connects_at: Option<MonotonicTime>,
     awaits_policy: bool,
     stage: Stage,
+    /// The shards that this reactor's sessions have a position in. The last are the current ones.
+    log_shards: u8,
     may_yield: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
@@ -73,6 +75,7 @@ impl Turn {
             refuse_connects_at: None,
             awaits_policy: false,
             stage: Stage::Serving,
+            log_shards: 0,
             may_yield: true,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
@@ -169,6 +172,15 @@ impl Turn {
 
     pub(crate) const fn start_draining(&mut self) {
         self.stage = Stage::Draining;
+    }
+
+    /// Identifies the generation of shards that this reactor appends to, by their end.
+    pub(crate) const fn log_shards(&self) -> u8 {
+        self.log_shards
+    }
+
+    pub(crate) const fn set_log_shards(&mut self, count: u8) {
+        self.log_shards = count;
     }
 
     /// Metric increments, added to the shared metrics at the end of the turn.

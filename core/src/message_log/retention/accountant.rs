@@ -22,6 +22,7 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
+use quorate_transport::LogError;
 use tokio::time::Instant;
 
 use crate::leader_task::leader_task;
@@ -88,7 +89,7 @@ pub(crate) async fn preview(log: &LogServer, new: &SessionsConfig) -> Option<u64
     let mut round = core.read_local(|state| Round::new(log, state))?;
     round.limits = after;
     round.mode = Mode::Preview;
-    let sizes = try_join_all((0..round.shard_count).map(|shard| log.size(shard)));
+    let sizes = try_join_all(round.sizes());
     let sizes = sizes.await.ok()?;
     // Each limit drops the oldest messages, so their counts overlap.
     let mut messages = 0;
@@ -152,7 +153,8 @@ struct Round<'a> {
     limits: Limits,
     sessions: SessionsSnapshot,
     revision: Revision,
-    shard_count: u8,
+    /// In ascending order.
+    session_shards: Vec<u8>,
     /// The shards that one core stores, for each core that differs from the others.
     shard_sets: BTreeSet<Vec<u8>>,
     /// The raised alarms that concern backlogs.
@@ -188,7 +190,7 @@ impl Accountant {
             return Ok(());
         };
         // A shard that cannot be reached counts as empty, so that the others stay bounded.
-        let sizes = join_all((0..round.shard_count).map(|shard| log.size(shard))).await;
+        let sizes = join_all(round.sizes()).await;
         let inputs = Inputs {
             sizes: sizes.into_iter().map(Result::unwrap_or_default).collect(),
             sessions: round.sessions.digest(),
@@ -293,7 +295,9 @@ impl<'a> Round<'a> {
             return None;
         }
         let mut by_core = BTreeMap::<NodeId, Vec<u8>>::new();
-        for (number, shard) in layout.shards().take(layout.session_shard_count().into()) {
+        let session_shards: Vec<u8> = view.shard_map()?.session_shards().collect();
+        let shards = layout.shards();
+        for (number, shard) in shards.filter(|(number, _)| session_shards.contains(number)) {
             for node in shard.nodes(ReplicaState::has_data) {
                 by_core.entry(node).or_default().push(number);
             }
@@ -307,10 +311,22 @@ impl<'a> Round<'a> {
             limits: Limits::of(&budget::limits(core.config(), view), view),
             sessions: state.sessions_snapshot(),
             revision: state.revision(),
-            shard_count: layout.session_shard_count(),
+            session_shards,
             shard_sets: by_core.into_values().collect(),
             alarms: alarms.cloned().collect(),
             now: core.replica().entry_time().max(state.time()),
+        })
+    }
+
+    /// Indexed by shard. The object shard counts as empty.
+    fn sizes(&self) -> impl Iterator<Item = impl Future<Output = Result<ShardSize, LogError>>> {
+        let end = self.session_shards.last().map_or(0, |last| last + 1);
+        (0..end).map(move |shard| async move {
+            if self.session_shards.contains(&shard) {
+                self.log.size(shard).await
+            } else {
+                Ok(ShardSize::default())
+            }
         })
     }
 
@@ -469,8 +485,8 @@ impl<'a> Round<'a> {
         let quota = self.limits.quota;
         // A backlog that exceeds the quota exceeds an equal part of it in some shard.
         let part = BacklogSize {
-            messages: quota.messages / u64::from(self.shard_count),
-            bytes: quota.bytes / u64::from(self.shard_count),
+            messages: quota.messages / self.session_shards.len().max(1) as u64,
+            bytes: quota.bytes / self.session_shards.len().max(1) as u64,
             ..quota
         };
         let surveys = self.survey(sizes, Timestamp::NEVER, Some(part)).await?;

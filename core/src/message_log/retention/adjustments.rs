@@ -108,9 +108,13 @@ fn check(
     if !reachable.is_superset(&remaining) {
         return Err(Obstacle::Unreachable);
     }
-    let session_sizes = &sizes[..current.session_shard_count().into()];
-    let fullest = |layout| bytes_by_core(layout, session_sizes).into_values().max();
     let core = log.peers.core();
+    let mut session_sizes = sizes.to_vec();
+    let object_shard = core.read_local(|state| state.view().object_shard());
+    if let Some(size) = object_shard.and_then(|shard| session_sizes.get_mut(usize::from(shard))) {
+        *size = 0;
+    }
+    let fullest = |layout| bytes_by_core(layout, &session_sizes).into_values().max();
     core.read_local(|state| {
         let view = state.view();
         let budget = Budget::of_sessions(core.config(), view);

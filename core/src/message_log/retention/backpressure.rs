@@ -16,7 +16,7 @@ use quorate_model::protocol::wire;
 use crate::message_log::Shard;
 use crate::message_log::append_credit::COPIED_BYTES_PER_CREDIT;
 use crate::message_log::retention::budget::{self, Budget, min_garbage_bytes};
-use crate::message_log::shards::{DiskLevel, Shards};
+use crate::message_log::shards::{DiskLevel, Shards, count_open};
 use crate::raft::wire::message::PeerRequest;
 use crate::state::core::Core;
 
@@ -160,7 +160,7 @@ impl Fill {
         Some(Self {
             bytes: counted_bytes(core, shard),
             total_bytes: sharing.iter().map(|shard| counted_bytes(core, shard)).sum(),
-            shard_count: sharing.len().max(1) as u64,
+            shard_count: count_open(core, &sharing),
             overfull_limit: limit - margin,
             limit,
             limit_with_credit: limit.saturating_add(budget.bytes / COPIED_BYTES_PER_CREDIT as u64),

@@ -34,6 +34,7 @@ use crate::message_log::retention::grace::{Grace, Sample};
 use crate::message_log::retention::liveness::{self, Liveness};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::DiskLevel;
+use crate::message_log::shards::count_open;
 use crate::message_log::survey::Survey;
 use crate::message_log::{Shard, backlog};
 
@@ -186,7 +187,7 @@ impl Collector {
         let now = shard.replica.entry_time();
         let expiry = core.read_local(|cluster| expiry_in(log, shard, cluster, now));
         let (budget, _) = budget_of(log, shard);
-        let shard_count = log.shards.of_sessions().len().max(1) as u64;
+        let shard_count = count_open(core, &log.shards.of_sessions());
         let sample = Sample {
             taken_at: Instant::now(),
             end: state.next_offset(),

@@ -132,20 +132,19 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
     let read = core.read_local(|state| {
         let view = state.view();
         let layout = view.log_layout().filter(|_| may_update(core, view))?;
-        Some((BudgetInputs::of(core, view, layout)?, layout.shard_count()))
+        let inputs = BudgetInputs::of(core, view, layout)?;
+        Some((inputs, layout.shard_count(), view.object_shard()?))
     });
-    let Some((inputs, shard_count)) = read else {
+    let Some((inputs, shard_count, object_shard)) = read else {
         return Ok(());
     };
     // This core's replicas may lack messages that the others hold.
     if inputs.is_close_to_current(inputs.budget(0, 0)) || health.is_lagging() {
         return Ok(());
     }
-    let sizes = try_join_all((0..shard_count).map(|shard| log.size(shard))).await?;
-    let Some((objects, sessions)) = sizes.split_last() else {
-        return Ok(());
-    };
-    let session_bytes = sessions.iter().map(|size| size.stored_bytes).sum();
+    let mut sizes = try_join_all((0..shard_count).map(|shard| log.size(shard))).await?;
+    let objects = sizes.remove(object_shard.into());
+    let session_bytes = sizes.iter().map(|size| size.stored_bytes).sum();
     let budget = inputs.budget(session_bytes, objects.stored_bytes);
     if !inputs.is_close_to_current(budget) {
         budget::commit(core, LogLimitsUpdate::Budget(budget)).await?;

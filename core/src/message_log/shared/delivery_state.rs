@@ -200,6 +200,10 @@ impl GroupDeliveryState {
         self.registrations.iter().map(|entry| entry.consumer)
     }
 
+    pub(super) fn has_connected_members(&self) -> bool {
+        self.registrations.iter().any(|entry| entry.members > 0)
+    }
+
     pub(super) fn is_registered(&self, consumer: ConsumerId, session: u64) -> bool {
         let mut entries = self.registrations.iter();
         entries.any(|entry| entry.consumer == consumer && entry.session == session)

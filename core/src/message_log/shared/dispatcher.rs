@@ -58,6 +58,8 @@ const MAX_READ_GAP: u64 = 256;
 const GROUPS_PER_CALL: usize = 2_048;
 /// How many groups each tick checks for deletion or idleness, in round-robin order.
 const GROUPS_PER_TICK: usize = 256;
+/// After a resize, a member that hangs with an older message holds up its group for no longer.
+const MAX_PREDECESSOR_STALL: Duration = Duration::from_secs(15);
 /// Limits the total length of the group names in one checkpoint.
 const MAX_CHECKPOINT_BYTES: usize = 256 * 1024;
 /// The cursor of a group without messages is committed once it is this far behind.
@@ -80,6 +82,12 @@ pub(super) trait Source {
     fn first_routed_since(&self, revision: Revision) -> Offset;
     /// `None` if the group is not logged.
     fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor>;
+
+    /// See `ClusterState::group_backlog_before`.
+    fn earlier_backlog(&self, group: &TopicFilter) -> u64;
+
+    /// Whether a resize has closed the shard.
+    fn is_closed(&self) -> bool;
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId>;
     fn is_active(&self, origin: Origin) -> bool;
 
@@ -127,6 +135,9 @@ pub(super) struct Dispatcher {
     index: FilterIndex<BTreeSet<GroupId>>,
     /// The groups that are not paused, by the offset at which their scan continues.
     cohorts: BTreeMap<Offset, BTreeSet<GroupId>>,
+    /// The groups that are in no cohort yet, because they still consume the shards of an earlier
+    /// generation. Each has its backlog there, and the time at which that last changed.
+    successors: BTreeMap<GroupId, (u64, Instant)>,
     consumers: Consumers,
     total_queued: usize,
     to_review: BTreeSet<GroupId>,
@@ -160,6 +171,7 @@ impl Dispatcher {
             last_id: 0,
             index: FilterIndex::new(0),
             cohorts: BTreeMap::new(),
+            successors: BTreeMap::new(),
             consumers: Consumers::new(),
             total_queued: 0,
             to_review: BTreeSet::new(),
@@ -292,9 +304,31 @@ impl Dispatcher {
         if next > cursor.next {
             self.to_checkpoint.insert(id);
         }
-        self.cohorts.entry(next).or_default().insert(id);
+        match source.earlier_backlog(filter) {
+            0 => _ = self.cohorts.entry(next).or_default().insert(id),
+            backlog => _ = self.successors.insert(id, (backlog, now)),
+        }
         self.insert(id, group);
         Some(id)
+    }
+
+    /// Starts the groups that have finished the earlier generations, or have stalled there.
+    fn review_successors(&mut self, source: &impl Source, now: Instant) {
+        self.successors.retain(|id, (backlog, changed_at)| {
+            let Some(group) = self.groups.get(id) else {
+                return false;
+            };
+            let current = source.earlier_backlog(&group.filter);
+            if current != *backlog || current == u64::MAX || !group.has_connected_members() {
+                *backlog = current;
+                *changed_at = now;
+            }
+            let must_wait = current > 0 && now < *changed_at + MAX_PREDECESSOR_STALL;
+            if !must_wait {
+                self.cohorts.entry(group.next).or_default().insert(*id);
+            }
+            must_wait
+        });
     }
 
     fn load_object(
@@ -648,6 +682,7 @@ impl Dispatcher {
             }
             is_active
         });
+        self.review_successors(source, now);
         let expired = self.recovery_deadline.take_if(|deadline| *deadline <= now);
         if expired.is_some() {
             self.to_review.extend(self.groups.keys());
@@ -682,7 +717,8 @@ impl Dispatcher {
                 group.is_recovering && may_recover && !have_all_registered(source, group);
             lag = group.ack_cursor().get().saturating_sub(stored.get());
         });
-        if lag >= IDLE_CHECKPOINT_LAG {
+        // In a closed shard, the group's later messages wait for its cursor.
+        if lag >= IDLE_CHECKPOINT_LAG || lag > 0 && source.is_closed() {
             self.to_checkpoint.insert(id);
         }
     }

@@ -111,6 +111,18 @@ impl Source for ShardSource<'_> {
             .read_local(|state| state.group_cursor(group, self.shard.number))
     }
 
+    fn earlier_backlog(&self, group: &TopicFilter) -> u64 {
+        self.core
+            .read_local(|state| state.group_backlog_before(group, self.shard.number))
+    }
+
+    fn is_closed(&self) -> bool {
+        self.core.read_local(|state| {
+            let map = state.view().shard_map();
+            map.is_some_and(|map| map.is_closed(self.shard.number))
+        })
+    }
+
     fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId> {
         self.core.read_local(|state| {
             let view = state.view();

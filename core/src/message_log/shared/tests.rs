@@ -75,6 +75,14 @@ fn record(topic: &str) -> Vec<u8> {
 }
 
 impl Source for Log {
+    fn earlier_backlog(&self, _: &TopicFilter) -> u64 {
+        0
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
     fn end(&self) -> Offset {
         Offset::new(self.messages.len() as u64)
     }

@@ -91,9 +91,14 @@ pub(crate) async fn wake_readers(core: Core, shard: Shard) {
     let parked = &shard.parked_reads;
     let mut shard_applied = shard.replica.watch_applied();
     let mut state_applied = core.watch_applied();
+    let mut was_sealed = false;
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();
+        if !was_sealed && shard.is_sealed() {
+            was_sealed = true;
+            parked.wake_all();
+        }
         let Some((next, min_revision)) = parked.position() else {
             parked.arrived().await;
             continue;
@@ -145,6 +150,7 @@ impl Reader {
     ) -> Result<MessageBatch, FeedRefusal> {
         let mut shard_applied = shard.replica.watch_applied();
         let mut state_applied = core.watch_applied();
+        let start = from;
         loop {
             shard_applied.borrow_and_update();
             state_applied.borrow_and_update();
@@ -158,7 +164,10 @@ impl Reader {
             let has_advanced = next > from;
             from = from.max(next);
             let has_more = from < shard.end_offset();
-            if has_advanced && has_more {
+            if from > start && !has_more && shard.is_sealed() {
+                // The node's next generation of shards waits for it to get here.
+                return Ok(MessageBatch::empty(from));
+            } else if has_advanced && has_more {
                 // A long run of unwanted messages must not starve other tasks.
                 tokio::task::yield_now().await;
             } else if let Self::Node(node, min_revision) = self {

@@ -140,6 +140,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             tx.emit(Change::QuotasSet(*quotas));
             Ok(Reply::Done)
         }
+        Command::ResizeLog(step) => placement::resize(tx, step),
         Command::UpdateLogLimits(update) => alarms::update_limits(tx, update),
         Command::StartRebalance { rate } => rebalance::start(tx, *rate),
         Command::ReportRebalance { started, progress } => {

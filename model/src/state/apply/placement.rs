@@ -2,17 +2,32 @@
 
 use crate::cluster::log_layout::{Adjustment, LogLayout, PlacementEvent};
 use crate::cluster::profile::Profile;
+use crate::cluster::shard_map::{ResizeRejection, ResizeStep};
 use crate::limits::{CommandLimit, MAX_SHARDS};
 use crate::state::apply::transaction::{CommandResult, Transaction, check_size};
 use crate::state::change::Change;
 use crate::state::command::Command;
-use crate::state::reply::Reply;
+use crate::state::reply::{Rejection, Reply};
 
 pub(super) fn create_log(tx: &mut Transaction<'_>, shards: u8, replication: u8) -> CommandResult {
     check_size(shards.into(), CommandLimit::Shards, MAX_SHARDS.into())?;
     if tx.view.log_layout().is_none() {
         let layout = LogLayout::new(shards, replication, tx.origin.node);
         tx.emit(Change::LogLayoutSet(layout));
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn resize(tx: &mut Transaction<'_>, step: &ResizeStep) -> CommandResult {
+    let previous = tx.view.shard_map();
+    let previous = previous.ok_or(Rejection::Resize(ResizeRejection::NoLog))?;
+    let mut map = previous.clone().into_owned();
+    map.apply(step, tx.revision).map_err(Rejection::Resize)?;
+    if map != *previous {
+        let count = map.shard_count();
+        let founder = tx.origin.node;
+        tx.emit(Change::ShardMapSet(Box::new(map)));
+        replan(tx, |layout| layout.extend_to(count, founder));
     }
     Ok(Reply::Done)
 }

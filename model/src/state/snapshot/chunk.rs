@@ -25,6 +25,7 @@ use crate::cluster::log_limits::LogLimits;
 use crate::cluster::member::Member;
 use crate::cluster::profile::Profile;
 use crate::cluster::rebalance::Rebalance;
+use crate::cluster::shard_map::ShardMap;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
@@ -123,6 +124,7 @@ pub(in crate::state) enum Chunk {
     LastBackup(Vec<((), Timestamp)>),
     LogLimits(Box<LogLimits>),
     RetainedWrites(Vec<(u16, Timestamp)>),
+    ShardMap(Box<ShardMap>),
 }
 
 /// The parts of the state that are not tables.

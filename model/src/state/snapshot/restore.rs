@@ -169,6 +169,7 @@ impl Restorer {
             Chunk::Alarms(rows) => self.view.alarms.extend(rows),
             Chunk::Quotas(quotas) => self.view.quotas.set(Some(quotas)),
             Chunk::ClockOffset(offset) => self.view.clock_offset.set(Some(offset)),
+            Chunk::ShardMap(map) => self.view.shard_map.set(Some(*map)),
             Chunk::LogLimits(limits) => self.view.log_limits.set(Some(*limits)),
             Chunk::Rebalance(rebalance) => self.view.rebalance.set(Some(rebalance)),
             Chunk::Settings(rows) => self.view.settings.extend(rows),

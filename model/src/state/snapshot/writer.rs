@@ -115,6 +115,13 @@ fn chunks(
         boxed(row_batches(&view.replaced).map(Chunk::Replaced)),
         boxed(row_batches(&view.bans).map(Chunk::Bans)),
         boxed(view.log_layout.get().cloned().map(Chunk::LogLayout)),
+        boxed(
+            view.shard_map
+                .get()
+                .cloned()
+                .map(Box::new)
+                .map(Chunk::ShardMap),
+        ),
         boxed(row_batches(&view.alarms).map(Chunk::Alarms)),
         boxed(view.quotas.get().copied().map(Chunk::Quotas)),
         boxed(

@@ -20,10 +20,7 @@ fn log_is_created_once_and_within_the_shard_limit() {
     cluster.accepts(create_log(2));
     cluster.accepts(create_log(5));
     let restored = cluster.snapshot_round_trip();
-    assert_eq!(
-        restored.view().log_layout().unwrap().session_shard_count(),
-        2
-    );
+    assert_eq!(restored.view().object_shard().unwrap(), 2);
 }
 
 #[test]

@@ -160,7 +160,9 @@ fn releasing_withheld() -> Client {
     let mut client = persistent_client(v5());
     client.session_mut().restore_unconfirmed(log_position(7));
     for _ in 0..2 {
-        client.session_mut().withhold(log_position(7), SHARD_COUNT);
+        client
+            .session_mut()
+            .withhold(log_position(7), 0..SHARD_COUNT);
     }
     assert_eq!(client.unblock(), format!("PUBREL #{}", packet_id_for(7)));
     client
@@ -190,7 +192,9 @@ fn withheld_message_that_is_read_again_follows_its_release() {
 fn packet_id_of_a_withheld_message_is_listed_only_once_the_cursor_has_passed_it() {
     let mut client = persistent_client(v5());
     client.deliver_from_log(6, 1);
-    client.session_mut().withhold(log_position(7), SHARD_COUNT);
+    client
+        .session_mut()
+        .withhold(log_position(7), 0..SHARD_COUNT);
     assert!(client.deliver_from_log(8, 2).starts_with("PUBLISH"));
     assert_eq!(client.deliver_from_log(7 + 8_128, 2), "queued");
     client.checkpoint(8 + 8_128);

@@ -172,6 +172,9 @@ pub struct ShardInfo {
     pub shard: u8,
     /// Whether it stores the streams, queues and delayed messages, instead of sessions' messages.
     pub stores_objects: bool,
+    /// Whether a resize has replaced it. It keeps its messages until they are consumed.
+    #[serde(default)]
+    pub is_closed: bool,
     /// Name of the shard's leader; null if no core reports that it leads with a quorum.
     pub leader: Option<String>,
     /// The replicas on the cores that responded.

@@ -166,6 +166,14 @@ impl AdminClient {
         self.get("/api/v1/cluster/upgrade").await
     }
 
+    pub async fn session_shards(&self) -> Result<SessionShards, ClientError> {
+        self.get("/api/v1/cluster/shards").await
+    }
+
+    pub async fn resize_log(&self, request: &ResizeRequest) -> Result<SessionShards, ClientError> {
+        self.post("/api/v1/cluster/shards/resize", request).await
+    }
+
     pub async fn scrub_report(&self) -> Result<ScrubReport, ClientError> {
         self.get("/api/v1/cluster/scrub").await
     }

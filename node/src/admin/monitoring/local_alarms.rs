@@ -83,6 +83,25 @@ pub(super) fn scans(broker: &BrokerAdmin) -> Vec<Alarm> {
     alarms
 }
 
+pub(super) fn saturation(broker: &BrokerAdmin, cluster: &ClusterHandle) -> Vec<Alarm> {
+    let mut object_shard = None;
+    cluster.view(|view| object_shard = view.object_shard());
+    let shards = broker.metrics().health.saturated_shards().into_iter();
+    let alarms = shards.map(|shard| {
+        let action = if object_shard == Some(shard) {
+            "Look for a flooding client on the console's traffic page. Otherwise capture fewer \
+             topics in streams, queues and sinks, or give the cores faster disks and CPUs."
+        } else {
+            "Look for a flooding client on the console's traffic page. Otherwise add cores, and \
+             run `quorate cluster resize --shards N` with their number."
+        };
+        let summary =
+            format!("Shard {shard} of the message log cannot keep up with the publishers");
+        alarm("shard_saturated", Warning, summary, action).about(format!("shard {shard}"))
+    });
+    alarms.collect()
+}
+
 pub(super) fn latency(cluster: &ClusterHandle) -> Option<Alarm> {
     let (peer, round_trip) = cluster.transport()?.excessive_round_trip()?;
     let mut name = None;

@@ -256,6 +256,17 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
             "Number of persistent sessions in the cluster.",
             state.session_count(),
         );
+        let map = state.view().shard_map();
+        scrape.gauge(
+            "quorate_message_log_shards",
+            "Number of shards that take new messages for persistent sessions.",
+            map.as_ref().map_or(0, |map| map.current().shards.len()),
+        );
+        scrape.gauge(
+            "quorate_message_log_resizing",
+            "1 while the number of those shards is being changed.",
+            u64::from(map.is_some_and(|map| map.phase().is_some())),
+        );
     });
     let mut shards = node.shards();
     if let Some(shard) = shards.iter().find(|shard| shard.stores_objects) {

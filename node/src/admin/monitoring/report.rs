@@ -12,8 +12,8 @@ use quorate_core::{CoreMetrics, CoreNode, DropCause, Role};
 use quorate_model::histogram::Distribution;
 use quorate_model::ids::ObjectId;
 use quorate_model::limits::Resource;
+use quorate_model::message_log::BacklogSize;
 use quorate_model::message_log::objects::ObjectTables;
-use quorate_model::message_log::{BacklogSize, LogLayout};
 use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
@@ -75,6 +75,9 @@ pub(super) struct CoreReport {
     pub(super) shards: BTreeMap<u8, ShardReplica>,
     /// The number of the shard that stores streams and queues.
     pub(super) object_shard: Option<u8>,
+    /// The shards that a resize has closed.
+    #[serde(default)]
+    pub(super) closed_shards: Vec<u8>,
     pub(super) persistent_sessions: u64,
     pub(super) retained: u64,
     /// See `Cluster::awaited_cores`.
@@ -135,6 +138,9 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     alarms.extend(local_alarms::latency(&node.cluster));
     alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     alarms.extend(broker.into_iter().flat_map(local_alarms::scans));
+    if let Some(broker) = broker {
+        alarms.extend(local_alarms::saturation(broker, &node.cluster));
+    }
     let mut report = Report {
         state: node_state(status.role),
         has_listeners: node.broker.has_listeners(),
@@ -257,7 +263,11 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         };
         CoreReport {
             shards,
-            object_shard: state.view().log_layout().map(LogLayout::object_shard),
+            object_shard: state.view().object_shard(),
+            closed_shards: state
+                .view()
+                .shard_map()
+                .map_or_else(Vec::new, |map| map.closed_shards().collect()),
             awaited_cores,
             persistent_sessions: state.session_count() as u64,
             retained: state.view().retained_count() as u64,

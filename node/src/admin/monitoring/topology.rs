@@ -1,7 +1,7 @@
 //! The state of consensus and replication, and the alarms that follow from it:
 //! `/api/v1/cluster/topology` and `alarms`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,8 +239,10 @@ fn assemble(
 fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
     let mut shards = BTreeMap::<u8, Vec<_>>::new();
     let mut object_shard = None;
+    let mut closed = BTreeSet::<u8>::new();
     for core in reports.filter_map(|report| report.core.as_ref()) {
         object_shard = object_shard.or(core.object_shard);
+        closed.extend(&core.closed_shards);
         for (shard, replica) in &core.shards {
             shards.entry(*shard).or_default().push(replica.clone());
         }
@@ -255,6 +257,7 @@ fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
         ShardInfo {
             shard,
             stores_objects: object_shard == Some(shard),
+            is_closed: closed.contains(&shard),
             leader,
             replicas,
         }

@@ -96,6 +96,37 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));
 }
 
+/// The backlog spans three generations of shards, and the object shard lies between them.
+#[test]
+fn resized_log_is_restored_and_resized_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let old = Node::start_serving(directory.path(), "old", Vec::new());
+    old.cli("queue create jobs -t device").expect_success();
+    offline_session(old.mqtt_address(), "device");
+    publish_numbers(old.mqtt_address(), "device", 0..10);
+    let resized = old.cli("cluster resize --shards 3 --yes");
+    assert_eq!(
+        resized.expect_success(),
+        "the message log has 3 session shards\n"
+    );
+    publish_numbers(old.mqtt_address(), "device", 10..20);
+    let too_many = old.cli("cluster resize --shards 60 --yes");
+    assert!(too_many.expect_failure(64).contains("from 1 to 59"));
+    back_up(&old, &file);
+    drop(old);
+    run(&["backup", "verify", file.to_str().unwrap()]).expect_success();
+
+    restore(&Node::new(directory.path(), "new"), &file).expect_success();
+    let new = Node::start_serving(directory.path(), "new", Vec::new());
+    publish_numbers(new.mqtt_address(), "device", 20..30);
+    new.cli("cluster resize --shards 2 --yes").expect_success();
+    publish_numbers(new.mqtt_address(), "device", 30..40);
+    expect_numbers(&mut resume(new.mqtt_address(), "device"), 40);
+    let topology = new.cli("cluster topology");
+    assert_eq!(topology.expect_success().matches("(closed)").count(), 4);
+}
+
 /// The client may hold any packet ID from after the backup, and would take a message with that ID
 /// for a duplicate.
 #[test]

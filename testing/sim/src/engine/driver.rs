@@ -226,7 +226,7 @@ impl<S: Scenario> Driver<S> {
         self.faults[fault.index].to_ms = self.load_elapsed_ms();
     }
 
-    fn load_elapsed_ms(&self) -> u64 {
+    pub fn load_elapsed_ms(&self) -> u64 {
         self.now_ms() - self.load_ms.start
     }
 

@@ -111,6 +111,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("WillNever", FullCluster, &["will delivery"]),
     ("NoLeaseExpiry", FullCluster, &["failure detection"]),
     ("AckBeforeLogged", FullCluster, &[ACKED]),
+    ("SkipHandover", FullCluster, &[ACKED, "in order"]),
     ("EarlyCheckpoint", FullCluster, &[ACKED]),
     ("OmitQos2Receipts", FullCluster, &[DUPLICATES]),
     // A late disconnect from a previous owner lets the next CONNECT skip the current owner.
@@ -236,6 +237,7 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             FullClusterPlan::connectors(seed)
         }
         "EvictOldestPublisher" | "RefuseEveryPublisher" => FullClusterPlan::flood(seed),
+        "SkipHandover" => FullClusterPlan::resize(seed),
         _ => FullClusterPlan::new(seed),
     };
     // Node IDs start at 1, cores first.

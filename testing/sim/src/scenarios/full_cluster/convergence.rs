@@ -289,6 +289,10 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
     {
         return Err(format!("sees shards that are moving: {layout:?}"));
     }
+    let resize = core.read_stale(|state| state.view().shard_map()?.phase());
+    if let Some(phase) = resize.value {
+        return Err(format!("sees a resize: {phase:?}"));
+    }
     let adjustment = core.read_stale(|state| layout?.adjustments(&state.view().cores()).pop());
     if let Some((adjustment, _)) = adjustment.value {
         return Err(format!("awaits {adjustment:?}"));

@@ -31,7 +31,7 @@ pub mod record;
 pub mod run;
 pub mod settings;
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use self::event::{Event, Observation};
 use self::invariants::RunSummary;
@@ -52,6 +52,8 @@ pub struct State {
     pub is_measuring: AtomicBool,
     /// Lets the late cores join.
     pub has_load_started: AtomicBool,
+    /// How many of the planned resizes are due.
+    due_resizes: AtomicUsize,
     /// How many records the source's server has.
     source_records: AtomicU64,
     /// The latest rule number.

@@ -1,5 +1,6 @@
 //! What an operator does in a run with streams, queues or connectors: it creates them, backs the
-//! cluster up and restores it, and lists what the queues and sinks hold at the end.
+//! cluster up and restores it, and lists what the queues and sinks hold at the end. In any run, it
+//! may resize the message log.
 //!
 //! Requests need a node's runtime, so the run passes each as a *job* to the process of the first
 //! core, and steps the cluster until the job is done. No fault is active meanwhile.
@@ -18,6 +19,7 @@ use quorate_checkers::objects::{
     QueueDump,
 };
 use quorate_core::CoreNode;
+use quorate_model::cluster::shard_map::ResizeStep;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
@@ -89,6 +91,35 @@ pub(super) fn serve_jobs(node: CoreNode, process: &Arc<Process>) {
             }
         }
     });
+}
+
+/// Starts the planned resizes that fall to this core.
+pub(super) async fn resize_log(node: CoreNode, process: Arc<Process>) {
+    let world = &process.world;
+    while world.is_load_running() {
+        sleep(POLL_INTERVAL).await;
+        let due = &world.plan.resizes[..world.state.due_resizes.load(Ordering::Relaxed)];
+        let own = due
+            .last()
+            .filter(|resize| resize.core == process.machine.id);
+        let Some((resize, core)) = own.zip(node.core()) else {
+            continue;
+        };
+        let is_needed = core.read_stale(|state| {
+            let map = state.view().shard_map();
+            map.is_some_and(|map| {
+                map.phase().is_none() && map.target() != usize::from(resize.shards)
+            })
+        });
+        if is_needed.value {
+            let shards = resize.shards;
+            let command = Command::ResizeLog(Box::new(ResizeStep::Prepare { shards }));
+            let is_started = core.propose(command).await.is_ok();
+            lock(&world.oracle)
+                .coverage
+                .add("resizes", is_started.into());
+        }
+    }
 }
 
 /// A job that returns `None` fails the run.

@@ -29,6 +29,8 @@ const MAX_CLOCK_JUMP_MS: u64 = 11 * 3_600_000;
 const SKEW_RECORD_MS: u64 = 1_300;
 /// Time for restarted cores to elect a leader and to resume cluster time.
 const RESUME_MS: u64 = 3_000;
+/// About how long a resize takes without a fault.
+const RESIZE_MS: u64 = 1_500;
 const SESSION_EXPIRY_S: u32 = 60;
 /// Session expiry for clients that go offline. They stay offline for up to twice this time, so
 /// their sessions sometimes expire.
@@ -67,6 +69,8 @@ pub struct FullClusterPlan {
     pub leaving_core: Option<u64>,
     pub replicants: u64,
     pub shards: u8,
+    /// In the order of their times.
+    pub resizes: Vec<Resize>,
     /// The value of `sessions.log_replicas`.
     pub shard_replicas: Option<u8>,
     /// Whether the machines are in three zones, in turn. Each fault must then hit only one zone.
@@ -107,6 +111,15 @@ pub struct FullClusterPlan {
     /// Set only for benchmarks: the number of routes added per second. Each
     /// node then runs on its own simulated CPU.
     pub benchmark_rate: Option<u64>,
+}
+
+/// From `at_ms` into the load, `core` asks for this number of session shards until the cluster has
+/// accepted that, or the next resize is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Resize {
+    pub at_ms: u64,
+    pub core: u64,
+    pub shards: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -213,6 +226,32 @@ impl FullClusterPlan {
         if !seed.is_multiple_of(2) {
             plan.plan_retained_race();
         }
+        plan
+    }
+
+    /// The seed's usual plan, or one with zones, and up to three resizes. Most of them begin shortly
+    /// before a fault does.
+    pub fn resize(seed: u64) -> Self {
+        let mut plan = if seed % 13 == 5 {
+            Self::zones(seed)
+        } else {
+            Self::new(seed)
+        };
+        let rng = &mut Rng::derive(seed, &[250]);
+        for _ in 0..rng.between(1, 3) {
+            let at_ms = if !plan.faults.is_empty() && rng.percent(70) {
+                let fault_ms = rng.pick(&plan.faults).from_ms;
+                fault_ms.saturating_sub(rng.below(RESIZE_MS))
+            } else {
+                rng.below(plan.load_ms)
+            };
+            plan.resizes.push(Resize {
+                at_ms,
+                core: rng.between(1, 3),
+                shards: *rng.pick(&[1, 2, 3, 5]),
+            });
+        }
+        plan.resizes.sort_by_key(|resize| resize.at_ms);
         plan
     }
 
@@ -439,6 +478,7 @@ impl FullClusterPlan {
             leaving_core: None,
             replicants,
             shards: 1,
+            resizes: Vec::new(),
             shard_replicas: Some(3),
             has_zones: false,
             has_bit_rot: false,
@@ -954,6 +994,9 @@ impl fmt::Display for FullClusterPlan {
         }
         if let Some(backup_ms) = self.backup_ms {
             writeln!(formatter, "  backup at {backup_ms} ms, then a restore")?;
+        }
+        for resize in &self.resizes {
+            writeln!(formatter, "  {resize:?}")?;
         }
         for object in &self.objects {
             writeln!(formatter, "  {object:?}")?;

@@ -94,6 +94,9 @@ async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, S
     }
     connectors::serve_queries(&node, process);
     operator::serve_jobs(node.clone(), process);
+    if !process.world.plan.resizes.is_empty() {
+        quorate_core::spawn(operator::resize_log(node.clone(), Arc::clone(process)));
+    }
     Ok(ClusterHandle::Core(node))
 }
 

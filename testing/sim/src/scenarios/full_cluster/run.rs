@@ -368,6 +368,10 @@ impl Stepper for Cluster {
                 let rng = &mut Rng::derive(self.world.plan.seed, &labels);
                 self.world.state.outage.advance(rng);
             }
+            let resizes = &self.world.plan.resizes;
+            let due =
+                resizes.partition_point(|resize| resize.at_ms <= self.driver.load_elapsed_ms());
+            self.world.state.due_resizes.store(due, Ordering::Relaxed);
             for fault in self.driver.apply_faults() {
                 if let FaultKind::Stop { node } = fault {
                     self.machines[node as usize - 1].request_stop();

@@ -105,6 +105,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::ApiKeySet { .. }
         | Change::ApiKeyRemoved { .. }
         | Change::LogLayoutSet(_)
+        | Change::ShardMapSet(_)
         | Change::ProfileSet { .. }
         | Change::Catalog(_)
         | Change::AlarmRaised(_)

@@ -10,6 +10,7 @@ mod objects;
 mod ownership;
 mod partitions;
 mod quiescence;
+mod resize;
 mod retained;
 mod sessions;
 mod shared_subscriptions;

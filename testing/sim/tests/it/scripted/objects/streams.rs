@@ -405,7 +405,7 @@ fn late_copy_from_an_ended_session_is_discarded_for_a_minute() {
         };
         let mut shard = 0;
         sim.node(1)
-            .view(|view| shard = view.log_layout().unwrap().object_shard());
+            .view(|view| shard = view.object_shard().unwrap());
         for (delay_ms, stored) in [(0, 1), (50_000, 1), (15_000, 2)] {
             sim.sleep(delay_ms);
             let node = sim.node(1);
