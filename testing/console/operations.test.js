@@ -46,6 +46,16 @@ test('a node is drained at the chosen rate, shown as such, and undrained', async
   await waitUntil(async () => (await cluster.connect('returning')).endAsync().then(() => true));
 });
 
+test('the message log is resized, and lists its closed shard', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Message log');
+  await tab.sees('1 shard for new messages');
+  await tab.complete(tab.button('Resize'), 'Resize', { Shards: '3' });
+  await tab.sees('3 shards for new messages');
+  await tab.seesRow('Shards', 'Closed', 'Sessions, groups');
+  await tab.checkAccessibility();
+});
+
 test('a rebalance is started, cancelled and completed', async (tab) => {
   const card = tab.region('Drain and rebalance');
   await connectMany('rep2', 4);

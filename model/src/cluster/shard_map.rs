@@ -73,8 +73,8 @@ pub enum ResizeRejection {
     #[error("another resize of the message log is in progress")]
     InProgress,
     #[error(
-        "the number of shards must be from 1 to {available}: a cluster can have {MAX_SHARDS} in \
-         its lifetime, and closed ones count"
+        "a resize needs at least one new shard, and this cluster can create {available} more: the \
+         closed ones count towards its limit of {MAX_SHARDS}"
     )]
     TooManyShards { available: u8 },
 }

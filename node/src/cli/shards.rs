@@ -9,7 +9,7 @@ use quorate_model::limits::MAX_SHARDS;
 use tokio::time::sleep;
 
 use super::progress::Meter;
-use super::prompt::confirm;
+use super::prompt::ask;
 use crate::terminal::{Failure, Output, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,13 +39,13 @@ pub(super) async fn resize(
     let mut status = client.session_shards().await?;
     if let Some(shards) = args.shards {
         let is_change = status.resize.is_none() && status.current.len() != usize::from(shards);
-        if is_change && shards <= status.available {
+        if is_change && shards <= status.available && !args.yes {
             let question = format!(
                 "Replace the {} by {shards}? That leaves {} for later resizes.",
                 counted(&status),
                 status.available - shards
             );
-            confirm(&question, args.yes)?;
+            ask(&question)?;
         }
         status = client.resize_log(&ResizeRequest { shards }).await?;
     }
@@ -91,7 +91,10 @@ fn describe(progress: &ResizeProgress) -> String {
             String::from("replicating the new shards")
         }
         ResizeStage::Replicating => {
-            format!("waiting for {}", one_line(&progress.awaited.join(", ")))
+            format!(
+                "creating replicas on {}",
+                one_line(&progress.awaited.join(", "))
+            )
         }
         ResizeStage::Switching => String::from("moving the publishers"),
     };

@@ -112,7 +112,7 @@ fn resized_log_is_restored_and_resized_again() {
     );
     publish_numbers(old.mqtt_address(), "device", 10..20);
     let too_many = old.cli("cluster resize --shards 60 --yes");
-    assert!(too_many.expect_failure(64).contains("from 1 to 59"));
+    assert!(too_many.expect_failure(64).contains("can create 59 more"));
     back_up(&old, &file);
     drop(old);
     run(&["backup", "verify", file.to_str().unwrap()]).expect_success();
