@@ -177,8 +177,8 @@ impl Monitor {
                 conditions.push(Condition::StalledWrites { shard, seconds });
             }
             // An outage is not a lack of capacity.
-            let is_backed_up = log_shard.writer.is_backed_up() && writes.stalled_for < OUTAGE_AFTER;
-            if backlog.observe(is_backed_up, elapsed) {
+            let is_working = is_serving && writes.stalled_for < OUTAGE_AFTER;
+            if backlog.observe(is_working && log_shard.writer.is_backed_up(), elapsed) {
                 saturated.push(shard as u8);
             }
             let count = log_shard.completed_fetches.load(Ordering::Relaxed);

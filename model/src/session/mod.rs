@@ -359,11 +359,11 @@ impl PersistentSession {
         Self::min_size(client) + user + progress + self.retained_ids.len() * PACKET_ID_BYTES
     }
 
+    /// A full list keeps its oldest IDs, which are the first to be retransmitted.
     pub(crate) fn add_retained_id(&mut self, packet_id: u16) {
-        if self.retained_ids.len() >= MAX_RETAINED_IDS {
-            self.retained_ids.remove(0);
+        if self.retained_ids.len() < MAX_RETAINED_IDS && !self.retained_ids.contains(&packet_id) {
+            self.retained_ids.push(packet_id);
         }
-        self.retained_ids.push(packet_id);
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {

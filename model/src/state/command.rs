@@ -449,6 +449,8 @@ pub struct RetainOnce {
     /// As in `Retain`.
     pub publisher: ClientId,
     pub id: UnreleasedId,
+    /// A first transmission always takes effect, because a late command can leave its ID behind.
+    pub is_retransmission: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -47,6 +47,10 @@ impl Frame<'_> {
         PacketId::new(u16::from_be_bytes(*after_topic.first_chunk()?))
     }
 
+    pub const fn is_pubrel(self) -> bool {
+        self.first_byte >> 4 == 6
+    }
+
     pub const fn is_unsubscribe(self) -> bool {
         self.first_byte >> 4 == 10
     }

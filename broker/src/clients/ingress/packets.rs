@@ -192,7 +192,8 @@ impl PacketHandler<'_> {
         {
             return Some(hold);
         }
-        if (frame.is_subscription_change() || frame.is_retained_publish())
+        // A PUBREL can release its packet ID in the cluster state.
+        if (frame.is_subscription_change() || frame.is_retained_publish() || frame.is_pubrel())
             && let Some(hold) = check(Resource::Proposals, self.resolved_len(connection, frame))
         {
             return Some(hold);

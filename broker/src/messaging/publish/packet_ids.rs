@@ -15,6 +15,7 @@ use crate::internode::message_log::{IdOperation, IdOutcome, IdWaiter};
 use crate::internode::proposals::Publisher;
 use crate::messaging::retained;
 use crate::state::routing::Router;
+use crate::state::session::IdHolder;
 use crate::util::ids::ConnectionKey;
 
 impl PublishHandler<'_> {
@@ -31,10 +32,15 @@ impl PublishHandler<'_> {
         };
         let session = publisher.session.key;
         let packet_id = publisher.ack_token.packet_id();
+        // The DUP flag has led to this mark.
+        let persistent = self.sessions[session].persistent.as_ref();
+        let is_retransmission = persistent.is_some_and(|persistent| {
+            persistent.is_marked_unreleased(packet_id, IdHolder::ClusterState)
+        });
         match self.append_handler().mark_retained(session, packet_id) {
             Some(id) => {
                 let client = self.sessions[session].session.client_id().clone();
-                retained::into_once(command, client, id)
+                retained::into_once(command, client, id, is_retransmission)
             }
             None => command,
         }

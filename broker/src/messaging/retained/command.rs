@@ -119,7 +119,12 @@ pub(crate) fn into_update(command: Command, published_at: Timestamp) -> Command 
 }
 
 /// Makes the result of [`retain_command`] take effect only once for the QoS 2 message `id`.
-pub(crate) fn into_once(command: Command, publisher: ClientId, id: UnreleasedId) -> Command {
+pub(crate) fn into_once(
+    command: Command,
+    publisher: ClientId,
+    id: UnreleasedId,
+    is_retransmission: bool,
+) -> Command {
     let (topic, value) = match command {
         Command::Retain {
             topic,
@@ -135,6 +140,7 @@ pub(crate) fn into_once(command: Command, publisher: ClientId, id: UnreleasedId)
         value,
         publisher,
         id,
+        is_retransmission,
     }))
 }
 

@@ -60,6 +60,7 @@ pub(super) fn retain_once(
     let session = client.session.as_mut();
     let session = session.filter(|session| session.id == command.id.session);
     if let Some(session) = &session
+        && command.is_retransmission
         && session.retained_ids.contains(&packet_id)
     {
         return Ok(Reply::Done);

@@ -297,7 +297,8 @@ fn command() -> impl Strategy<Value = Command> {
                 let session = SessionId::new(revision << 20 | 1);
                 let id = UnreleasedId { session, packet_id };
                 let value = Some((message, owner));
-                Command::RetainOnce(Box::new(RetainOnce { topic, value, publisher, id }))
+                let is_retransmission = id.packet_id > 0;
+                Command::RetainOnce(Box::new(RetainOnce { topic, value, publisher, id, is_retransmission }))
             }
         ),
         1 => quotas().prop_map(Command::SetQuotas),
