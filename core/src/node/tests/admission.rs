@@ -29,7 +29,9 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use super::support::*;
 use crate::clock::{SystemClock, TimeSource};
-use crate::{JoinError, JoinOptions, OperationError, Phase};
+use crate::{
+    JoinError, JoinOptions, MemberStage, Membership, MembershipState, OperationError, Phase,
+};
 
 const CLUSTER: ClusterId = ClusterId::new(77);
 
@@ -256,6 +258,17 @@ async fn joiner_rejects_invalid_admission_responses() {
         let (transport, options) = start_fake_node(&authority, Roles::Core, service).await;
         let machine = TestMachine::new("joiner");
         let node = start_single_node(&machine).await;
+        // The founder records that shortly after it is up.
+        wait_until("the founding has ended", || {
+            matches!(
+                node.identity().state,
+                MembershipState::InCluster(Membership {
+                    stage: MemberStage::Member,
+                    ..
+                })
+            )
+        })
+        .await;
         let before = node.identity().state;
         node.join(options).await.unwrap();
         let attempts = || admit_count.load(Relaxed);

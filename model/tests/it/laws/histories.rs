@@ -297,7 +297,7 @@ fn command() -> impl Strategy<Value = Command> {
                 let session = SessionId::new(revision << 20 | 1);
                 let id = UnreleasedId { session, packet_id };
                 let value = Some((message, owner));
-                let is_retransmission = id.packet_id > 0;
+                let is_retransmission = id.packet_id > 1;
                 Command::RetainOnce(Box::new(RetainOnce { topic, value, publisher, id, is_retransmission }))
             }
         ),

@@ -107,6 +107,11 @@ fn retransmitted_qos_2_message_is_retained_once() {
             expect_retained(b"first");
             other.publish(&retained(b"second"));
         }
+        // An ID that was left behind does not hide a first transmission.
+        transmit(&mut publisher, b"first", false);
+        sim.restart(&[2]);
+        transmit(&mut sim.connect_persistent(3, "publisher"), b"third", false);
+        expect_retained(b"third");
     });
 }
 
