@@ -153,7 +153,7 @@ struct Round<'a> {
     limits: Limits,
     sessions: SessionsSnapshot,
     revision: Revision,
-    /// In ascending order.
+    /// The numbers of the current and the closed session shards, in ascending order.
     session_shards: Vec<u8>,
     /// The shards that one core stores, for each core that differs from the others.
     shard_sets: BTreeSet<Vec<u8>>,
