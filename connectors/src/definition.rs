@@ -4,10 +4,11 @@
 //! value. Whatever is shown or exported can therefore be submitted again. *Sealing* a draft moves the
 //! secrets out of it.
 
+use quorate_model::ids::Offset;
 use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options};
 use quorate_model::topic::filter::TopicFilter;
 
-use crate::contract::{Kind, Open};
+use crate::contract::{Kind, Open, Order};
 use crate::kinds::find_kind;
 use crate::message::{parse_rule, rule_filters};
 use crate::settings::{
@@ -133,7 +134,15 @@ pub(crate) fn check(
     }
     settings.is_on(SKIP_REJECTED)?;
     match kind.open {
-        Open::Sink(open) => open(&settings).map(drop),
+        Open::Sink(open) => {
+            if open(&settings)?.limits().order == Order::Total && spec.partitions().get() > 1 {
+                return Err(InvalidSetting::new(
+                    "with several partitions, an older message could replace a newer row; give \
+                     the upsert a version with `upsert_version`",
+                ));
+            }
+            Ok(())
+        }
         Open::Source(open) => open(&settings, String::new()).map(drop),
     }
 }
@@ -149,10 +158,13 @@ pub(crate) fn load(
         .ok_or_else(|| InvalidSetting::new("not a sink or source"))?;
     let mut settings = Settings::new(connector, secrets, &spec.topics, context.clone())?;
     settings.reads_stream = spec.input().is_some();
+    let mut end = Offset::default();
     for edition in spec.earlier_editions() {
+        // One that only other partitions need has no offsets here.
+        end = edition.end_in(context.share.partition).unwrap_or(end);
         let connector = connector_of(edition, connector)?;
         let earlier = Settings::new(&connector, secrets, &edition.topics, context.clone())?;
-        settings.add_earlier(edition.end, earlier);
+        settings.add_earlier(end, earlier);
     }
     Ok(settings)
 }

@@ -4,7 +4,7 @@
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::FetchedMessage;
-use quorate_model::object::{Edition, ObjectKind, ObjectSpec, Options};
+use quorate_model::object::{Edition, ObjectKind, ObjectSpec, Options, PartitionOffset};
 use quorate_rules::Escape;
 
 use crate::contract::Kind;
@@ -68,7 +68,7 @@ pub fn reshapes(old: &ObjectSpec, new: &ObjectSpec) -> Result<bool, InvalidSetti
 }
 
 /// Gives the sealed spec `new` the editions with which the messages before `end` stay as they are
-/// under `old`. It needs cluster version 4. If that is impossible, `new` is unchanged.
+/// under `old`, in the first partition. It needs cluster version 4. If that is impossible, `new` is unchanged.
 pub fn keep_waiting(
     old: &ObjectSpec,
     new: &mut ObjectSpec,
@@ -85,7 +85,10 @@ pub fn keep_waiting(
     if before.differs_from(&after) {
         sink.earlier.push(Edition {
             number: sink.edition,
-            end,
+            ends: vec![PartitionOffset {
+                number: 0,
+                offset: end,
+            }],
             replaced: now,
             ..before.edition.clone()
         });
@@ -149,11 +152,13 @@ impl<'a> Preview<'a> {
     /// `spec` is sealed, and `now` is in cluster time.
     pub fn new(
         spec: &ObjectSpec,
+        partition: u8,
         node: &'a str,
         clock: ClockOffset,
         now: Timestamp,
     ) -> Result<Self, InvalidSetting> {
-        let context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::for_connection_test(Sockets::new(0));
+        context.share.partition = partition;
         Ok(Self {
             kind: Shape::of(spec)?.kind,
             settings: load(spec, &Options::default(), context)?,
@@ -261,7 +266,7 @@ mod tests {
             addressees: Addressees::default(),
             body: &record.to_bytes(),
         };
-        let preview = Preview::new(spec, "node", ClockOffset::default(), stored.time).unwrap();
+        let preview = Preview::new(spec, 0, "node", ClockOffset::default(), stored.time).unwrap();
         match preview.outcome(&stored, is_retry) {
             RuleOutcome::Output(body) => body,
             RuleOutcome::DeadLetter(_) => String::from("dead"),

@@ -80,8 +80,9 @@ impl<'a> History<'a> {
 pub(crate) fn derived_client_id(context: &Context) -> String {
     let hash = context.fingerprint as u32;
     format!(
-        "{CLIENT_ID_PREFIX}{}-{hash:0CLIENT_ID_DIGITS$x}",
-        context.name
+        "{CLIENT_ID_PREFIX}{}{}-{hash:0CLIENT_ID_DIGITS$x}",
+        context.name,
+        context.share.suffix()
     )
 }
 

@@ -1,5 +1,6 @@
 //! How a replicant reaches the cores that store the message log.
 
+use quorate_model::message_log::objects::ObjectRequest;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,8 +59,8 @@ impl LogRole for ReplicantLog {
         self.identity.origin()
     }
 
-    fn object_shard(&self) -> Option<u8> {
-        self.view.read(|view| view.object_shard()).flatten()
+    fn shard_for(&self, request: &ObjectRequest) -> Option<u8> {
+        self.view.read(|view| request.shard_in(view)).flatten()
     }
 
     fn check_registered(&self) -> Result<(), LogError> {

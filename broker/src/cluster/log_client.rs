@@ -6,6 +6,7 @@
 //! A resize adds a generation of shards, and closes the previous one. What is known of a shard is
 //! only ever added to, so that the reactors read it without a lock. See `docs/design/resize.md`.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -13,13 +14,14 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_model::cluster::shard_map::{Generation, ShardMap};
-use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::ids::{NodeId, ObjectId, Offset, Revision};
 use quorate_model::limits::MAX_SHARDS;
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::message_log::{
     Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageId,
     ShardCommand, ShardReply, TailMessages,
 };
+use quorate_model::object::ObjectShard;
 use quorate_model::session::Cursor;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::LogPosition;
@@ -33,14 +35,17 @@ use crate::internode::message_log::{
 };
 use crate::state::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::util::Clock;
-use crate::util::ids::ReactorNumber;
+use crate::util::ids::{LogGeneration, ReactorNumber};
 
 pub(crate) struct LogClient {
-    /// Every shard that a log can have. To sessions, the object shard is closed and empty.
+    /// Every shard that a log can have. To sessions, an object shard is closed and empty.
     shards: Box<[LogShard]>,
     /// The end of the current generation's shards. 0 while there is no log.
     session_end: AtomicU8,
-    object_shard: OnceLock<u8>,
+    /// The end of the last object shard.
+    object_end: AtomicU8,
+    /// As of the latest [`Self::refresh`].
+    repartitioned_at: AtomicU64,
     /// Whether the node follows the tails. Locked while shards are added or their tails started.
     is_following: Mutex<bool>,
     pub(crate) windows: ObjectWindows,
@@ -65,7 +70,8 @@ pub(crate) struct LogClient {
 pub(crate) struct LogShard {
     pub(crate) writer: LogWriter,
     pub(crate) tail: Tail,
-    /// Without its closure. Never set for the object shard.
+    stores_objects: AtomicBool,
+    /// Without its closure. Never set for an object shard.
     generation: OnceLock<Generation>,
     /// Set once the shard is closed.
     end: OnceLock<Offset>,
@@ -107,7 +113,8 @@ impl LogClient {
         Self {
             shards: (0..=MAX_SHARDS).map(|_| LogShard::default()).collect(),
             session_end: AtomicU8::new(0),
-            object_shard: OnceLock::new(),
+            object_end: AtomicU8::new(0),
+            repartitioned_at: AtomicU64::new(0),
             is_following: Mutex::new(false),
             windows: ObjectWindows::default(),
             is_used: AtomicBool::new(false),
@@ -137,18 +144,29 @@ impl LogClient {
         self.release_tails();
     }
 
-    /// Whether the view's current generation does not end at `end`.
-    pub(crate) fn has_other_shards(&self, end: u8) -> bool {
+    /// Whether the view has gone beyond `generation`.
+    pub(crate) fn has_other_generation(&self, generation: LogGeneration) -> bool {
         let mut current = None;
         self.control.view(&mut |view| {
-            current = view.shard_map().map(|map| map.current().shards.end);
+            current = view.shard_map().map(|map| LogGeneration {
+                shards: map.current().shards.end,
+                partitions: view.catalog().repartitioned_at(),
+            });
         });
-        current.is_some_and(|current| current != end)
+        current.is_some_and(|current| current != generation)
+    }
+
+    pub(crate) fn repartitioned_at(&self) -> Revision {
+        Revision::new(self.repartitioned_at.load(Ordering::Acquire))
     }
 
     fn learn_shards(&self) {
         let mut known = None;
         self.control.view(&mut |view| {
+            // The lock on the view keeps an older value from replacing a newer one.
+            let repartitioned_at = view.catalog().repartitioned_at().get();
+            self.repartitioned_at
+                .store(repartitioned_at, Ordering::Release);
             known = view
                 .shard_map()
                 .map(|map| (map.into_owned(), view.revision()));
@@ -160,8 +178,14 @@ impl LogClient {
 
     fn add_shards(&self, map: &ShardMap, revision: Revision) {
         let is_following = self.is_following.lock();
-        let object_shard = *self.object_shard.get_or_init(|| map.object_shard());
-        self.shard(object_shard).end.get_or_init(Offset::default);
+        for number in map.object_shards() {
+            let shard = self.shard(number);
+            if shard.end.set(Offset::default()).is_ok() && *is_following {
+                shard.tail.skip_to(Offset::default());
+            }
+            self.object_end.fetch_max(number + 1, Ordering::Release);
+            shard.stores_objects.store(true, Ordering::Release);
+        }
         for generation in map.generations() {
             for number in generation.shards.clone() {
                 let shard = self.shard(number);
@@ -205,18 +229,15 @@ impl LogClient {
         }
     }
 
-    /// The shards that a session has a position in, by number. After a resize, that includes the
-    /// object shard. Empty until `open` has succeeded.
+    /// The shards that a session has a position in, by number. After a resize, that includes
+    /// object shards. Empty until `open` has succeeded.
     pub(crate) fn shards(&self) -> &[LogShard] {
         &self.shards[..usize::from(self.session_end.load(Ordering::Acquire))]
     }
 
-    /// Always includes the object shard.
+    /// Includes all object shards.
     pub(crate) fn all_shards(&self) -> &[LogShard] {
-        let object_end = self
-            .object_shard
-            .get()
-            .map_or(0, |shard| usize::from(*shard) + 1);
+        let object_end = usize::from(self.object_end.load(Ordering::Acquire));
         &self.shards[..self.shards().len().max(object_end)]
     }
 
@@ -224,10 +245,26 @@ impl LogClient {
         &self.shards[usize::from(number)]
     }
 
+    #[inline]
+    pub(crate) fn stores_objects(&self, shard: u8) -> bool {
+        self.shard(shard).stores_objects.load(Ordering::Acquire)
+    }
+
     /// Opens the log if necessary.
-    pub(crate) fn object_shard(&self) -> Option<u8> {
-        self.open()?;
-        self.object_shard.get().copied()
+    pub(crate) fn object_shards(&self) -> impl Iterator<Item = u8> {
+        self.open();
+        let numbers = 0..self.object_end.load(Ordering::Acquire);
+        numbers.filter(|shard| self.stores_objects(*shard))
+    }
+
+    /// Returns the number of an object shard that the view has had. May lock the view.
+    #[inline]
+    pub(crate) fn number_of(&self, shard: ObjectShard) -> Option<u8> {
+        let find = || self.object_shards().nth(shard.0.into());
+        find().or_else(|| {
+            self.learn_shards();
+            find()
+        })
     }
 
     /// The generation whose last shard precedes `end`.
@@ -352,10 +389,20 @@ impl LogClient {
             self.mailboxes
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
-        let ids = review.to_read;
-        if ids.is_empty() {
-            return;
+        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+        for id in review.to_read {
+            let mut shard = None;
+            self.control
+                .view(&mut |view| shard = view.shard_of_object(id));
+            by_shard.entry(shard).or_default().push(id);
         }
+        for ids in by_shard.into_values() {
+            self.read_sizes(ids);
+        }
+    }
+
+    /// The partitions must be on one shard.
+    fn read_sizes(self: &Arc<Self>, ids: Vec<ObjectId>) {
         let request = ObjectRequest::Stats(ids.clone());
         let client = Arc::clone(self);
         let done = move |response: Result<ObjectResponse, LogError>| {
@@ -478,8 +525,11 @@ impl LogClient {
         if mem::replace(&mut is_following, true) {
             return;
         }
-        let objects = self.object_shard.get().map(|shard| self.shard(*shard));
-        objects.inspect(|shard| shard.tail.skip_to(Offset::default()));
+        for shard in self.all_shards() {
+            if shard.stores_objects.load(Ordering::Acquire) {
+                shard.tail.skip_to(Offset::default());
+            }
+        }
         let mut requests = Vec::new();
         let mut first_open = None;
         for (number, shard) in (0..).zip(self.shards()) {

@@ -1180,11 +1180,12 @@ impl Reactor {
                     .on_seek_done(seek, response.as_ref());
             }
             ReactorEvent::CatalogChanged => {
+                self.follow_view();
                 self.object_subscribers.on_catalog_changed(&self.shared);
                 self.queue_handler().review_delayed();
             }
             ReactorEvent::GroupResponse(response)
-                if self.shared.log.object_shard() == Some(response.shard) =>
+                if self.shared.log.stores_objects(response.shard) =>
             {
                 self.on_queue_response(*response);
             }
@@ -1267,7 +1268,7 @@ impl Reactor {
     }
 
     fn follow_view(&mut self) {
-        if self.shared.log.has_other_shards(self.turn.log_shards()) {
+        if self.shared.log.has_other_generation(self.turn.generation()) {
             self.on_log_changed();
         }
     }
@@ -1586,13 +1587,14 @@ impl Reactor {
     }
 
     fn on_queue_response(&mut self, response: GroupResponse) {
+        let shard = response.shard;
         for assignment in self.queue_handler().on_response(response) {
-            self.queue_handler().start_assignment(&assignment);
+            self.queue_handler().start_assignment(shard, &assignment);
             for (deliveries, fetched) in assignment.by_message() {
                 for delivery in deliveries {
                     if let Some(key) = assignment.groups.get(delivery.group as usize) {
                         self.queue_handler()
-                            .accept(key, *delivery, fetched.as_ref());
+                            .accept(shard, key, *delivery, fetched.as_ref());
                     }
                 }
                 self.settle();

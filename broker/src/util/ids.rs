@@ -1,5 +1,6 @@
 //! The identifiers by which components refer to each other's connections, sessions and publishes.
 
+use quorate_model::ids::Revision;
 use quorate_mqtt::message::SessionNumber;
 
 /// Identifies a connection in its reactor's slab. The generation distinguishes successive
@@ -90,6 +91,23 @@ impl Iterator for ReactorSet {
 /// Numbers the periods in which the node has held a lease without interruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LeasePeriod(pub(crate) u64);
+
+/// Identifies the session shards and the partitions that take new messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogGeneration {
+    /// The end of those shards. Sessions have a position in each shard before it.
+    pub(crate) shards: u8,
+    /// The revision of the latest change in any object's number of partitions.
+    pub(crate) partitions: Revision,
+}
+
+impl LogGeneration {
+    /// That of a reactor which has yet to learn of the log.
+    pub(crate) const UNKNOWN: Self = Self {
+        shards: 0,
+        partitions: Revision::new(0),
+    };
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@ mod editions;
 pub mod escaping;
 mod url;
 
+use quorate_model::object::{Partition, Phase};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -178,6 +179,7 @@ pub(crate) struct Context {
     pub(crate) name: String,
     /// Tells the connector from all others, in any cluster. A restore does not change it.
     pub(crate) fingerprint: u64,
+    pub(crate) share: Share,
     pub(crate) cluster_id: String,
     pub(crate) cluster_version: u16,
     pub(crate) sockets: Sockets,
@@ -187,11 +189,49 @@ pub(crate) struct Context {
     pub(crate) is_connection_test: bool,
 }
 
+/// Which of a sink's messages a worker delivers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Share {
+    pub(crate) partition: u8,
+    /// The partition's position in its generation, which has `count` of them.
+    pub(crate) index: u8,
+    pub(crate) count: u8,
+    /// It gets no new messages.
+    pub(crate) is_closed: bool,
+}
+
+impl Share {
+    pub(crate) const WHOLE: Self = Self {
+        partition: 0,
+        index: 0,
+        count: 1,
+        is_closed: false,
+    };
+
+    pub(crate) fn of(partition: &Partition) -> Self {
+        Self {
+            partition: partition.id().partition_number(),
+            index: partition.index,
+            count: partition.count,
+            is_closed: partition.phase != Phase::Open,
+        }
+    }
+
+    /// Tells the names of the workers' connections apart.
+    pub(crate) fn suffix(self) -> String {
+        match self.partition {
+            0 => String::new(),
+            number => format!("-{number}"),
+        }
+    }
+}
+
 impl Context {
     pub(crate) fn for_connection_test(sockets: Sockets) -> Self {
         Self {
             name: String::from("test"),
             fingerprint: rand::random(),
+            share: Share::WHOLE,
             cluster_id: String::new(),
             cluster_version: quorate_model::version::NEWEST,
             sockets,
@@ -270,12 +310,13 @@ impl Settings {
         Ok(self.number(MAX_ATTEMPTS, 2..=1_000_000)? as u32)
     }
 
-    /// In messages per second.
+    /// In messages per second, for this worker.
     pub(crate) fn max_rate(&self) -> Result<Option<usize>, InvalidSetting> {
         if self.get(MAX_RATE).is_none() {
             return Ok(None);
         }
-        self.number(MAX_RATE, 1..=1_000_000).map(Some)
+        let rate = self.number(MAX_RATE, 1..=1_000_000)?;
+        Ok(Some((rate / usize::from(self.context.share.count)).max(1)))
     }
 
     pub(crate) fn duration(&self, option: OptionSpec) -> Result<Duration, InvalidSetting> {

@@ -56,7 +56,9 @@ pub(super) async fn run(
     let Some(directory) = host.clients().filter(|_| tracks_presence(&sink.spec)) else {
         return pending().await;
     };
-    if settings.context.cluster_version < SINCE_VERSION {
+    let share = settings.context.share;
+    let gets_events = share.index == 0 && !share.is_closed;
+    if !gets_events || settings.context.cluster_version < SINCE_VERSION {
         return pending().await;
     }
     // The worker reports invalid settings.
@@ -66,7 +68,7 @@ pub(super) async fn run(
     let mut roll_call = RollCall {
         sink: sink.id,
         name: sink.name.as_str(),
-        max_bytes: sink.spec.max_bytes,
+        max_bytes: sink.spec.max_bytes / u64::from(share.count),
         host,
         directory,
         secrets,

@@ -1,6 +1,9 @@
-//! The requests of a node's sinks to the object shard. However many sinks there are, they share one
+//! The requests of a node's sinks to the object shards. However many sinks a shard has, they share one
 //! waiting request, and one periodic commit of their cursors.
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use quorate_model::cluster::shard_map::MAX_OBJECT_SHARDS;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,14 +31,20 @@ const JOIN_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct SinkLog {
     host: Arc<dyn Host>,
+    /// By `ObjectShard`.
+    shards: [SharedRequests; MAX_OBJECT_SHARDS as usize],
+    /// Each worker holds a clone, which counts them.
+    windows: Arc<()>,
+}
+
+#[derive(Default)]
+struct SharedRequests {
     waiting: Mutex<BTreeMap<ObjectId, Waiter>>,
     waiter_added: Notify,
     /// Before each, all messages are delivered, skipped, or committed as pending. It comes with the
     /// number of rewinds that its worker knows of.
     uncommitted_cursors: Mutex<BTreeMap<ObjectId, (u32, Offset)>>,
     cursor_added: Notify,
-    /// Each worker holds a clone, which counts them.
-    windows: Arc<()>,
 }
 
 /// One worker's part of the memory for what the node's sinks have read.
@@ -62,10 +71,7 @@ impl SinkLog {
     pub(super) fn new(host: Arc<dyn Host>) -> Self {
         Self {
             host,
-            waiting: Mutex::default(),
-            waiter_added: Notify::new(),
-            uncommitted_cursors: Mutex::default(),
-            cursor_added: Notify::new(),
+            shards: Default::default(),
             windows: Arc::default(),
         }
     }
@@ -118,17 +124,41 @@ impl SinkLog {
     /// Waits until the sink has grown beyond `end`, or has retries. May return early.
     pub(super) async fn wait(&self, sink: ObjectId, end: StreamOffset) {
         let (wake, woken) = oneshot::channel();
-        self.waiting.lock().insert(sink, Waiter { end, wake });
-        self.waiter_added.notify_one();
+        let shared = self.shard_of(sink);
+        shared.waiting.lock().insert(sink, Waiter { end, wake });
+        shared.waiter_added.notify_one();
         let _ = woken.await;
     }
 
     /// Has the cursor committed soon.
     pub(super) fn advance(&self, sink: &Object, cursor: Offset) {
-        self.uncommitted_cursors
+        let shared = self.shard_of(sink.id);
+        shared
+            .uncommitted_cursors
             .lock()
             .insert(sink.id, (rewinds(sink), cursor));
-        self.cursor_added.notify_one();
+        shared.cursor_added.notify_one();
+    }
+
+    /// Any shard serves a sink that has been deleted.
+    fn shard_of(&self, sink: ObjectId) -> &SharedRequests {
+        let mut shard = None;
+        self.host
+            .view(&mut |view| shard = view.catalog().shard_of(sink));
+        &self.shards[usize::from(shard.unwrap_or_default().0)]
+    }
+
+    /// Sends the shared requests.
+    pub(super) async fn run(&self) -> Infallible {
+        let mut tasks = FuturesUnordered::new();
+        for shared in &self.shards {
+            tasks.push(self.commit_cursors(shared).boxed());
+            tasks.push(self.wake_waiters(shared).boxed());
+        }
+        match tasks.next().await {
+            Some(never) => never,
+            None => unreachable!("there is at least one shard"),
+        }
     }
 
     /// Retries until the outcomes are committed.
@@ -143,41 +173,45 @@ impl SinkLog {
         }
     }
 
-    pub(super) async fn commit_cursors(&self) -> Infallible {
+    async fn commit_cursors(&self, shared: &SharedRequests) -> Infallible {
         loop {
-            self.cursor_added.notified().await;
+            shared.cursor_added.notified().await;
             sleep(CHECKPOINT_INTERVAL).await;
-            let cursors = std::mem::take(&mut *self.uncommitted_cursors.lock());
+            let cursors = std::mem::take(&mut *shared.uncommitted_cursors.lock());
             let outcomes = cursors
                 .iter()
                 .map(|(id, (rewinds, cursor))| (*rewinds, cursor_only(*id, *cursor)));
             let request = commit_request(outcomes.collect());
             if !cursors.is_empty() && self.host.request_objects(request).await.is_err() {
-                self.restore_cursors(cursors);
+                self.restore_cursors(shared, cursors);
             }
         }
     }
 
     /// Leaves out the sinks that no longer exist, because they would fail the next request too.
-    fn restore_cursors(&self, mut cursors: BTreeMap<ObjectId, (u32, Offset)>) {
+    fn restore_cursors(
+        &self,
+        shared: &SharedRequests,
+        mut cursors: BTreeMap<ObjectId, (u32, Offset)>,
+    ) {
         self.host
             .view(&mut |view| cursors.retain(|id, _| view.catalog().contains(*id)));
-        let mut uncommitted = self.uncommitted_cursors.lock();
+        let mut uncommitted = shared.uncommitted_cursors.lock();
         for (id, cursor) in cursors {
             uncommitted.entry(id).or_insert(cursor);
         }
-        self.cursor_added.notify_one();
+        shared.cursor_added.notify_one();
     }
 
-    pub(super) async fn wake_waiters(&self) -> Infallible {
+    async fn wake_waiters(&self, shared: &SharedRequests) -> Infallible {
         loop {
-            let ends = self.awaited_ends();
+            let ends = shared.awaited_ends();
             if ends.is_empty() {
-                self.waiter_added.notified().await;
+                shared.waiter_added.notified().await;
                 continue;
             }
             let outdated = async {
-                self.waiter_added.notified().await;
+                shared.waiter_added.notified().await;
                 sleep(JOIN_DELAY).await;
             };
             let response = tokio::select! {
@@ -188,13 +222,15 @@ impl SinkLog {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let mut waiting = self.waiting.lock();
+            let mut waiting = shared.waiting.lock();
             for sink in ready {
                 waiting.remove(&sink);
             }
         }
     }
+}
 
+impl SharedRequests {
     fn awaited_ends(&self) -> Vec<(ObjectId, StreamOffset)> {
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, waiter| !waiter.wake.is_closed());

@@ -23,7 +23,7 @@ use super::sink_log::SinkLog;
 use super::source::SourceWorker;
 use crate::contract::{Opener, Unavailable};
 use crate::definition;
-use crate::settings::{Context, MAX_BACKOFF, escaping};
+use crate::settings::{Context, MAX_BACKOFF, Share, escaping};
 use crate::sockets::Sockets;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,9 @@ struct Shared {
 /// A worker is restarted when any of this changes.
 #[derive(Clone)]
 struct Assignment {
+    /// Has the ID of the partition.
     object: Object,
+    share: Share,
     cluster_id: String,
     cluster_version: u16,
     /// A new incarnation may follow a recovery, which can have rolled the connector back.
@@ -66,6 +68,7 @@ impl PartialEq for Assignment {
     fn eq(&self, other: &Self) -> bool {
         let Self {
             object,
+            share,
             cluster_id,
             cluster_version,
             incarnation,
@@ -74,6 +77,7 @@ impl PartialEq for Assignment {
             && object.created == other.object.created
             && object.spec.is_equivalent_to(&other.object.spec);
         is_same_object
+            && *share == other.share
             && *cluster_id == other.cluster_id
             && *cluster_version == other.cluster_version
             && *incarnation == other.incarnation
@@ -118,8 +122,7 @@ impl Workers {
         };
         tokio::select! {
             () = reviews => {}
-            never = self.shared.log.commit_cursors() => match never {},
-            never = self.shared.log.wake_waiters() => match never {},
+            never = self.shared.log.run() => match never {},
         }
     }
 
@@ -149,7 +152,13 @@ impl Workers {
     /// or stopped.
     pub async fn reconcile(&self, id: ObjectId) {
         self.review();
-        let is_reconciled = || self.by_id.lock().get(&id).is_none_or(Worker::is_reconciled);
+        let is_reconciled = || {
+            let workers = self.by_id.lock();
+            let mut own = workers
+                .iter()
+                .filter(|(partition, _)| partition.object() == id);
+            own.all(|(_, worker)| worker.is_reconciled())
+        };
         let reconciled = async {
             while !is_reconciled() {
                 sleep(RECONCILE_POLL_INTERVAL).await;
@@ -210,9 +219,13 @@ impl Workers {
         let Some(placement) = placement else {
             return assignments;
         };
-        for object in placement.connectors.catalog().connectors() {
-            if placement.connectors.node_of(object) == Some(placement.local_node) {
+        for partition in placement.connectors.catalog().connector_partitions() {
+            let object = &partition.object;
+            if partition.is_served()
+                && placement.connectors.node_of(object) == Some(placement.local_node)
+            {
                 let assignment = Assignment {
+                    share: Share::of(partition),
                     object: object.clone(),
                     cluster_id: placement.cluster_id.clone(),
                     cluster_version: placement.cluster_version,
@@ -353,7 +366,8 @@ impl Task {
         let state = host.load_state(*id, secrets_version).await?;
         let context = Context {
             name: name.to_string(),
-            fingerprint: stable_hash(created.get(), format!("{id}/{name}").as_bytes()),
+            fingerprint: stable_hash(created.get(), format!("{}/{name}", id.object()).as_bytes()),
+            share: self.assignment.share,
             cluster_id: self.assignment.cluster_id.clone(),
             cluster_version: self.assignment.cluster_version,
             sockets: self.shared.sockets.clone(),

@@ -98,7 +98,7 @@ impl OfflineBackup {
         let layout = view.log_layout().ok_or(OfflineError::NoState)?;
         let mut omissions = Vec::new();
         for number in 0..layout.shard_count() {
-            let part = if Some(number) == view.object_shard() {
+            let part = if view.is_object_shard(number) {
                 Part::ObjectShard(number)
             } else {
                 Part::SessionShard(number)

@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         Ok(from)
     }
 
-    /// Reads the rows that follow the messages of the object shard.
+    /// Reads the rows that follow the messages of an object shard.
     fn request_objects(&mut self) -> Result<ObjectTables, BackupError> {
         let mut objects = ObjectTables::default();
         let has_rows = |record: &mut Record| matches!(record, Record::Objects(_));
@@ -138,7 +138,7 @@ pub(crate) fn check(next: NextRecord<'_>) -> Result<Contents, BackupError> {
     let (mut reader, state) = Reader::start(next)?;
     for shard in 0..shard_count(&state) {
         reader.read_shard(shard, |_, _| Ok(()))?;
-        if state.view().object_shard() == Some(shard) {
+        if state.view().is_object_shard(shard) {
             reader.request_objects()?;
         }
     }
@@ -175,9 +175,10 @@ pub(crate) fn write_stores(
         };
         write(copied_end, MessageBatch::empty(end))?;
         let mut objects = ObjectTables::default();
-        if state.view().object_shard() == Some(shard) {
+        if state.view().is_object_shard(shard) {
             objects = reader.request_objects()?;
-            objects.rebuild(state.view().catalog(), plan.time);
+            let catalog = state.view().catalog_of(shard);
+            objects.rebuild(&catalog.unwrap_or_default(), plan.time);
         }
         let mut initial =
             ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end, objects);

@@ -365,6 +365,7 @@ impl ActiveMember {
             clock: time,
             reconciler,
             changed: peer_sync.subscribe(),
+            watermark: watermark.clone(),
             tasks: tasks.clone(),
         };
         let shard_damage = Arc::new(SetOnce::new());

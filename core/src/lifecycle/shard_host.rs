@@ -1,6 +1,7 @@
 //! Creates, opens and deletes this core's replicas of the message log's shards, as the layout in
 //! the cluster state directs, and runs the background tasks of each.
 
+use quorate_model::ids::Revision;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,7 @@ pub(crate) struct ShardHost {
     pub(crate) reconciler: Arc<Reconciler>,
     /// Signals changes to the members and the layout.
     pub(crate) changed: watch::Receiver<u64>,
+    pub(crate) watermark: watch::Receiver<Revision>,
     pub(crate) tasks: TaskGroup,
 }
 
@@ -254,7 +256,10 @@ impl ShardHost {
                 .boxed(),
         ];
         if shard.stores_objects {
-            tasks.push(objects::leader::run(Arc::clone(&self.log), shard.clone()).boxed());
+            tasks.push(
+                objects::leader::run(Arc::clone(&self.log), shard.clone(), self.watermark.clone())
+                    .boxed(),
+            );
         } else {
             tasks.push(fetch::commit_cursors(self.core().clone(), shard.clone()).boxed());
             tasks.push(tail::wake_readers(self.core().clone(), shard.clone()).boxed());

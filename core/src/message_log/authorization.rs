@@ -11,7 +11,6 @@ use quorate_model::message_log::{ShardCommand, check_replicant_write};
 use quorate_model::object::MAX_OBJECTS;
 use quorate_model::protocol::feed::FeedRefusal;
 
-use crate::message_log::shards::object_shard;
 use crate::state::connectors::foreign_connectors;
 use crate::state::core::Core;
 
@@ -23,25 +22,41 @@ pub(super) async fn check_write(
     shard: u8,
     commands: &[ShardCommand],
 ) -> Result<(), FeedRefusal> {
-    let Some(object_shard) = object_shard(core) else {
-        return Err(FeedRefusal::unavailable("this core knows no shards yet"));
+    let read = core.read_local(|state| {
+        let view = state.view();
+        let is_session_shard = view.shard_map()?.peers_of(shard).is_some();
+        let catalog = if is_session_shard {
+            None
+        } else {
+            Some(view.catalog_of(shard)?)
+        };
+        Some((catalog, view.cluster_version()))
+    });
+    let Some((catalog, version)) = read else {
+        return Err(FeedRefusal::unavailable(
+            "this core does not know the shard yet",
+        ));
     };
-    if shard != object_shard {
-        check_replicant_write(commands, None)?;
-        return check_revisions(core, commands).await;
+    check_replicant_write(commands, catalog.as_ref())?;
+    if catalog.is_some() && version < 4 && newest_revision(commands) > 0 {
+        // A replica of version 3 would not record it.
+        return Err(FeedRefusal::unavailable("the upgrade is not finalized"));
     }
-    let catalog = core.read_local(|state| state.view().catalog().clone());
-    check_replicant_write(commands, Some(&catalog))
+    check_revisions(core, commands).await
+}
+
+fn newest_revision(commands: &[ShardCommand]) -> u64 {
+    let revisions = commands.iter().filter_map(|command| match command {
+        ShardCommand::Append { view_revision, .. } => Some(view_revision.get()),
+        _ => None,
+    });
+    revisions.max().unwrap_or(0)
 }
 
 /// The readers of a shard wait for the revision of each append, so that revision must exist. It is
 /// enough that this core has received its entry, so that a write does not wait for `apply`.
 async fn check_revisions(core: &Core, commands: &[ShardCommand]) -> Result<(), FeedRefusal> {
-    let revisions = commands.iter().filter_map(|command| match command {
-        ShardCommand::Append { view_revision, .. } => Some(view_revision.get()),
-        _ => None,
-    });
-    let newest = revisions.max().unwrap_or(0);
+    let newest = newest_revision(commands);
     let received = core.replica().group().wait_for_entry(newest);
     match tokio::time::timeout(REVISION_TIMEOUT, received).await {
         Ok(true) => Ok(()),

@@ -17,9 +17,9 @@ use crate::message_log::server::LogServer;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the brokers may take to learn of a switch, which allows one to find another core. All
 /// deliveries wait meanwhile.
-const MAX_SWITCH_TIME: Duration = Duration::from_millis(1_500);
+pub(super) const MAX_SWITCH_TIME: Duration = Duration::from_millis(1_500);
 /// The time for them to finish their appends to the old shards. Later ones fail, as in an outage.
-const DRAIN_TIME: Duration = Duration::from_millis(60);
+pub(super) const DRAIN_TIME: Duration = Duration::from_millis(60);
 
 /// `changed` signals changes to the members and the layout.
 pub(crate) async fn run(

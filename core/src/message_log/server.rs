@@ -33,7 +33,7 @@ use crate::health::Health;
 use crate::message_log::index::{IndexError, IndexSnapshot, Period, Subscriptions};
 use crate::message_log::objects;
 use crate::message_log::retention::{backpressure, budget};
-use crate::message_log::shards::{Shards, object_shard};
+use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
 use crate::message_log::survey::Survey;
 use crate::message_log::tail::{self, MAX_WAIT};
@@ -251,8 +251,14 @@ impl LogServer {
     ) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
         let core = self.peers.core();
-        if object_shard(core) != Some(shard) {
-            return Err(FeedRefusal::unavailable("this is not the object shard"));
+        let catalog = core.read_local(|state| state.view().catalog_of(shard));
+        let is_served = catalog.is_some_and(|catalog| {
+            // A partition that this core does not know is deleted, or newer than its view.
+            let mut ids = request.partitions().into_iter();
+            ids.all(|id| catalog.contains(id) || !catalog.whole().contains(id))
+        });
+        if !is_served {
+            return Err(FeedRefusal::unavailable("this is not the object's shard"));
         }
         let shard = self.shard(shard)?;
         let mut request = Cow::Borrowed(request);
@@ -428,7 +434,9 @@ impl LogServer {
         action: PendingAction,
         mut range: Range<Offset>,
     ) -> Result<u64, LogError> {
-        let shard = object_shard(self.peers.core()).ok_or(LogError::NotInCluster)?;
+        let core = self.peers.core();
+        let shard = core.read_local(|state| state.view().shard_of_object(object));
+        let shard = shard.ok_or(LogError::NotInCluster)?;
         let mut total = 0;
         while !range.is_empty() {
             let command = Box::new(ObjectCommand::Resolve(action, range.clone()));
@@ -475,8 +483,9 @@ impl LogRole for LogServer {
         self.peers.core().replica().group().origin()
     }
 
-    fn object_shard(&self) -> Option<u8> {
-        object_shard(self.peers.core())
+    fn shard_for(&self, request: &ObjectRequest) -> Option<u8> {
+        let core = self.peers.core();
+        core.read_local(|state| request.shard_in(state.view()))
     }
 
     /// A core may read whenever it is a member.

@@ -55,10 +55,9 @@ const ASSUMED_MEMORY_BYTES: u64 = 2 << 30;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ShardKind {
     /// One of `count` session shards.
-    Sessions {
-        count: u8,
-    },
-    Objects,
+    Sessions { count: u8 },
+    /// One of about `count`. Those that were opened before a resize keep their larger share.
+    Objects { count: u8 },
 }
 
 impl ShardKind {
@@ -67,7 +66,7 @@ impl ShardKind {
         let percent = memory.unwrap_or(ASSUMED_MEMORY_BYTES) / 100;
         let bytes = match self {
             Self::Sessions { count } => percent * SESSION_INDEX_PERCENT / u64::from(count.max(1)),
-            Self::Objects => percent * OBJECT_INDEX_PERCENT,
+            Self::Objects { count } => percent * OBJECT_INDEX_PERCENT / u64::from(count.max(1)),
         };
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
@@ -77,7 +76,7 @@ impl ShardKind {
 #[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
-    /// Whether this is the object shard, rather than a session shard.
+    /// Whether this is an object shard, rather than a session shard.
     pub(crate) stores_objects: bool,
     pub(crate) replica: Arc<Replica<ShardCommand>>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
@@ -190,7 +189,7 @@ impl Shard {
         builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
-            stores_objects: matches!(kind, ShardKind::Objects),
+            stores_objects: matches!(kind, ShardKind::Objects { .. }),
             dispatcher: Arc::default(),
             routed: Arc::default(),
             parked_reads: Arc::default(),

@@ -89,6 +89,13 @@ impl Shards {
         shards
     }
 
+    /// The shards that share the objects' budget.
+    pub(crate) fn of_objects(&self) -> Vec<Shard> {
+        let mut shards = self.all();
+        shards.retain(|shard| shard.stores_objects);
+        shards
+    }
+
     pub(crate) fn get(&self, number: u8) -> Option<Shard> {
         self.open.read().get(&number).cloned()
     }
@@ -315,7 +322,10 @@ impl Shards {
         let kind = peers
             .core()
             .read_local(|state| match state.view().shard_map() {
-                Some(map) if map.object_shard() == number => ShardKind::Objects,
+                Some(map) if map.is_object_shard(number) => {
+                    let count = map.object_shards().count() as u8;
+                    ShardKind::Objects { count }
+                }
                 map => {
                     let generation = map.and_then(|map| map.peers_of(number));
                     let count = generation.map_or(1, |shards| shards.len() as u8);
@@ -388,11 +398,6 @@ pub(super) fn count_open(core: &Core, shards: &[Shard]) -> u64 {
             .count()
             .max(1) as u64
     })
-}
-
-/// `None` before the cluster is formed.
-pub(super) fn object_shard(core: &Core) -> Option<u8> {
-    core.read_local(|state| state.view().object_shard())
 }
 
 /// The shards that `core` is to store and that satisfy `predicate`.

@@ -577,13 +577,12 @@ impl CoreNode {
             .await
     }
 
-    /// This core's copy of what the objects hold, if it stores the object shard.
-    pub fn object_tables(&self) -> Option<ObjectTables> {
-        let shards = self.open_shards();
-        shards
-            .iter()
-            .find(|shard| shard.stores_objects)
-            .map(Shard::objects)
+    /// This core's copy of what a partition and the others on its shard hold, if it stores that.
+    pub fn object_tables(&self, partition: ObjectId) -> Option<ObjectTables> {
+        let active = self.active()?;
+        let core = active.log_server.peers.core();
+        let shard = core.read_local(|state| state.view().shard_of_object(partition))?;
+        Some(active.log_server.shards.get(shard)?.objects())
     }
 
     /// Reads a shard from offset `from`, regardless of topic.

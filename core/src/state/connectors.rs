@@ -60,7 +60,7 @@ impl Permissions {
 
     fn allows(&self, node: NodeId, id: ObjectId) -> bool {
         let catalog = self.placement.catalog();
-        let Some(object) = catalog.get(id) else {
+        let Some(partition) = catalog.partition(id) else {
             // The request has no effect on a deleted connector.
             return catalog.is_deleted(id);
         };
@@ -70,7 +70,10 @@ impl Permissions {
         {
             return true;
         }
-        let mut preferred = self.placement.preferred_to(node, object);
-        preferred.all(|other| self.new_nodes.contains(&other))
+        // The nodes of one generation are trusted alike, because each change shifts their turns.
+        let preferred = self.placement.preferred_to(node, &partition.object);
+        let established = preferred.filter(|other| !self.new_nodes.contains(other));
+        let is_relocated = catalog.relocation(id).is_some() && partition.count > 1;
+        established.count() < usize::from(partition.count) + usize::from(is_relocated)
     }
 }

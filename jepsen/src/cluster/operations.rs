@@ -1,5 +1,7 @@
 //! Backs up, restores and upgrades the test cluster, with the commands that an operator would use.
 
+use quorate_admin::PageRequest;
+use quorate_admin::api::{ObjectSettings, ObjectType, UpdateOptions};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
@@ -52,7 +54,35 @@ impl Cluster {
         Ok(report.cores.iter().map(|core| core.repairs).sum())
     }
 
+    /// Also gives the queues and sinks one partition more than there are to be shards.
     pub(crate) async fn start_resize(&self, shards: u8) -> anyhow::Result<()> {
+        let client = self.first_core().admin_client();
+        let settings = ObjectSettings {
+            partitions: Some(shards + 1),
+            ..ObjectSettings::default()
+        };
+        for kind in [ObjectType::Queue, ObjectType::Sink] {
+            let page = client
+                .list_objects(
+                    kind,
+                    None,
+                    &PageRequest {
+                        from: None,
+                        limit: PageRequest::MAX_LIMIT,
+                    },
+                )
+                .await?;
+            for object in page.items {
+                if object
+                    .connector
+                    .is_none_or(|connector| connector.stream.is_none())
+                {
+                    client
+                        .update_object(kind, &object.name, &settings, UpdateOptions::default())
+                        .await?;
+                }
+            }
+        }
         let shards = format!("--shards={shards}");
         let command = ["cluster", "resize", &shards, "--yes", "--no-wait"].map(OsStr::new);
         self.first_core().run(command).await.map(drop)

@@ -17,11 +17,13 @@ pub enum LogAlarm {
     LargeBacklog(Box<LargeBacklog>),
     /// The refused filters get no more wills and client events either.
     NoReserve,
-    /// Streams, queues and delayed messages are refused, to leave the rest of the disk to sessions.
+    /// The first object shard refuses messages, to leave the rest of the disk to sessions.
     NoDiskForObjects,
     /// Brokers refuse the messages for this route of the log, because a consumer that may lose
     /// none holds too many. The alarm ends with the route.
     RefusedFilter(TopicFilter),
+    /// `NoDiskForObjects`, for any other object shard.
+    NoDiskForObjectsIn(u8),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
@@ -36,10 +38,25 @@ pub struct LargeBacklog {
 pub(crate) struct LogAlarms;
 
 impl LogAlarm {
+    /// `position` is that among the object shards.
+    pub const fn no_disk_for_objects(position: u8) -> Self {
+        match position {
+            0 => Self::NoDiskForObjects,
+            _ => Self::NoDiskForObjectsIn(position),
+        }
+    }
+
+    pub const fn is_about_objects(&self) -> bool {
+        matches!(self, Self::NoDiskForObjects | Self::NoDiskForObjectsIn(_))
+    }
+
     /// The length of the names in the alarm.
     pub fn text_bytes(&self) -> usize {
         match self {
-            Self::FullDisk(_) | Self::NoReserve | Self::NoDiskForObjects => 0,
+            Self::FullDisk(_)
+            | Self::NoReserve
+            | Self::NoDiskForObjects
+            | Self::NoDiskForObjectsIn(_) => 0,
             Self::LargeBacklog(backlog) => {
                 let user = backlog.user.as_ref().map_or("", UserName::as_str);
                 backlog.consumer.name().len() + user.len()
@@ -73,6 +90,10 @@ impl Schema for LogAlarms {
             }
             LogAlarm::NoReserve => hasher.write_u64(3),
             LogAlarm::NoDiskForObjects => hasher.write_u64(4),
+            LogAlarm::NoDiskForObjectsIn(position) => {
+                hasher.write_u64(5);
+                hasher.write_u64(u64::from(*position));
+            }
         }
     }
 

@@ -17,8 +17,8 @@ pub struct LogLimits {
     pub disks: Vec<(NodeId, CoreDisk)>,
     /// `None` until a core has reported its disk.
     pub budget: Option<DiskBudget>,
-    /// The budget holds some object below its own size limit.
-    pub caps_objects: bool,
+    /// The shards in which the budget holds some object below its own size limit, each at most once.
+    pub capping_shards: Vec<u8>,
     /// The shards whose heavy publishers must wait for retention, each at most once.
     pub overfull_shards: Vec<u8>,
 }
@@ -61,7 +61,7 @@ pub enum LogLimitsUpdate {
     AwaitsConfirmation(bool),
     Disk(NodeId, CoreDisk),
     Budget(DiskBudget),
-    CapsObjects(bool),
+    Capping { shard: u8, is_capping: bool },
     Overfull { shard: u8, is_overfull: bool },
 }
 
@@ -70,7 +70,7 @@ pub(crate) static NO_LOG_LIMITS: LogLimits = LogLimits {
     awaits_confirmation: false,
     disks: Vec::new(),
     budget: None,
-    caps_objects: false,
+    capping_shards: Vec::new(),
     overfull_shards: Vec::new(),
 };
 
@@ -89,7 +89,12 @@ impl LogLimits {
                 self.disks.push((core, disk));
             }
             LogLimitsUpdate::Budget(budget) => self.budget = Some(budget),
-            LogLimitsUpdate::CapsObjects(caps_objects) => self.caps_objects = caps_objects,
+            LogLimitsUpdate::Capping { shard, is_capping } => {
+                self.capping_shards.retain(|other| *other != shard);
+                if is_capping {
+                    self.capping_shards.push(shard);
+                }
+            }
             LogLimitsUpdate::Overfull { shard, is_overfull } => {
                 self.overfull_shards.retain(|other| *other != shard);
                 if is_overfull {
@@ -159,7 +164,7 @@ impl Row for LogLimits {
             hasher.write_u64(budget.objects);
             hasher.write_u64(u64::from(budget.is_overcommitted));
         }
-        hasher.write_u64(u64::from(self.caps_objects));
+        hasher.write_bytes(&self.capping_shards);
         hasher.write_bytes(&self.overfull_shards);
     }
 }

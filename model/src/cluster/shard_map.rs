@@ -1,12 +1,15 @@
-//! Which shards of the message log hold the sessions' messages, and which take new ones.
+//! Which shards of the message log hold objects, which hold the sessions' messages, and which of
+//! those take new ones.
 //!
 //! A *resize* replaces all session shards by a new *generation* of them. The previous ones are then
 //! *closed*: they keep their messages, but take no more. Publishers and consumers thus only ever
 //! move forward, and all of a generation's messages precede those of the next.
 //!
+//! It also adds object shards, until there are as many of them. Those are never closed.
+//!
 //! ```text
-//! shard    0   1   | 2       | 3   4   5   6
-//!          closed  | objects | current
+//! shard    0      | 1   2   3 | 4   5   6
+//!          closed | objects   | current
 //! ```
 //!
 //! See `docs/design/resize.md`.
@@ -18,15 +21,22 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::digest::RowHasher;
 use crate::ids::{Offset, Revision};
 use crate::limits::MAX_SHARDS;
+use crate::object::ObjectShard;
 use crate::table::Row;
+
+pub const MAX_OBJECT_SHARDS: u8 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ShardMap {
-    /// The session shards with which the cluster was formed. The object shard follows them.
+    /// The session shards with which the cluster was formed. The first object shard follows them.
     first: Generation,
-    /// The oldest first. Their shards follow the object shard without gaps.
+    /// The oldest first.
     later: Vec<Generation>,
-    /// The number of shards that follow all these, and are being created for the next generation.
+    /// The other object shards, in ascending order. They fill the gaps between the generations.
+    objects: Vec<u8>,
+    /// The numbers of shards that follow all these, and are being created: first for objects, and then
+    /// for the next generation.
+    prepared_objects: u8,
     prepared: u8,
 }
 
@@ -49,7 +59,7 @@ pub struct Closure {
 /// The steps of a resize. The operator takes the first, and the leader the others.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ResizeStep {
-    /// Creates the shards of the next generation.
+    /// Creates the shards of the next generation, and any missing object shards.
     Prepare { shards: u8 },
     /// Makes them current. Ignored unless the prepared shards start with `first`.
     Switch { first: u8 },
@@ -103,12 +113,45 @@ impl ShardMap {
                 closure: None,
             },
             later: Vec::new(),
+            objects: Vec::new(),
+            prepared_objects: 0,
             prepared: 0,
         }
     }
 
-    pub const fn object_shard(&self) -> u8 {
-        self.first.shards.end
+    /// The map of a new log, with object shards to match.
+    pub(crate) fn spread(session_shards: u8) -> Self {
+        let mut map = Self::initial(session_shards);
+        let next = map.shard_count() as u8;
+        let added = map.missing_object_shards(session_shards, 0);
+        map.objects.extend(next..next + added);
+        map
+    }
+
+    /// How many object shards to add for `target` session shards, of which `new` are added too.
+    fn missing_object_shards(&self, target: u8, new: u8) -> u8 {
+        let present = self.object_shards().count() as u8;
+        let missing = target.min(MAX_OBJECT_SHARDS).saturating_sub(present);
+        missing.min(self.available().saturating_sub(new))
+    }
+
+    /// Those that are in use, in ascending order.
+    pub fn object_shards(&self) -> impl Iterator<Item = u8> {
+        std::iter::once(self.first.shards.end).chain(self.objects.iter().copied())
+    }
+
+    /// Includes those that are being prepared.
+    pub fn is_object_shard(&self, shard: u8) -> bool {
+        self.object_shard(shard).is_some() || self.prepared_object_shards().contains(&shard)
+    }
+
+    pub fn object_shard(&self, number: u8) -> Option<ObjectShard> {
+        let position = self.object_shards().position(|other| other == number)?;
+        Some(ObjectShard(position as u8))
+    }
+
+    pub fn number_of(&self, shard: ObjectShard) -> Option<u8> {
+        self.object_shards().nth(shard.0.into())
     }
 
     pub fn generations(&self) -> impl DoubleEndedIterator<Item = &Generation> {
@@ -126,10 +169,10 @@ impl ShardMap {
             .flat_map(|generation| generation.shards.clone())
     }
 
-    /// The number of all shards, including the object shard and the prepared ones.
+    /// The number of all shards, including the prepared ones.
     pub fn shard_count(&self) -> usize {
-        let object_shards_end = usize::from(self.object_shard()) + 1;
-        object_shards_end.max(self.current().shards.end.into()) + usize::from(self.prepared)
+        let in_use = self.session_shards().count() + self.object_shards().count();
+        in_use + usize::from(self.prepared_objects) + usize::from(self.prepared)
     }
 
     /// The generation that `shard` belongs to, or is being prepared for, as its range of shards.
@@ -161,10 +204,16 @@ impl ShardMap {
         end - self.prepared..end
     }
 
+    fn prepared_object_shards(&self) -> Range<u8> {
+        let end = self.prepared_shards().start;
+        end - self.prepared_objects..end
+    }
+
     /// `None` unless a resize is in progress.
     pub fn phase(&self) -> Option<ResizePhase> {
-        if self.prepared > 0 {
-            return Some(ResizePhase::Preparing(self.prepared_shards()));
+        let prepared = self.prepared_object_shards().start..self.prepared_shards().end;
+        if !prepared.is_empty() {
+            return Some(ResizePhase::Preparing(prepared));
         }
         let previous = self.generations().nth_back(1)?;
         let is_open = previous.closure.is_none();
@@ -178,18 +227,23 @@ impl ShardMap {
 
     /// Whether the map is consistent, and describes a layout of `shard_count` shards.
     pub(crate) fn is_valid(&self, shard_count: u8) -> bool {
-        let mut next = usize::from(self.object_shard()) + 1;
-        for generation in &self.later {
-            if usize::from(generation.shards.start) != next || generation.shards.is_empty() {
-                return false;
-            }
-            next = generation.shards.end.into();
-        }
+        let mut numbers = Vec::from_iter(self.session_shards().chain(self.object_shards()));
+        numbers.sort_unstable();
+        let is_numbered = (0..)
+            .zip(numbers)
+            .all(|(expected, number): (usize, u8)| expected == usize::from(number))
+            && self.session_shards().is_sorted()
+            && self.objects.is_sorted()
+            && self
+                .later
+                .iter()
+                .all(|generation| !generation.shards.is_empty());
         let has_all_ends = |generation: &Generation| {
             let closure = generation.closure.as_ref();
             closure.is_none_or(|closure| closure.ends.len() == generation.shards.len())
         };
-        self.first.shards.start == 0
+        is_numbered
+            && self.first.shards.start == 0
             && self.generations().all(has_all_ends)
             && self.current().closure.is_none()
             && self.shard_count() == usize::from(shard_count)
@@ -205,23 +259,31 @@ impl ShardMap {
             // A retry of the operator's command.
             (ResizeStep::Prepare { shards }, Some(_)) if usize::from(*shards) == self.target() => {}
             (ResizeStep::Prepare { .. }, Some(_)) => return Err(ResizeRejection::InProgress),
-            (ResizeStep::Prepare { shards }, None) if usize::from(*shards) == self.target() => {}
+            (ResizeStep::Prepare { shards }, None) if usize::from(*shards) == self.target() => {
+                self.prepared_objects = self.missing_object_shards(*shards, 0);
+            }
             (ResizeStep::Prepare { shards }, None) => {
                 let available = self.available();
                 if !(1..=available).contains(shards) {
                     return Err(ResizeRejection::TooManyShards { available });
                 }
+                self.prepared_objects = self.missing_object_shards(*shards, *shards);
                 self.prepared = *shards;
             }
             (ResizeStep::Switch { first }, Some(ResizePhase::Preparing(shards)))
                 if shards.start == *first =>
             {
+                let shards = self.prepared_shards();
+                self.objects.extend(self.prepared_object_shards());
+                self.prepared_objects = 0;
                 self.prepared = 0;
-                self.later.push(Generation {
-                    shards,
-                    since: revision,
-                    closure: None,
-                });
+                if !shards.is_empty() {
+                    self.later.push(Generation {
+                        shards,
+                        since: revision,
+                        closure: None,
+                    });
+                }
             }
             (ResizeStep::Close { first, ends }, Some(ResizePhase::Closing(shards)))
                 if shards.start == *first && shards.len() == ends.len() =>
@@ -252,6 +314,8 @@ impl Row for ShardMap {
 
     fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(u64::from(self.prepared));
+        hasher.write_u64(u64::from(self.prepared_objects));
+        hasher.write_bytes(&self.objects);
         for generation in self.generations() {
             hasher.write_u64(u64::from(generation.shards.end));
             hasher.write_u64(generation.since.get());
@@ -276,19 +340,31 @@ mod tests {
     }
 
     #[test]
+    fn resize_to_the_same_number_only_adds_object_shards() {
+        let mut map = ShardMap::initial(3);
+        take(&mut map, &ResizeStep::Prepare { shards: 3 }).unwrap();
+        assert!(map.is_object_shard(5) && map.object_shard(5).is_none());
+        take(&mut map, &ResizeStep::Switch { first: 4 }).unwrap();
+        assert_eq!(map, ShardMap::spread(3));
+        assert!(map.object_shards().eq([3, 4, 5]));
+    }
+
+    #[test]
     fn resize_takes_each_step_once_and_in_order() {
         let mut map = ShardMap::initial(2);
-        for (count, old, new) in [(4, 0..2, 3..7), (1, 3..7, 7..8)] {
+        for (count, old, prepared, new) in [(4, 0..2, 3..10, 6..10), (1, 6..10, 10..11, 10..11)] {
             let steps = [
                 ResizeStep::Prepare { shards: count },
-                ResizeStep::Switch { first: new.start },
+                ResizeStep::Switch {
+                    first: prepared.start,
+                },
                 ResizeStep::Close {
                     first: old.start,
                     ends: vec![Offset::new(5); old.len()],
                 },
             ];
             let phases = [
-                Some(ResizePhase::Preparing(new.clone())),
+                Some(ResizePhase::Preparing(prepared)),
                 Some(ResizePhase::Closing(old.clone())),
                 None,
             ];
@@ -304,10 +380,10 @@ mod tests {
             assert!(map.is_closed(old.start) && !map.is_closed(new.start));
             assert!((0..99).all(|hash| new.contains(&map.current().shard_of(hash))));
         }
-        assert_eq!(map.object_shard(), 2);
-        assert!(map.session_shards().eq([0, 1, 3, 4, 5, 6, 7]));
-        for shards in [0, 57] {
-            let rejection = ResizeRejection::TooManyShards { available: 56 };
+        assert!(map.object_shards().eq([2, 3, 4, 5]));
+        assert!(map.session_shards().eq([0, 1, 6, 7, 8, 9, 10]));
+        for shards in [0, 54] {
+            let rejection = ResizeRejection::TooManyShards { available: 53 };
             assert_eq!(
                 take(&mut map, &ResizeStep::Prepare { shards }),
                 Err(rejection)

@@ -18,7 +18,7 @@ pub enum ShardCommand {
     /// Appends messages encoded by a [`MessageWriter`](crate::message_log::MessageWriter).
     Append {
         /// The revision that the origin had applied. Subscriptions made later do not receive the
-        /// messages.
+        /// messages. In an object shard, it has selected the generations of their partitions.
         view_revision: Revision,
         messages: Vec<u8>,
     },
@@ -73,9 +73,14 @@ pub enum ShardReply {
     LookedUp {
         is_stored: bool,
     },
-    /// The reply to `Seal`, and to an `Append` with a message that the sealed shard lacks.
+    /// The reply to `Seal`, and to an `Append` with a message that a sealed shard or partition lacks.
     Sealed {
         end: Offset,
+    },
+    /// The reply to `LookUpId` for a message of objects that was routed as of this revision, which is
+    /// not 0.
+    RoutedAt {
+        revision: Revision,
     },
 }
 

@@ -47,6 +47,10 @@ impl Schema for ShardRequests {
                     hasher.write_u64(5);
                     hasher.write_u64(end.get());
                 }
+                ShardReply::RoutedAt { revision } => {
+                    hasher.write_u64(6);
+                    hasher.write_u64(revision.get());
+                }
                 ShardReply::Done => hasher.write_u64(0),
                 ShardReply::Appended { end } => {
                     hasher.write_u64(1);

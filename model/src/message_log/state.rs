@@ -148,7 +148,19 @@ impl ShardState {
         }
         let sources = (first.command..).map(|command| RunSource { command, ..first });
         let commands = request.commands.iter().zip(sources);
-        let replies = commands.map(|(command, source)| self.execute(command, source, discarded));
+        // All appends fail together, or a publisher's later message could be stored alone.
+        let is_late = request.commands.iter().any(|command| match command {
+            ShardCommand::Append { messages, .. } => self.objects.has_sealed_key(messages),
+            _ => false,
+        });
+        let replies = commands.map(|(command, source)| match command {
+            ShardCommand::Append { messages, .. } if is_late => {
+                self.discard_all(messages, discarded);
+                let end = self.next_offset;
+                ShardReply::Sealed { end }
+            }
+            _ => self.execute(command, source, discarded),
+        });
         let replies: Vec<ShardReply> = replies.collect();
         let last = LastRequest {
             incarnation: request.origin.incarnation,
@@ -225,9 +237,12 @@ impl ShardState {
         discarded: &mut Vec<Offset>,
     ) -> ShardReply {
         match command {
-            ShardCommand::Append { messages, .. } => match self.sealed_end() {
+            ShardCommand::Append {
+                view_revision,
+                messages,
+            } => match self.sealed_end() {
                 Some(end) => self.append_after_seal(end, messages, discarded),
-                None => self.append(messages, discarded),
+                None => self.append(*view_revision, messages, discarded),
             },
             ShardCommand::Seal => self.seal(),
             ShardCommand::ReleaseIds { ids } => {
@@ -236,7 +251,7 @@ impl ShardState {
                 // now.
                 for id in ids {
                     if self.accept_epoch(*id) {
-                        self.unreleased.remove(&id.unreleased);
+                        self.release(id.unreleased);
                     }
                 }
                 ShardReply::Done
@@ -244,7 +259,10 @@ impl ShardState {
             ShardCommand::LookUpId { id } => {
                 self.accept_epoch(*id);
                 let is_stored = self.unreleased.get(&id.unreleased).is_some();
-                ShardReply::LookedUp { is_stored }
+                match self.objects.routed_at(id.unreleased) {
+                    Some(revision) => ShardReply::RoutedAt { revision },
+                    None => ShardReply::LookedUp { is_stored },
+                }
             }
             ShardCommand::Trim {
                 before,
@@ -311,7 +329,12 @@ impl ShardState {
     }
 
     /// Assigns offsets to `messages`. If any is malformed, all are discarded.
-    fn append(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) -> ShardReply {
+    fn append(
+        &mut self,
+        revision: Revision,
+        messages: &[u8],
+        discarded: &mut Vec<Offset>,
+    ) -> ShardReply {
         if let Some(Err(error)) = read_messages(messages).find(Result::is_err) {
             self.discard_all(messages, discarded);
             let position = error.position as u64;
@@ -325,6 +348,12 @@ impl ShardState {
             if is_discarded {
                 discarded.push(offset);
                 continue;
+            }
+            if let Some(id) = message.id
+                && revision != Revision::default()
+                && message.filters.object_keys().next().is_some()
+            {
+                self.objects.set_routed_at(id.unreleased, Some(revision));
             }
             for addressee in message.addressees.iter() {
                 self.addressed.record_append(addressee.node, offset);
@@ -405,8 +434,13 @@ impl ShardState {
         let unreleased = self.unreleased.range(bounds[0]..=bounds[1]);
         let unreleased: Vec<_> = unreleased.map(|(id, ())| *id).collect();
         for id in unreleased {
-            self.unreleased.remove(&id);
+            self.release(id);
         }
+    }
+
+    fn release(&mut self, id: UnreleasedId) {
+        self.unreleased.remove(&id);
+        self.objects.set_routed_at(id, None);
     }
 
     /// Discards `messages`. They are part of the entry, so each still consumes an offset.

@@ -5,8 +5,8 @@
 
 use super::command::ShardCommand;
 use super::record::Record;
-use crate::ids::{ObjectId, Revision, Timestamp};
-use crate::object::{Catalog, MAX_OBJECTS};
+use crate::ids::{ObjectId, Timestamp};
+use crate::object::{MAX_OBJECTS, ShardCatalog};
 use crate::protocol::feed::FeedRefusal;
 use crate::stored_message::{LoggedFor, LoggedForBuf, StoredMessage, read_messages};
 
@@ -18,15 +18,12 @@ const MAX_TIME: Timestamp = Timestamp::new(221_845_392_000_000);
 /// `catalog` is `None` for a session shard.
 pub fn check_replicant_write(
     commands: &[ShardCommand],
-    catalog: Option<&Catalog>,
+    catalog: Option<&ShardCatalog>,
 ) -> Result<(), FeedRefusal> {
     for command in commands {
         match command {
-            ShardCommand::Append {
-                view_revision,
-                messages,
-            } => match catalog {
-                Some(catalog) => check_object_append(*view_revision, messages, catalog)?,
+            ShardCommand::Append { messages, .. } => match catalog {
+                Some(catalog) => check_object_append(messages, catalog)?,
                 None => check_session_append(messages)?,
             },
             ShardCommand::ReleaseIds { .. }
@@ -51,14 +48,7 @@ fn check_session_append(messages: &[u8]) -> Result<(), FeedRefusal> {
     require(!has_key, "a session shard holds no objects")
 }
 
-fn check_object_append(
-    view_revision: Revision,
-    messages: &[u8],
-    catalog: &Catalog,
-) -> Result<(), FeedRefusal> {
-    // A queue would wait for that revision before it delivered anything more.
-    let has_no_revision = view_revision == Revision::default();
-    require(has_no_revision, "a message of an object has a revision")?;
+fn check_object_append(messages: &[u8], catalog: &ShardCatalog) -> Result<(), FeedRefusal> {
     // Consecutive messages tend to have the same keys.
     let mut checked_keys = None;
     let mut is_delayed = false;
@@ -75,7 +65,7 @@ fn check_object_append(
 
 /// The state machine counts a message for each key that parses, and the index for each distinct
 /// text. They agree only if the keys are distinct and canonical.
-fn check_keys(keys: LoggedFor<'_>, catalog: &Catalog) -> Result<Vec<ObjectId>, FeedRefusal> {
+fn check_keys(keys: LoggedFor<'_>, catalog: &ShardCatalog) -> Result<Vec<ObjectId>, FeedRefusal> {
     let parsed = keys.object_keys().filter_map(ObjectId::from_key);
     let ids: Vec<ObjectId> = parsed.take(MAX_OBJECTS).collect();
     let mut canonical = LoggedForBuf::default();
@@ -89,8 +79,10 @@ fn check_keys(keys: LoggedFor<'_>, catalog: &Catalog) -> Result<Vec<ObjectId>, F
     require(!is_mixed, "a delayed message is also for an object")?;
     for id in &ids {
         // The rows of a deleted object are removed, but not those of one that never existed.
-        if !catalog.contains(*id) && !catalog.is_deleted(*id) {
-            return Err(FeedRefusal::unavailable("this core knows no such object"));
+        if !catalog.contains(*id) && !catalog.whole().is_deleted(*id) {
+            return Err(FeedRefusal::unavailable(
+                "this core knows no such object in this shard",
+            ));
         }
         let object = catalog.get(*id);
         require(
@@ -146,8 +138,10 @@ mod tests {
 
     use super::*;
     use crate::ids::Offset;
+    use crate::ids::Revision;
     use crate::message_log::objects::ObjectCommand;
     use crate::message_log::{Addressees, Author, Delay, MessageWriter, ShardState};
+    use crate::object::{Catalog, ObjectShard};
     use crate::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
     use crate::retained::QoS;
     use crate::samples::{filter, origin, request};
@@ -168,7 +162,7 @@ mod tests {
         "t/#\0",
     ];
 
-    fn catalog() -> Catalog {
+    fn catalog() -> ShardCatalog {
         let mut catalog = Catalog::default();
         for kind in [ObjectKind::Stream, ObjectKind::Sink, ObjectKind::Source] {
             let create = CatalogCommand::Create {
@@ -176,9 +170,9 @@ mod tests {
                 spec: ObjectSpec::new(kind, vec![filter("t")]),
                 secrets: Options::default(),
             };
-            catalog.apply(catalog.decide(create, NOW).unwrap());
+            catalog.execute(create, NOW).unwrap();
         }
-        catalog
+        ShardCatalog::new(catalog, ObjectShard::FIRST)
     }
 
     fn record(due: Option<Timestamp>) -> Vec<u8> {

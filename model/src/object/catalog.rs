@@ -8,21 +8,29 @@ use thiserror::Error;
 
 use super::connector::{MAX_CONNECTOR_BYTES, Options};
 use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectName, ObjectSpec};
+use super::partition::{
+    self, MAX_NUMBERS, ObjectShard, Partition, Partitioning, Partitionings, Phase, fair_limit,
+};
 use super::placement::{Relocation, Relocations};
-use super::publisher::ObjectUsage;
+use super::publisher::{ObjectUsage, Part};
 use crate::digest::RowHasher;
-use crate::ids::{Digest, NodeId, ObjectId, Timestamp};
+use crate::ids::{Digest, NodeId, ObjectId, Revision, Timestamp};
 use crate::session::event::selects_disconnects;
+use crate::stable_hash::ClientHash;
 use crate::table::{Row, Schema, SingleRow, Table};
 use crate::topic::index::FilterIndex;
 
+/// This and `MAX_CONNECTORS` count each partition.
 pub const MAX_OBJECTS: usize = 10_000;
 /// How many of those may be sinks or sources.
 pub const MAX_CONNECTORS: usize = 1_000;
 /// Bounds the work of removing messages from a stream, which is repeated for each of its sinks.
 pub const MAX_SINKS_PER_STREAM: usize = 32;
 
-/// Cloning takes constant time.
+/// Bounds the work of placing an object next to one with overlapping topics.
+const MAX_COMPARED_OBJECTS: usize = 256;
+
+/// Statuses, usages and relocations belong to partitions. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     pub(crate) objects: Table<Objects>,
@@ -31,16 +39,49 @@ pub struct Catalog {
     /// Has no row for a default usage.
     pub(crate) usages: Table<Usages>,
     pub(crate) relocations: Table<Relocations>,
+    pub(crate) partitionings: Table<Partitionings>,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
     connectors: OrdSet<ObjectId>,
+    /// By object and number.
+    partitions: OrdMap<(ObjectId, u8), Partition>,
+    /// The partitions that are closed, but not empty.
+    unfinished: OrdSet<ObjectId>,
+    /// The objects whose number of partitions has changed, by the revision of the latest change.
+    repartitioned: OrdSet<(Revision, ObjectId)>,
     /// The objects that capture the `disconnected` events of any client.
     capturing_disconnects: OrdSet<ObjectId>,
     /// Built by the first match after a change of `objects`.
     by_topic: Arc<OnceLock<FilterIndex<Vec<ObjectId>>>>,
 }
 
-/// What every node must know about an object's messages. The object shard's leader reports it.
+/// What a command depends on, besides the catalog.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommandContext {
+    pub(crate) time: Timestamp,
+    pub(crate) revision: Revision,
+    pub(crate) object_shards: u8,
+}
+
+#[cfg(test)]
+impl Catalog {
+    /// Decides and applies a command, in a cluster with one object shard.
+    pub(crate) fn execute(
+        &mut self,
+        command: CatalogCommand,
+        time: Timestamp,
+    ) -> Result<(), CatalogRejection> {
+        let context = CommandContext {
+            time,
+            revision: Revision::new(1),
+            object_shards: 1,
+        };
+        self.apply(self.decide(command, context)?);
+        Ok(())
+    }
+}
+
+/// What every node must know about a partition's messages. Its shard's leader reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ObjectStatus {
     pub fill: Fill,
@@ -98,7 +139,7 @@ pub enum CatalogCommand {
         id: ObjectId,
         usage: Box<ObjectUsage>,
     },
-    /// Removes earlier editions of a sink that no message needs. Needs cluster version 4.
+    /// Gives up the earlier editions that a sink's partition no longer needs. Needs cluster version 4.
     PruneEditions {
         id: ObjectId,
         numbers: Vec<u64>,
@@ -108,6 +149,11 @@ pub enum CatalogCommand {
         id: ObjectId,
         from: NodeId,
         to: NodeId,
+    },
+    /// Reports the progress of a closed partition. Needs cluster version 4.
+    SetPhase {
+        id: ObjectId,
+        phase: Phase,
     },
 }
 
@@ -123,7 +169,7 @@ pub enum CatalogRejection {
     FixedSetting,
     #[error(
         "a cluster can have at most {MAX_OBJECTS} streams, queues, sinks and sources, and at \
-         most {MAX_CONNECTORS} of the last two"
+         most {MAX_CONNECTORS} of the last two, counting each partition"
     )]
     TooMany,
     #[error(transparent)]
@@ -136,6 +182,8 @@ pub enum CatalogRejection {
     FixedStream,
     #[error("at most {MAX_SINKS_PER_STREAM} sinks can read one stream")]
     TooManySinks,
+    #[error("an object can have {MAX_NUMBERS} partitions in its lifetime; create another")]
+    TooManyPartitions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -145,6 +193,8 @@ pub enum CatalogChange {
     StatusSet(ObjectId, ObjectStatus),
     UsageSet(ObjectId, Box<ObjectUsage>),
     Relocated(ObjectId, Relocation),
+    /// `ObjectSet`, with a new partitioning.
+    ObjectPartitioned(Box<(Object, Partitioning)>),
 }
 
 static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
@@ -161,6 +211,8 @@ static DEFAULT_USAGE: ObjectUsage = ObjectUsage {
     largest: Vec::new(),
     largest_in_dead_letters: Vec::new(),
     cap_bytes: None,
+    waiting_bytes: 0,
+    dead_letter_bytes: 0,
 };
 
 impl ObjectStatus {
@@ -201,8 +253,106 @@ impl Catalog {
         self.len() == 0
     }
 
+    /// For the ID of a partition, returns the whole object.
     pub fn get(&self, id: ObjectId) -> Option<&Object> {
-        self.objects.get(&id)
+        self.objects.get(&id.object())
+    }
+
+    pub fn partition(&self, id: ObjectId) -> Option<&Partition> {
+        let partition = self.partitions.get(&(id.object(), id.partition_number()));
+        partition.filter(|partition| partition.id() == id)
+    }
+
+    /// All that the object has had, in the order of their numbers.
+    pub fn partitions_of(&self, id: ObjectId) -> impl Iterator<Item = &Partition> {
+        let object = id.object();
+        let entries = self.partitions.range((object, 0)..=(object, u8::MAX));
+        entries.map(|(_, partition)| partition)
+    }
+
+    /// Those that can hold messages.
+    pub fn live_partitions_of(&self, id: ObjectId) -> impl Iterator<Item = &Partition> {
+        let all = self.partitions_of(id);
+        all.filter(|partition| partition.phase != Phase::Empty)
+    }
+
+    pub(super) fn all_partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions.values()
+    }
+
+    /// The partitions of the sinks and sources that can hold messages.
+    pub fn connector_partitions(&self) -> impl Iterator<Item = &Partition> {
+        let connectors = self.connectors.iter();
+        connectors.flat_map(|id| self.live_partitions_of(*id))
+    }
+
+    /// The partitions that are closed, but not empty.
+    pub fn unfinished_partitions(&self) -> impl Iterator<Item = &Partition> {
+        self.unfinished.iter().filter_map(|id| self.partition(*id))
+    }
+
+    /// The revision of the latest change in any object's number of partitions, or 0.
+    pub fn repartitioned_at(&self) -> Revision {
+        let latest = self.repartitioned.get_max();
+        latest.map(|(revision, _)| *revision).unwrap_or_default()
+    }
+
+    /// The partition of an object for a message that is routed as of `revision`, and its shard.
+    #[inline]
+    pub fn select_partition(
+        &self,
+        object: ObjectId,
+        publisher: Option<ClientHash>,
+        revision: Revision,
+    ) -> (ObjectId, ObjectShard) {
+        let Some(partitioning) = self.partitionings.get(&object) else {
+            return (object, ObjectShard::FIRST);
+        };
+        let id = object.partition(partitioning.select(publisher, revision));
+        (id, self.shard_of(id).unwrap_or_default())
+    }
+
+    /// `None` for an unknown partition.
+    pub fn shard_of(&self, id: ObjectId) -> Option<ObjectShard> {
+        if id == ObjectId::DELAYED {
+            return Some(ObjectShard::FIRST);
+        }
+        Some(self.partition(id)?.shard)
+    }
+
+    /// A partition's share of the size limit for `part` of its object.
+    pub fn limit(&self, id: ObjectId, part: Part) -> u64 {
+        let Some(object) = self.get(id) else {
+            return u64::MAX;
+        };
+        if !self.partitionings.contains(&object.id) {
+            return object.spec.max_bytes;
+        }
+        let others = self.live_partitions_of(id).map(Partition::id);
+        let others = others.filter(|other| *other != id);
+        let sizes = others.map(|other| self.usage(other).bytes(part));
+        fair_limit(object.spec.max_bytes, sizes.collect())
+    }
+
+    /// The worst of the statuses of an object's partitions.
+    pub fn overall_status(&self, object: ObjectId) -> ObjectStatus {
+        let mut overall = ObjectStatus::default();
+        for partition in self.live_partitions_of(object) {
+            let status = self.status(partition.id());
+            overall.fill = overall.fill.max(status.fill);
+            overall.is_dropping |= status.is_dropping;
+            overall.is_lagging |= status.is_lagging;
+            overall.has_dead_letters |= status.has_dead_letters;
+            overall.refused_keys.extend(&status.refused_keys);
+        }
+        overall.refused_keys.sort_unstable();
+        overall
+    }
+
+    pub fn overall_usage(&self, object: ObjectId) -> ObjectUsage {
+        let partitions = self.live_partitions_of(object);
+        let usages = Vec::from_iter(partitions.map(|partition| self.usage(partition.id())));
+        ObjectUsage::combine(&usages)
     }
 
     pub fn find(&self, kind: ObjectKind, name: &ObjectName) -> Option<&Object> {
@@ -254,14 +404,6 @@ impl Catalog {
         self.usages.iter().map(|(id, usage)| (*id, usage))
     }
 
-    /// Lowers an object's size limit in this copy of the catalog.
-    pub fn cap_size(&mut self, id: ObjectId, max_bytes: u64) {
-        if let Some(mut object) = self.get(id).cloned() {
-            object.spec.max_bytes = object.spec.max_bytes.min(max_bytes);
-            self.objects.insert(id, object);
-        }
-    }
-
     pub fn relocation(&self, id: ObjectId) -> Option<&Relocation> {
         self.relocations.get(&id)
     }
@@ -271,16 +413,17 @@ impl Catalog {
         if id == ObjectId::DELAYED {
             return Some(DeliveryPolicy::DELAYED);
         }
-        self.get(id)?.spec.policy()
+        self.partition(id)?.object.spec.policy()
     }
 
+    /// Whether the object or partition exists.
     pub fn contains(&self, id: ObjectId) -> bool {
-        id == ObjectId::DELAYED || self.objects.contains(&id)
+        self.shard_of(id).is_some()
     }
 
-    /// False for an object that is newer than this copy of the catalog.
+    /// False for an object or partition that is newer than this copy of the catalog.
     pub fn is_deleted(&self, id: ObjectId) -> bool {
-        id <= self.last_id() && !self.contains(id)
+        id.object() <= self.last_id() && !self.contains(id.object())
     }
 
     fn last_id(&self) -> ObjectId {
@@ -312,12 +455,13 @@ impl Catalog {
         index
     }
 
-    /// Returns the change that `command` makes at `time`.
+    /// Returns the change that `command` makes.
     pub(crate) fn decide(
         &self,
         command: CatalogCommand,
-        time: Timestamp,
+        context: CommandContext,
     ) -> Result<CatalogChange, CatalogRejection> {
+        let time = context.time;
         if command.secret_bytes() > MAX_CONNECTOR_BYTES {
             return Err(InvalidSpec::ConnectorSize.into());
         }
@@ -327,10 +471,7 @@ impl Catalog {
                 if self.find(spec.kind(), &name).is_some() {
                     return Err(CatalogRejection::Exists(spec.kind(), name));
                 }
-                let connectors = self.connectors.len() + usize::from(spec.connector().is_some());
-                if self.len() >= MAX_OBJECTS || connectors > MAX_CONNECTORS {
-                    return Err(CatalogRejection::TooMany);
-                }
+                self.check_room(&spec)?;
                 if let Some(name) = spec.input_stream() {
                     let stream = self.find(ObjectKind::Stream, name);
                     let stream = stream.ok_or_else(|| CatalogRejection::NoStream(name.clone()))?;
@@ -338,12 +479,14 @@ impl Catalog {
                         return Err(CatalogRejection::TooManySinks);
                     }
                 }
-                Ok(CatalogChange::ObjectSet(Object {
+                let object = Object {
                     id: ObjectId::new(self.last_id().get() + 1),
                     name,
                     created: time,
                     spec,
-                }))
+                };
+                let partitioning = Partitioning::new(self.place(&object, context.object_shards));
+                Ok(self.change_of(object, partitioning))
             }
             CatalogCommand::Update {
                 id, expected, spec, ..
@@ -360,29 +503,47 @@ impl Catalog {
                 if spec.input_stream() != expected.input_stream() {
                     return Err(CatalogRejection::FixedStream);
                 }
-                Ok(CatalogChange::ObjectSet(Object { spec, ..object }))
+                let mut partitioning = self.partitioning(object.id);
+                let object = Object { spec, ..object };
+                let count = object.spec.partitions();
+                if count != expected.partitions() {
+                    self.check_room(&object.spec)?;
+                    if partitioning.len() + usize::from(count.get()) > MAX_NUMBERS {
+                        return Err(CatalogRejection::TooManyPartitions);
+                    }
+                    let shards = self.place(&object, context.object_shards);
+                    partitioning.replace(shards, context.revision);
+                }
+                Ok(self.change_of(object, partitioning))
             }
             CatalogCommand::PruneEditions { id, numbers } => {
                 let mut object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
-                let spec = &mut object.spec;
-                spec.prune_editions(|edition| numbers.contains(&edition.number));
+                object.spec.prune_ends(|edition, partition| {
+                    partition == id.partition_number() && numbers.contains(&edition)
+                });
                 Ok(CatalogChange::ObjectSet(object))
+            }
+            CatalogCommand::SetPhase { id, phase } => {
+                let object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
+                let mut partitioning = self.partitioning(object.id);
+                partitioning.advance(id.partition_number(), phase);
+                Ok(self.change_of(object, partitioning))
             }
             CatalogCommand::Delete { id } => {
                 let object = self.get(id).ok_or(CatalogRejection::Deleted)?;
                 if let Some(sink) = self.sinks_of(object).next() {
                     return Err(CatalogRejection::StreamInUse(sink.name.clone()));
                 }
-                Ok(CatalogChange::ObjectRemoved(id))
+                Ok(CatalogChange::ObjectRemoved(object.id))
             }
             CatalogCommand::Relocate { id, from, to } => {
-                self.get(id).ok_or(CatalogRejection::Deleted)?;
+                self.partition(id).ok_or(CatalogRejection::Deleted)?;
                 Ok(CatalogChange::Relocated(id, Relocation { from, to, time }))
             }
-            CatalogCommand::SetStatus { id, status } if self.contains(id) => {
+            CatalogCommand::SetStatus { id, status } if self.is_live(id) => {
                 Ok(CatalogChange::StatusSet(id, status))
             }
-            CatalogCommand::SetUsage { id, usage } if self.contains(id) => {
+            CatalogCommand::SetUsage { id, usage } if self.is_live(id) => {
                 Ok(CatalogChange::UsageSet(id, usage))
             }
             CatalogCommand::SetStatus { .. } | CatalogCommand::SetUsage { .. } => {
@@ -391,8 +552,131 @@ impl Catalog {
         }
     }
 
+    /// Fails unless the partitions of `spec` can be added.
+    fn check_room(&self, spec: &ObjectSpec) -> Result<(), CatalogRejection> {
+        let added = usize::from(spec.partitions().get());
+        let lacks_workers = spec.connector().is_some()
+            && self.connector_partitions().count() + added > MAX_CONNECTORS;
+        if self.partitions.len() + added > MAX_OBJECTS || lacks_workers {
+            return Err(CatalogRejection::TooMany);
+        }
+        Ok(())
+    }
+
+    fn partitioning(&self, object: ObjectId) -> Partitioning {
+        self.partitionings.get(&object).cloned().unwrap_or_default()
+    }
+
+    /// The shards for a new generation of the object's partitions.
+    fn place(&self, object: &Object, available: u8) -> Vec<ObjectShard> {
+        let first = if available <= 1 || object.spec.kind() == ObjectKind::Source {
+            ObjectShard::FIRST
+        } else {
+            let neighbour = self.stream_of(&object.spec);
+            let neighbour = neighbour.or_else(|| self.find_overlapping(object));
+            let shard = neighbour.and_then(|other| {
+                let mut partitions = self.partitions_of(other.id);
+                Some(partitions.find(|first| first.phase == Phase::Open)?.shard)
+            });
+            shard.unwrap_or_else(|| self.least_used_shard(object.id, available))
+        };
+        partition::spread(first, object.spec.partitions(), available)
+    }
+
+    fn find_overlapping(&self, object: &Object) -> Option<&Object> {
+        let topics = object.spec.captured_topics();
+        let mut candidates = self.iter().take(MAX_COMPARED_OBJECTS);
+        candidates.find(|other| {
+            let mut others = other.spec.captured_topics().iter();
+            other.id != object.id
+                && others.any(|other| topics.iter().any(|own| own.overlaps(other.as_str())))
+        })
+    }
+
+    fn least_used_shard(&self, ignored: ObjectId, available: u8) -> ObjectShard {
+        let mut counts = vec![0_usize; available.into()];
+        for partition in self.partitions.values() {
+            let is_counted = partition.phase == Phase::Open
+                && partition.id().object() != ignored
+                && partition.object.spec.captures_messages();
+            if is_counted && let Some(count) = counts.get_mut(usize::from(partition.shard.0)) {
+                *count += 1;
+            }
+        }
+        let least = (0..available).min_by_key(|shard| counts[usize::from(*shard)]);
+        ObjectShard(least.unwrap_or(0))
+    }
+
+    /// Also takes the empty partitions out of the editions, which they no longer review.
+    fn change_of(&self, mut object: Object, partitioning: Partitioning) -> CatalogChange {
+        let is_empty = |number| {
+            partitioning
+                .phase(number)
+                .is_none_or(|phase| phase == Phase::Empty)
+        };
+        object.spec.prune_ends(|_, number| is_empty(number));
+        if partitioning == self.partitioning(object.id) {
+            return CatalogChange::ObjectSet(object);
+        }
+        CatalogChange::ObjectPartitioned(Box::new((object, partitioning)))
+    }
+
+    /// Brings all that depends on an object's partitions in line with its rows, if it has any.
+    fn derive_partitions(&mut self, id: ObjectId) {
+        let previous = Vec::from_iter(self.partitions_of(id).map(Partition::id));
+        for partition in &previous {
+            if let Some(removed) = self.partitions.remove(&(id, partition.partition_number()))
+                && let Some(closed_at) = removed.closed_at
+            {
+                self.repartitioned.remove(&(closed_at, id));
+                self.unfinished.remove(partition);
+            }
+        }
+        let partitioning = self.partitioning(id);
+        let object = self.objects.get(&id);
+        for partition in object.map_or_else(Vec::new, |object| partitioning.derive(object)) {
+            if let Some(closed_at) = partition.closed_at {
+                self.repartitioned.insert((closed_at, id));
+            }
+            if matches!(partition.phase, Phase::Closing | Phase::Drained) {
+                self.unfinished.insert(partition.id());
+            }
+            let number = partition.id().partition_number();
+            self.partitions.insert((id, number), partition);
+        }
+        for partition in previous {
+            if !self.is_live(partition) {
+                self.statuses.remove(&partition);
+                self.usages.remove(&partition);
+                self.relocations.remove(&partition);
+            }
+        }
+    }
+
+    fn is_live(&self, id: ObjectId) -> bool {
+        let partition = self.partition(id);
+        id == ObjectId::DELAYED || partition.is_some_and(|found| found.phase != Phase::Empty)
+    }
+
+    /// The changes after which every closed partition is sealed and drained again.
+    pub(crate) fn close_again(&self) -> Vec<CatalogChange> {
+        let mut changes = Vec::new();
+        for (id, partitioning) in self.partitionings.iter() {
+            let mut partitioning = partitioning.clone();
+            partitioning.close_again();
+            let object = self.get(*id).cloned();
+            changes.extend(object.map(|object| self.change_of(object, partitioning)));
+        }
+        changes
+    }
+
     pub(crate) fn apply(&mut self, change: CatalogChange) {
         match change {
+            CatalogChange::ObjectPartitioned(partitioned) => {
+                let (object, partitioning) = *partitioned;
+                self.partitionings.insert(object.id, partitioning);
+                self.apply(CatalogChange::ObjectSet(object));
+            }
             CatalogChange::ObjectSet(object) => {
                 self.last_id.set(Some(self.last_id().max(object.id)));
                 let name = (object.spec.kind(), object.name.clone());
@@ -410,16 +694,17 @@ impl Catalog {
                 } else {
                     self.capturing_disconnects.remove(&object.id);
                 }
-                self.objects.insert(object.id, object);
+                let id = object.id;
+                self.objects.insert(id, object);
+                self.derive_partitions(id);
                 self.by_topic = Arc::default();
             }
             CatalogChange::ObjectRemoved(id) => {
                 if let Some(object) = self.objects.remove(&id) {
                     self.by_name.remove(&(object.spec.kind(), object.name));
                 }
-                self.statuses.remove(&id);
-                self.usages.remove(&id);
-                self.relocations.remove(&id);
+                self.partitionings.remove(&id);
+                self.derive_partitions(id);
                 self.connectors.remove(&id);
                 self.capturing_disconnects.remove(&id);
                 self.by_topic = Arc::default();
@@ -448,9 +733,16 @@ impl Catalog {
         }
     }
 
-    /// Changes with the objects' names and settings, but not with their statuses or usages.
+    pub(crate) fn restore_partitionings(&mut self, rows: Vec<(ObjectId, Partitioning)>) {
+        for (id, partitioning) in rows {
+            self.partitionings.insert(id, partitioning);
+            self.derive_partitions(id);
+        }
+    }
+
+    /// Changes with the objects' names, settings and partitions, but not with statuses or usages.
     pub fn definitions_digest(&self) -> Digest {
-        self.objects.digest()
+        self.objects.digest().with(self.partitionings.digest())
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -459,6 +751,7 @@ impl Catalog {
             .with(self.statuses.digest())
             .with(self.usages.digest())
             .with(self.relocations.digest())
+            .with(self.partitionings.digest())
             .with(self.last_id.digest())
     }
 
@@ -467,6 +760,7 @@ impl Catalog {
         self.statuses.validate();
         self.usages.validate();
         self.relocations.validate();
+        self.partitionings.validate();
         assert_eq!(self.by_name.len(), self.objects.len());
     }
 }
@@ -479,6 +773,7 @@ impl CatalogCommand {
             | Self::SetStatus { .. }
             | Self::SetUsage { .. }
             | Self::Relocate { .. }
+            | Self::SetPhase { .. }
             | Self::PruneEditions { .. } => None,
         }
     }
@@ -492,7 +787,7 @@ impl CatalogCommand {
         let contents = match self {
             Self::Create { spec, .. } => spec.encoded_bytes(),
             Self::Update { expected, spec, .. } => expected.encoded_bytes() + spec.encoded_bytes(),
-            Self::Delete { .. } | Self::Relocate { .. } => 0,
+            Self::Delete { .. } | Self::Relocate { .. } | Self::SetPhase { .. } => 0,
             Self::PruneEditions { numbers, .. } => 8 * numbers.len(),
             Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
             Self::SetUsage { id, usage } => Usages::row_bytes(id, usage),
@@ -555,6 +850,8 @@ impl Schema for Usages {
         hasher.write_u64(id.get());
         hasher.write_option(usage.full_in_secs);
         hasher.write_option(usage.cap_bytes);
+        hasher.write_u64(usage.waiting_bytes);
+        hasher.write_u64(usage.dead_letter_bytes);
         for holdings in [&usage.largest, &usage.largest_in_dead_letters] {
             hasher.write_u64(holdings.len() as u64);
             for holding in holdings {
@@ -569,7 +866,7 @@ impl Schema for Usages {
 
     fn row_bytes(_: &ObjectId, usage: &ObjectUsage) -> usize {
         let length = |name: &Option<String>| name.as_ref().map_or(0, String::len);
-        let mut bytes = 64;
+        let mut bytes = 80;
         for holding in usage.largest.iter().chain(&usage.largest_in_dead_letters) {
             let publisher = &holding.publisher;
             bytes += 64 + length(&publisher.principal) + length(&publisher.client_id);

@@ -1,13 +1,14 @@
 //! The name and settings of an object.
 
 use std::fmt;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU8, NonZeroU16};
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES};
+use super::partition::MAX_PARTITIONS;
 use super::sink::{Edition, MAX_EDITIONS, SinkSpec, StreamInput};
 use super::v3;
 use crate::digest::RowHasher;
@@ -105,6 +106,7 @@ pub struct QueueSpec {
     policy: DeliveryPolicy,
     prefetch: NonZeroU16,
     has_original_topics: bool,
+    partitions: NonZeroU8,
 }
 
 /// Changes to what the subscribers of a stream or queue receive. `None` changes nothing.
@@ -151,6 +153,10 @@ pub enum InvalidSpec {
         "a sink keeps at most {MAX_EDITIONS} earlier rules, of {MAX_CONNECTOR_BYTES} bytes together"
     )]
     Editions,
+    #[error("the number of partitions must be between 1 and {MAX_PARTITIONS}")]
+    Partitions,
+    #[error("a sink that reads a stream has one partition, like the stream; let it capture topics")]
+    PartitionedInput,
 }
 
 impl fmt::Display for ObjectKind {
@@ -191,6 +197,7 @@ impl ObjectSpec {
             ObjectKind::Queue => Mode::Queue(Box::new(QueueSpec {
                 policy: DeliveryPolicy::DEFAULT,
                 prefetch: DEFAULT_PREFETCH,
+                partitions: NonZeroU8::MIN,
                 has_original_topics: false,
             })),
             ObjectKind::Sink => Mode::Sink(Box::new(SinkSpec::new(ConnectorSpec {
@@ -282,12 +289,45 @@ impl ObjectSpec {
                 policy,
                 prefetch,
                 has_original_topics,
+                partitions: self.partitions(),
             })),
             None => Mode::Stream {
                 has_original_topics,
             },
         };
         self
+    }
+
+    /// How many partitions take new messages.
+    pub const fn partitions(&self) -> NonZeroU8 {
+        match &self.mode {
+            Mode::Queue(queue) => queue.partitions,
+            Mode::Sink(sink) => sink.partitions,
+            _ => NonZeroU8::MIN,
+        }
+    }
+
+    /// Has no effect unless this is a queue or sink. It keeps the format of version 3 unless the
+    /// number changes.
+    pub fn set_partitions(&mut self, partitions: NonZeroU8) {
+        if partitions == self.partitions() {
+            return;
+        }
+        if let Some(sink) = self.sink_mut() {
+            sink.partitions = partitions;
+        } else if let Some((policy, prefetch)) = self.policy().zip(self.prefetch()) {
+            self.mode = Mode::Queue(Box::new(QueueSpec {
+                policy,
+                prefetch,
+                has_original_topics: self.original_topics() == Some(true),
+                partitions,
+            }));
+        }
+    }
+
+    /// Whether each publisher's messages are delivered in order.
+    pub fn keeps_order(&self) -> bool {
+        self.policy().is_none_or(|policy| policy.is_ordered)
     }
 
     pub fn connector(&self) -> Option<&ConnectorSpec> {
@@ -354,9 +394,20 @@ impl ObjectSpec {
         }
     }
 
+    /// Removes ends from the editions, and the editions that are left without one. `is_pruned` gets
+    /// the numbers of an edition and a partition.
+    pub(super) fn prune_ends(&mut self, is_pruned: impl Fn(u64, u8) -> bool) {
+        if let Mode::Sink(sink) = &mut self.mode {
+            for Edition { number, ends, .. } in &mut sink.earlier {
+                ends.retain(|end| !is_pruned(*number, end.number));
+            }
+        }
+        self.prune_editions(|edition| edition.ends.is_empty());
+    }
+
     /// Like `==`, but ignores the pruning of editions, which changes nothing for any message.
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
-        if self.earlier_editions().len() == other.earlier_editions().len() {
+        if self.earlier_editions() == other.earlier_editions() {
             return self == other;
         }
         let [one, other] = [self, other].map(|spec| {
@@ -397,6 +448,12 @@ impl ObjectSpec {
         }
         if self.sink().is_some_and(SinkSpec::has_too_many_editions) {
             return Err(InvalidSpec::Editions);
+        }
+        if self.partitions().get() > MAX_PARTITIONS {
+            return Err(InvalidSpec::Partitions);
+        }
+        if self.partitions().get() > 1 && self.input().is_some() {
+            return Err(InvalidSpec::PartitionedInput);
         }
         if self.max_bytes < MIN_SIZE_LIMIT {
             return Err(InvalidSpec::MaxBytes);
@@ -446,6 +503,7 @@ impl ObjectSpec {
             sink.hash(hasher);
         }
         if !self.is_v3() {
+            hasher.write_u64(self.partitions().get().into());
             hasher.write_option(self.original_topics().map(u64::from));
             hasher.write_option(self.prefetch().map(|prefetch| u64::from(prefetch.get())));
         }

@@ -1,13 +1,15 @@
 //! *Objects*: the streams, queues, sinks and sources that operators create. The delayed messages
 //! belong to one more, which is built in.
 //!
-//! This module defines them. Their messages and progress are in the object shard of the message
+//! This module defines them. Their messages and progress are in the object shards of the message
 //! log. See `docs/design/streams-and-queues.md`.
 //!
 //! - `definition`: names and settings.
 //! - `connector`: the settings and secrets of sinks and sources.
 //! - `sink`: the settings that only sinks have, and their earlier editions.
 //! - `catalog`: the objects in the view, and the commands that change them.
+//! - `partition`: how an object is divided among the object shards.
+//! - `shard_catalog`: the partitions of one shard.
 //! - `placement`: which node runs a sink or source.
 //! - `publisher`: which publishers hold their messages.
 //! - `syntax`: the topics with which MQTT clients use them.
@@ -16,8 +18,10 @@
 pub(crate) mod catalog;
 pub(crate) mod connector;
 mod definition;
+mod partition;
 mod placement;
 mod publisher;
+mod shard_catalog;
 mod sink;
 mod syntax;
 mod v3;
@@ -31,8 +35,12 @@ pub use definition::{
     ConsumerSettings, DeliveryPolicy, InvalidName, InvalidSpec, Mode, Object, ObjectKind,
     ObjectName, ObjectSpec, Overflow, QueueSpec,
 };
+pub use partition::{
+    MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase, fair_limit,
+};
 pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation};
-pub use publisher::{Holding, ObjectUsage, Publisher};
+pub use publisher::{Holding, ObjectUsage, Part, Publisher};
+pub use shard_catalog::ShardCatalog;
 pub use sink::{Edition, SinkSpec, StreamInput};
 pub use syntax::{
     ATTEMPT_PROPERTY, DelayedTopic, DeliveryTopic, ID_PROPERTY, OFFSET_PROPERTY,

@@ -1,5 +1,7 @@
 //! Which node runs a connector. Every node derives that from its own view.
 
+use std::cmp::Reverse;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::catalog::Catalog;
@@ -66,28 +68,37 @@ impl ConnectorPlacement {
         &self.catalog
     }
 
-    /// The first of the connector's [candidates](Self::candidates).
-    pub fn node_of(&self, connector: &Object) -> Option<NodeId> {
-        let eligible = self.eligible(&connector.spec).iter().copied();
-        eligible.max_by_key(self.ranking(&connector.name, &connector.spec))
+    /// The first of the [candidates](Self::candidates) for a connector's partition.
+    pub fn node_of(&self, partition: &Object) -> Option<NodeId> {
+        self.candidates(partition).first().copied()
     }
 
-    /// The nodes that can run a connector, best first. It need not exist yet.
-    pub fn candidates(&self, name: &ObjectName, spec: &ObjectSpec) -> Vec<NodeId> {
-        let mut nodes = self.eligible(spec).to_vec();
-        nodes.sort_by_cached_key(self.ranking(name, spec));
-        nodes.reverse();
+    /// The nodes that can run a connector's partition, best first. It need not exist yet.
+    pub fn candidates(&self, partition: &Object) -> Vec<NodeId> {
+        let mut nodes = self.eligible(&partition.spec).to_vec();
+        nodes.sort_by_cached_key(|node| Reverse(weight(*node, &partition.name)));
+        let known = self.catalog.partition(partition.id);
+        let index = known.map_or(0, |known| usize::from(known.index));
+        let turn = index.checked_rem(nodes.len()).unwrap_or(0);
+        nodes.rotate_left(turn);
+        nodes.sort_by_key(|node| !self.is_destination(*node, partition.id));
         nodes
     }
 
-    /// The candidates that come before `node`, which need not be serving.
-    pub fn preferred_to(&self, node: NodeId, connector: &Object) -> impl Iterator<Item = NodeId> {
-        let rank = self.ranking(&connector.name, &connector.spec);
-        let eligible = self.eligible(&connector.spec);
+    /// The nodes that rank above `node`, which need not be serving. The partitions of one generation
+    /// run on as many of the highest.
+    pub fn preferred_to(&self, node: NodeId, partition: &Object) -> impl Iterator<Item = NodeId> {
+        let rank = |node| {
+            (
+                self.is_destination(node, partition.id),
+                weight(node, &partition.name),
+            )
+        };
+        let eligible = self.eligible(&partition.spec);
         let is_ineligible = self.serving.contains(&node) && !eligible.contains(&node);
-        let own = rank(&node);
+        let own = rank(node);
         let others = eligible.iter().copied();
-        others.filter(move |other| is_ineligible || rank(other) > own)
+        others.filter(move |other| is_ineligible || rank(*other) > own)
     }
 
     /// Whether nodes are serving, but none was built with what the connector needs.
@@ -102,16 +113,15 @@ impl ConnectorPlacement {
         }
     }
 
-    /// The destination of a relocation ranks highest, and rendezvous hashing orders the others.
-    fn ranking(&self, name: &ObjectName, spec: &ObjectSpec) -> impl Fn(&NodeId) -> (bool, u64) {
-        let existing = self.catalog.find(spec.kind(), name);
-        let relocation = existing.and_then(|object| self.catalog.relocation(object.id));
-        move |node| {
-            let is_destination = relocation.is_some_and(|relocation| relocation.to == *node);
-            let weight = stable_hash(node.get(), name.as_str().as_bytes());
-            (is_destination, weight)
-        }
+    fn is_destination(&self, node: NodeId, partition: ObjectId) -> bool {
+        let relocation = self.catalog.relocation(partition);
+        relocation.is_some_and(|relocation| relocation.to == node)
     }
+}
+
+/// For rendezvous hashing.
+fn weight(node: NodeId, connector: &ObjectName) -> u64 {
+    stable_hash(node.get(), connector.as_str().as_bytes())
 }
 
 pub(crate) struct Relocations;
@@ -139,7 +149,7 @@ mod tests {
     use crate::object::{CatalogCommand, ObjectKind, Options};
 
     fn execute(catalog: &mut Catalog, command: CatalogCommand) {
-        catalog.apply(catalog.decide(command, Timestamp::default()).unwrap());
+        catalog.execute(command, Timestamp::default()).unwrap();
     }
 
     fn three_nodes(url: &str) -> (ConnectorPlacement, Object) {
@@ -164,7 +174,7 @@ mod tests {
     #[test]
     fn relocation_holds_only_while_its_destination_serves() {
         let (mut placement, source) = three_nodes("mqtt://server");
-        let candidates = placement.candidates(&source.name, &source.spec);
+        let candidates = placement.candidates(&source);
         let [from, _, to] = candidates.try_into().unwrap();
         assert_eq!(placement.node_of(&source), Some(from));
         let id = source.id;

@@ -37,6 +37,74 @@ pub struct ObjectUsage {
     pub largest_in_dead_letters: Vec<Holding>,
     /// About the size at which the cores' disks hold the object, if that is below its own limit.
     pub cap_bytes: Option<u64>,
+    /// About the size of each [`Part`]. 0 unless the object has other partitions, which need to know.
+    pub waiting_bytes: u64,
+    pub dead_letter_bytes: u64,
+}
+
+/// Each part of an object has the object's size limit for itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    Waiting,
+    DeadLetters,
+}
+
+impl ObjectUsage {
+    pub const fn bytes(&self, part: Part) -> u64 {
+        match part {
+            Part::Waiting => self.waiting_bytes,
+            Part::DeadLetters => self.dead_letter_bytes,
+        }
+    }
+
+    /// What the partitions with these usages amount to.
+    pub(super) fn combine(usages: &[&Self]) -> Self {
+        if let [only] = usages {
+            return Self::clone(only);
+        }
+        let total = |part| usages.iter().map(|usage| usage.bytes(part)).sum();
+        let caps = usages.iter().filter_map(|usage| usage.cap_bytes);
+        Self {
+            full_in_secs: usages.iter().filter_map(|usage| usage.full_in_secs).min(),
+            largest: combine_holdings(usages, Part::Waiting),
+            largest_in_dead_letters: combine_holdings(usages, Part::DeadLetters),
+            cap_bytes: caps.reduce(u64::saturating_add),
+            waiting_bytes: total(Part::Waiting),
+            dead_letter_bytes: total(Part::DeadLetters),
+        }
+    }
+}
+
+fn combine_holdings(usages: &[&ObjectUsage], part: Part) -> Vec<Holding> {
+    let mut total = 0.0;
+    let mut weights: Vec<(&Publisher, f64)> = Vec::new();
+    for usage in usages {
+        let holdings = match part {
+            Part::Waiting => &usage.largest,
+            Part::DeadLetters => &usage.largest_in_dead_letters,
+        };
+        // A partition that has publishers to name is not empty, however small.
+        let bytes = usage.bytes(part).max(u64::from(!holdings.is_empty())) as f64;
+        total += bytes;
+        for Holding { publisher, percent } in holdings {
+            let weight = bytes * f64::from(*percent);
+            match weights.iter_mut().find(|(other, _)| *other == publisher) {
+                Some((_, sum)) => *sum += weight,
+                None => weights.push((publisher, weight)),
+            }
+        }
+    }
+    weights.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    let largest = weights.into_iter().take(Holding::MAX_REPORTED);
+    let holdings = largest.map(|(publisher, weight)| Holding {
+        publisher: publisher.clone(),
+        percent: (weight / total).ceil() as u8,
+    });
+    holdings.collect()
+}
+
+impl Holding {
+    pub const MAX_REPORTED: usize = 3;
 }
 
 impl Publisher {

@@ -1,9 +1,12 @@
 //! The settings of a sink, and the earlier ones that its waiting messages keep.
 
+use std::num::NonZeroU8;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES, Options};
 use super::definition::ObjectName;
+use super::partition::PartitionOffset;
 use super::syntax::StreamStart;
 use crate::digest::RowHasher;
 use crate::ids::{Offset, Timestamp};
@@ -11,7 +14,7 @@ use crate::topic::filter::TopicFilter;
 
 pub(super) const MAX_EDITIONS: usize = 16;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SinkSpec {
     pub connector: ConnectorSpec,
     /// The number of the current edition. Only pruning changes `earlier` without raising it.
@@ -21,6 +24,7 @@ pub struct SinkSpec {
     /// If set, the sink captures nothing. Its topics, if it has any, select among the stream's
     /// messages, and its size limit applies only to its dead letters.
     pub input: Option<StreamInput>,
+    pub(super) partitions: NonZeroU8,
 }
 
 /// The stream that a sink reads. The object shard's leader puts this into effect.
@@ -37,8 +41,9 @@ pub struct StreamInput {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Edition {
     pub number: u64,
-    /// The end of the object shard at the edit. A restore gives new messages higher offsets.
-    pub end: Offset,
+    /// The end of each partition at the edit, unless it no longer needs this edition. A restore gives
+    /// new messages higher offsets.
+    pub ends: Vec<PartitionOffset>,
     /// Only for display.
     pub replaced: Timestamp,
     pub topics: Vec<TopicFilter>,
@@ -53,7 +58,10 @@ impl SinkSpec {
     pub fn new(connector: ConnectorSpec) -> Self {
         Self {
             connector,
-            ..Self::default()
+            edition: 0,
+            earlier: Vec::new(),
+            input: None,
+            partitions: NonZeroU8::MIN,
         }
     }
 
@@ -101,15 +109,25 @@ impl StreamInput {
 }
 
 impl Edition {
+    pub fn end_in(&self, partition: u8) -> Option<Offset> {
+        let end = self.ends.iter().find(|end| end.number == partition)?;
+        Some(end.offset)
+    }
+
     fn encoded_bytes(&self) -> usize {
         let topics = self.topics.iter().map(|topic| 16 + topic.as_str().len());
         let texts = self.sql.iter().chain(&self.path).map(String::len);
-        128 + topics.chain(texts).sum::<usize>() + self.options.encoded_bytes()
+        128 + 16 * self.ends.len()
+            + topics.chain(texts).sum::<usize>()
+            + self.options.encoded_bytes()
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.number);
-        hasher.write_u64(self.end.get());
+        hasher.write_u64(self.ends.len() as u64);
+        for end in &self.ends {
+            hasher.write_u64(end.pack().get());
+        }
         hasher.write_u64(self.replaced.get());
         hasher.write_u64(self.topics.len() as u64);
         for topic in &self.topics {

@@ -24,9 +24,13 @@ impl ObjectSpec {
         )
     }
 
-    /// Replaces the settings that version 3 lacks with its behaviour. A stream sink has no such form.
+    /// Replaces the settings that version 3 lacks with its behaviour. A stream sink has no such form,
+    /// nor has an object with partitions.
     #[must_use]
     pub fn into_v3(mut self) -> Self {
+        if self.partitions().get() > 1 {
+            return self;
+        }
         if let Some(policy) = self.policy() {
             self.mode = Mode::QueueV3(policy);
         } else if self.kind() == ObjectKind::Stream {
@@ -53,7 +57,10 @@ impl CatalogCommand {
             Self::Create { spec, .. } => spec.is_v3(),
             Self::Update { expected, spec, .. } => expected.is_v3() && spec.is_v3(),
             Self::Delete { .. } | Self::SetStatus { .. } => true,
-            Self::SetUsage { .. } | Self::Relocate { .. } | Self::PruneEditions { .. } => false,
+            Self::SetUsage { .. }
+            | Self::Relocate { .. }
+            | Self::PruneEditions { .. }
+            | Self::SetPhase { .. } => false,
         }
     }
 }

@@ -179,6 +179,9 @@ impl ClusterState {
         reset_sessions(&mut tx);
         clear_alarms_and_rebalance(&mut tx);
         tx.emit(Change::LogLayoutSet(layout));
+        for change in tx.view.catalog().close_again() {
+            tx.emit(Change::Catalog(Box::new(change)));
+        }
         admin::audit(&mut tx, &plan.audit);
 
         let view = &mut self.view.tables;

@@ -28,9 +28,9 @@ use crate::cluster::rebalance::Rebalance;
 use crate::cluster::shard_map::ShardMap;
 use crate::cluster::zone::Zone;
 use crate::digest::RowHasher;
-use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
+use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, ObjectId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
-use crate::object::{Catalog, ConnectorPlacement};
+use crate::object::{Catalog, ConnectorPlacement, ObjectShard, ShardCatalog};
 use crate::quota::{Exceeded, Quotas};
 use crate::retained::list::RetainedList;
 use crate::retained::replaced::ReplacedMessages;
@@ -381,8 +381,25 @@ impl ClusterView {
         Some(Cow::Owned(ShardMap::initial(session_shards)))
     }
 
-    pub fn object_shard(&self) -> Option<u8> {
-        Some(self.shard_map()?.object_shard())
+    /// Includes those that a resize is preparing.
+    pub fn is_object_shard(&self, shard: u8) -> bool {
+        self.shard_map()
+            .is_some_and(|map| map.is_object_shard(shard))
+    }
+
+    /// The shard to ask about an object or partition. `None` if that is too new for this view.
+    pub fn shard_of_object(&self, id: ObjectId) -> Option<u8> {
+        let map = self.shard_map()?;
+        let catalog = self.catalog();
+        let is_anywhere = || catalog.is_deleted(id) || map.object_shards().count() == 1;
+        let shard = catalog.shard_of(id);
+        map.number_of(shard.or_else(|| is_anywhere().then_some(ObjectShard::FIRST))?)
+    }
+
+    /// `None` unless `shard` is an object shard that is in use.
+    pub fn catalog_of(&self, shard: u8) -> Option<ShardCatalog> {
+        let shard = self.shard_map()?.object_shard(shard)?;
+        Some(ShardCatalog::new(self.catalog().clone(), shard))
     }
 
     pub fn log_limits(&self) -> &LogLimits {
@@ -682,7 +699,10 @@ impl ViewTables {
     pub(crate) fn has_subject_of(&self, alarm: &LogAlarm) -> bool {
         match alarm {
             LogAlarm::FullDisk(node) => self.members.contains(node),
-            LogAlarm::LargeBacklog(_) | LogAlarm::NoReserve | LogAlarm::NoDiskForObjects => true,
+            LogAlarm::LargeBacklog(_)
+            | LogAlarm::NoReserve
+            | LogAlarm::NoDiskForObjects
+            | LogAlarm::NoDiskForObjectsIn(_) => true,
             LogAlarm::RefusedFilter(filter) => self.routes.contains(NodeId::LOG, filter),
         }
     }

@@ -263,6 +263,7 @@ fn from_catalog_rejection(rejection: &CatalogRejection) -> Problem {
         CatalogRejection::Changed => problem(Code::TryAgain),
         CatalogRejection::FixedSetting
         | CatalogRejection::FixedStream
+        | CatalogRejection::TooManyPartitions
         | CatalogRejection::StreamInUse(_)
         | CatalogRejection::TooManySinks
         | CatalogRejection::TooMany => problem(Code::Conflict),

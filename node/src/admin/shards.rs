@@ -33,7 +33,8 @@ async fn session_shards(State(node): HandlerState) -> Result<Json<SessionShards>
 }
 
 /// Start replacing the session shards by a different number of new ones. The cluster completes this
-/// by itself, also after failures. Asking for the present number changes nothing.
+/// by itself, also after failures. It also adds object shards, until there are as many. Asking for the
+/// present number does only that.
 #[utoipa::path(
     post, path = "/api/v1/cluster/shards/resize", tag = "cluster",
     request_body = ResizeRequest,
@@ -57,6 +58,7 @@ fn describe(node: &LocalNode) -> Result<Json<SessionShards>, Problem> {
         Some(SessionShards {
             current: map.current().shards.clone().collect(),
             closed: map.closed_shards().collect(),
+            objects: map.object_shards().collect(),
             available: map.available(),
             resize: map
                 .phase()

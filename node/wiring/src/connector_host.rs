@@ -125,7 +125,7 @@ pub fn connector_state_for(
     secrets_version: u32,
 ) -> Option<ConnectorState> {
     let view = state.view();
-    let object = view.catalog().get(id)?;
+    let object = &view.catalog().partition(id)?.object;
     let is_current = object.spec.connector()?.secrets_version == secrets_version;
     let is_assigned = peer.is_none_or(|peer| {
         view.is_active(peer.origin())
@@ -134,5 +134,5 @@ pub fn connector_state_for(
     if !is_current || !is_assigned {
         return None;
     }
-    state.connector_state(id).cloned()
+    state.connector_state(id.object()).cloned()
 }

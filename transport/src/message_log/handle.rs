@@ -22,8 +22,8 @@ pub trait LogRole: LogCores + Send {
 
     fn origin(&self) -> Origin;
 
-    /// `None` while the node's view has no message log.
-    fn object_shard(&self) -> Option<u8>;
+    /// [`ObjectRequest::shard_in`] the node's view.
+    fn shard_for(&self, request: &ObjectRequest) -> Option<u8>;
 
     /// Fails if a read for this node's clients could skip messages, because the cores may not have
     /// its routes.
@@ -102,13 +102,15 @@ impl MessageLog {
         })
     }
 
-    /// Sends a request about streams, queues, sinks or delayed messages to the object shard.
+    /// Sends a request about streams, queues, sinks or delayed messages to their shard.
     pub fn request_objects(&self, request: ObjectRequest) -> LogFuture<ObjectResponse> {
         let log = self.clone();
         Box::pin(async move {
             let role = log.role()?;
-            let Some(shard) = role.object_shard() else {
-                return Err(LogError::unavailable("this node knows no object shard yet"));
+            let Some(shard) = role.shard_for(&request) else {
+                return Err(LogError::unavailable(
+                    "this node does not know the object's shard yet",
+                ));
             };
             role.client().request_objects(&*role, shard, request).await
         })

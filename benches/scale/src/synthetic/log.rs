@@ -57,7 +57,8 @@ impl LogReader {
         let mut backoff = Backoff::default();
         loop {
             let mut count = None;
-            self.replicant.view(|view| count = view.object_shard());
+            self.replicant
+                .view(|view| count = view.shard_map().map(|map| map.current().shards.end));
             if let Some(count) = count {
                 return count;
             }

@@ -8,6 +8,7 @@
 
 use quorate_model::ids::ObjectId;
 use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::reserved::DELAYED_PREFIX;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
@@ -200,10 +201,9 @@ impl PacketHandler<'_> {
         }
         // Whether this message goes to the log is not known yet, so only earlier ones count.
         let shard = usage.shard()?;
-        // The object shard also stores QoS 0 messages, which must flow while there is no quorum.
-        let may_be_captured = frame.is_publish()
-            && !self.turn.is_fenced()
-            && self.shared.log.object_shard() == Some(shard);
+        // An object shard also stores QoS 0 messages, which must flow while there is no quorum.
+        let may_be_captured =
+            frame.is_publish() && !self.turn.is_fenced() && self.shared.log.stores_objects(shard);
         if !frame.is_reliable_publish() && !may_be_captured {
             return None;
         }
@@ -265,9 +265,15 @@ impl PacketHandler<'_> {
         if topic.starts_with(DELAYED_PREFIX) {
             matching.push(ObjectId::DELAYED);
         } else {
-            self.shared
-                .control
-                .view(&mut |view| view.catalog().find_matching(topic, &mut matching));
+            let client = self.sessions[connection.session()?].session.client_id();
+            let publisher = Some(ClientHash::from_client(client));
+            self.shared.control.view(&mut |view| {
+                let catalog = view.catalog();
+                catalog.find_matching(topic, &mut matching);
+                for id in &mut matching {
+                    (*id, _) = catalog.select_partition(*id, publisher, view.revision());
+                }
+            });
         }
         let windows = &self.shared.log.windows;
         let closed = matching.into_iter().find(|id| windows.is_closed(*id))?;
@@ -334,7 +340,7 @@ impl PacketHandler<'_> {
     fn must_enqueue(&self, connection: &Connection, session: SessionKey, frame: Frame<'_>) -> bool {
         let sequencer = &connection.sequencer;
         // A cheap check that rules out most packets; `must_wait` below makes the decision.
-        let may_follow_resize = self.sessions[session].log_shards != self.turn.log_shards()
+        let may_follow_resize = self.sessions[session].generation != self.turn.generation()
             || frame.retransmitted_qos2_id().is_some();
         let has_barriers = self.turn.is_fenced() || self.turn.awaits_policy() || may_follow_resize;
         if !sequencer.may_delay(frame, has_barriers) {
@@ -364,22 +370,26 @@ impl PacketHandler<'_> {
                 || self.log_reader.expects_addressed_echo(session),
             // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
             expects_echo: self.log_reader.expects_echo(session),
-            awaits_old_shard: entry.log_shards != self.turn.log_shards(),
+            awaits_old_shard: entry.generation != self.turn.generation(),
             retransmissions: self.retransmissions(entry),
         }
     }
 
     fn retransmissions(&self, entry: &SessionEntry) -> Retransmissions {
-        if persistent::former_shards(entry, self.shared)
+        if persistent::shards_to_probe(entry, self.shared)
             .next()
             .is_none()
         {
             return Retransmissions::All;
         }
-        match entry.persistent.as_ref().and_then(|state| state.probe) {
+        match entry
+            .persistent
+            .as_ref()
+            .and_then(|state| state.probe.as_ref())
+        {
             Some(probe)
                 if probe.outstanding == 0
-                    && probe.log_shards == entry.log_shards
+                    && probe.generation == entry.generation
                     && entry.connection == Some(probe.connection) =>
             {
                 Retransmissions::Only(probe.packet_id)
@@ -394,10 +404,10 @@ impl PacketHandler<'_> {
     fn follow_resize(&mut self, key: ConnectionKey) {
         if let Some(session) = self.connections.session(key)
             && let entry = &mut self.sessions[session]
-            && entry.log_shards != self.turn.log_shards()
+            && entry.generation != self.turn.generation()
             && !entry.session.has_unsent_acks()
         {
-            entry.log_shards = self.turn.log_shards();
+            entry.generation = self.turn.generation();
         }
     }
 

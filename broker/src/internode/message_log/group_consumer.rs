@@ -290,6 +290,11 @@ impl GroupConsumer {
         !self.groups.is_empty()
     }
 
+    /// How many of the group's messages have been assigned here, and have no outcome yet.
+    pub(crate) fn held_count(&self, group: &TopicFilter) -> usize {
+        self.groups.get(group).map_or(0, |state| state.held.len())
+    }
+
     fn is_node_full(&self) -> bool {
         self.node_bytes.load(Ordering::Relaxed) >= MAX_NODE_BYTES
     }

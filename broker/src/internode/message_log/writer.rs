@@ -51,6 +51,8 @@ pub(crate) enum LogWaiter {
         session: SessionHandle,
         probe: ProbeId,
         outcome: IdOutcome,
+        /// See `ShardReply::RoutedAt`.
+        routed_at: Revision,
     },
 }
 
@@ -96,21 +98,32 @@ pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
 /// Call this for a batch that has been written. Its lookups and their replies are in the same order.
 pub(crate) fn record_id_outcomes(waiters: &mut LogWaiters, replies: &[ShardReply]) {
     let mut lookups = replies.iter().filter_map(|reply| match reply {
-        ShardReply::LookedUp { is_stored: true } => Some(IdOutcome::Succeeded),
-        ShardReply::LookedUp { is_stored: false } => Some(IdOutcome::NotFound),
+        ShardReply::RoutedAt { revision } => Some((IdOutcome::Succeeded, *revision)),
+        ShardReply::LookedUp { is_stored: true } => {
+            Some((IdOutcome::Succeeded, Revision::default()))
+        }
+        ShardReply::LookedUp { is_stored: false } => {
+            Some((IdOutcome::NotFound, Revision::default()))
+        }
         _ => None,
     });
     for (_, waiter) in waiters {
-        let mut next_lookup = || lookups.next().unwrap_or(IdOutcome::Failed);
+        let mut next_lookup = || {
+            lookups
+                .next()
+                .unwrap_or((IdOutcome::Failed, Revision::default()))
+        };
         match waiter {
             LogWaiter::Message(_) => {}
             LogWaiter::Id { waiter, outcome } => {
                 *outcome = match waiter.operation {
                     IdOperation::Release { .. } => IdOutcome::Succeeded,
-                    IdOperation::Lookup { .. } => next_lookup(),
+                    IdOperation::Lookup { .. } => next_lookup().0,
                 };
             }
-            LogWaiter::Probe { outcome, .. } => *outcome = next_lookup(),
+            LogWaiter::Probe {
+                outcome, routed_at, ..
+            } => (*outcome, *routed_at) = next_lookup(),
         }
     }
 }

@@ -11,7 +11,7 @@ use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, ObjectId, Revision};
 use quorate_model::message_log::{AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf};
-use quorate_model::object::{Fill, Overflow};
+use quorate_model::object::{Fill, ObjectShard, Overflow};
 use quorate_model::retained::QoS;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
@@ -49,8 +49,7 @@ pub(crate) struct Routes {
     /// The filters of the log's matching routes.
     logged_for: LoggedForBuf,
     /// The matching streams and queues.
-    object_ids: Vec<ObjectId>,
-    objects: Vec<MatchedObject>,
+    objects: Vec<ObjectId>,
     /// The groups that read the message from the log. `None` if the lookup had no view.
     logged_groups: Option<Vec<TopicFilter>>,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
@@ -106,10 +105,11 @@ impl Destinations {
     }
 }
 
-/// What a publisher needs to know about an object that captures its message.
+/// What a publisher needs to know about the partition that is to store its message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MatchedObject {
     pub(crate) id: ObjectId,
+    pub(crate) shard: ObjectShard,
     /// Which messages the object accepts, given its limit and the cores' disks.
     pub(crate) fill: Fill,
     /// The object's status names publishers that it refuses.
@@ -119,10 +119,10 @@ pub(crate) struct MatchedObject {
 }
 
 impl MatchedObject {
-    pub(crate) fn new(view: &ClusterView, id: ObjectId) -> Self {
+    pub(crate) fn new(view: &ClusterView, id: ObjectId, shard: ObjectShard) -> Self {
         let status = view.catalog().status(id);
         let mut fill = status.fill;
-        if view.is_log_full() || view.has_alarm(&LogAlarm::NoDiskForObjects) {
+        if view.is_log_full() || view.has_alarm(&LogAlarm::no_disk_for_objects(shard.0)) {
             fill = fill.max(Fill::Full);
         }
         let refusal_limit = if id == ObjectId::DELAYED {
@@ -138,10 +138,13 @@ impl MatchedObject {
             } else {
                 1
             };
-            refusing.map(|spec| spec.max_bytes.min(share) / part)
+            // A partition can be full at an equal part, before its leader knows of the others.
+            refusing
+                .map(|spec| spec.max_bytes.min(share) / part / u64::from(spec.partitions().get()))
         };
         Self {
             id,
+            shard,
             fill,
             refuses_by_name: !status.refused_keys.is_empty(),
             refusal_limit,
@@ -189,7 +192,6 @@ impl Routes {
             has_peers: false,
             logged_for: LoggedForBuf::default(),
             logged_groups: None,
-            object_ids: Vec::new(),
             objects: Vec::new(),
             selection_count: 0,
         }
@@ -207,7 +209,7 @@ impl Routes {
         self.logged_groups.take()
     }
 
-    pub(crate) fn objects(&self) -> &[MatchedObject] {
+    pub(crate) fn objects(&self) -> &[ObjectId] {
         &self.objects
     }
 
@@ -274,7 +276,6 @@ impl Routes {
             cache,
             nodes: chosen,
             excluded_groups,
-            object_ids,
             objects,
             logged_for,
             selection_count,
@@ -297,8 +298,7 @@ impl Routes {
         };
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
-            view.catalog().find_matching(topic, object_ids);
-            objects.extend(object_ids.iter().map(|id| MatchedObject::new(view, *id)));
+            view.catalog().find_matching(topic, objects);
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
                 let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {

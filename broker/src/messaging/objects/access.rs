@@ -9,7 +9,8 @@ use std::num::NonZeroU16;
 use quorate_model::access::Coverage;
 use quorate_model::ids::{ObjectId, Revision};
 use quorate_model::object::{
-    DeliveryPolicy, DeliveryTopic, ObjectFilter, ObjectKind, ObjectName, StreamStart, SyntaxError,
+    DeliveryPolicy, DeliveryTopic, ObjectFilter, ObjectKind, ObjectName, ObjectShard, StreamStart,
+    SyntaxError,
 };
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
@@ -44,6 +45,7 @@ impl Resolved {
 #[derive(Debug)]
 pub(crate) struct ResolvedStream {
     pub(crate) id: ObjectId,
+    pub(super) shard: ObjectShard,
     pub(crate) start: Option<StreamStart>,
     pub(crate) topics: Option<TopicFilter>,
     delivery_topic: DeliveryTopic,
@@ -54,7 +56,9 @@ pub(crate) struct ResolvedQueue {
     pub(super) id: ObjectId,
     pub(super) policy: DeliveryPolicy,
     pub(super) prefetch: NonZeroU16,
-    /// A revision at which the queue exists.
+    /// Those that are to be consumed now.
+    pub(super) partitions: Vec<(ObjectId, ObjectShard)>,
+    /// A revision at which these exist.
     pub(super) revision: Revision,
     pub(super) topics: Option<TopicFilter>,
     pub(super) delivery_topic: DeliveryTopic,
@@ -114,11 +118,14 @@ pub(crate) fn resolve(
     }
     let mut found = None;
     shared.control.view(&mut |view| {
-        let object = view.catalog().find(kind, &name).cloned();
-        found = Some((object, view.revision(), view.cluster_version()));
+        found = Some((
+            view.catalog().clone(),
+            view.revision(),
+            view.cluster_version(),
+        ));
     });
-    let (object, revision, cluster_version) = found.ok_or(Denial::NoView)?;
-    let Some(object) = object else {
+    let (catalog, revision, cluster_version) = found.ok_or(Denial::NoView)?;
+    let Some(object) = catalog.find(kind, &name) else {
         return Err(Denial::Unknown(kind, name));
     };
     // The session could move to a node that does not serve this subscription.
@@ -145,7 +152,13 @@ pub(crate) fn resolve(
         {
             return Err(Denial::NarrowFilter(name));
         }
+        let served = catalog
+            .partitions_of(id)
+            .filter(|partition| partition.is_served());
         return Ok(Resolved::Queue(ResolvedQueue {
+            partitions: served
+                .map(|partition| (partition.id(), partition.shard))
+                .collect(),
             id,
             policy,
             prefetch,
@@ -163,6 +176,7 @@ pub(crate) fn resolve(
     }
     Ok(Resolved::Stream(ResolvedStream {
         id,
+        shard: catalog.shard_of(id).unwrap_or_default(),
         start,
         topics,
         delivery_topic,

@@ -1,8 +1,8 @@
 //! Reads streams for their subscribers, the *readers*.
 //!
 //! A reader that is behind has reads of its own, which fill at most half of its session's queue. At
-//! the end of its stream it joins the stream's *tail*. One waiting read serves all tails of the
-//! reactor. A reader that has no room for a message leaves the tail, and later reads from there.
+//! the end of its stream it joins the stream's *tail*. One waiting read serves all of the
+//! reactor's tails on a shard. A reader that has no room for a message leaves the tail, and later reads from there.
 //!
 //! A scan also serves its *companions*: the filtered readers of the same principal that wait within
 //! its reach. They keep their own turns, so a fleet moves at the sum of its readers' speeds.
@@ -24,7 +24,9 @@ use quorate_model::message_log::objects::{
     ObjectRequest, ObjectResponse, StreamBatch, StreamPart, StreamPosition, StreamRead,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::{OFFSET_PROPERTY, ORIGINAL_TOPIC_PROPERTY, StreamStart, TIME_PROPERTY};
+use quorate_model::object::{
+    OFFSET_PROPERTY, ORIGINAL_TOPIC_PROPERTY, ObjectShard, StreamStart, TIME_PROPERTY,
+};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -49,7 +51,7 @@ use crate::telemetry::reader_lag::LagGauge;
 use crate::telemetry::scanners::Scanner;
 use crate::util::{PreciseTime, Requester, handler};
 
-/// Limits the reads in flight for the tails.
+/// Limits the reads in flight for the tails on one shard.
 const MAX_TAIL_READS: usize = 4;
 /// How often the blocked readers are checked. Their own acks wake them sooner, but the session's
 /// queue may be full of other messages.
@@ -74,10 +76,7 @@ pub(crate) struct Streams {
     in_flight: BTreeMap<OutletId, OwnRead>,
     blocked: BTreeSet<OutletId>,
     tails: BTreeMap<ObjectId, Tail>,
-    tail_reads_in_flight: usize,
-    /// The number of the latest read of the tails. An earlier one lacks the newest tail.
-    last_tail_read: u64,
-    needs_tail_read: bool,
+    tail_reads: BTreeMap<ObjectShard, TailReads>,
     /// The readers whose stored position is outdated.
     moved: BTreeSet<OutletId>,
     /// The readers whose sessions have a position that no checkpoint has been asked for.
@@ -91,11 +90,21 @@ pub(crate) struct Streams {
     recipients: Vec<OutletId>,
 }
 
+/// The reads for the tails on one shard.
+#[derive(Debug, Default)]
+struct TailReads {
+    in_flight: usize,
+    /// The number of the latest. An earlier one lacks the newest tail.
+    last: u64,
+    is_needed: bool,
+}
+
 #[derive(Debug)]
 struct Reader {
     outlet: Outlet,
     requester: Requester,
     stream: ObjectId,
+    shard: ObjectShard,
     topics: Option<TopicFilter>,
     /// Every earlier message has been passed to the session, or is not for it.
     next: StreamPosition,
@@ -154,6 +163,7 @@ struct Found {
 
 #[derive(Debug)]
 struct Tail {
+    shard: ObjectShard,
     /// No reader of the tail lacks an earlier message.
     next: StreamPosition,
     readers: BTreeSet<OutletId>,
@@ -255,9 +265,7 @@ impl Streams {
             in_flight: BTreeMap::new(),
             blocked: BTreeSet::new(),
             tails: BTreeMap::new(),
-            tail_reads_in_flight: 0,
-            last_tail_read: 0,
-            needs_tail_read: false,
+            tail_reads: BTreeMap::new(),
             moved: BTreeSet::new(),
             uncommitted: VecDeque::new(),
             // The leases never leave this reactor, which collects their outcomes in each turn.
@@ -320,8 +328,23 @@ impl Streams {
     fn sharing(&mut self, read: StreamReadId) -> Option<&mut Sharing> {
         match read {
             StreamReadId::Reader(id) => self.in_flight.get_mut(&OutletId(id))?.sharing.as_mut(),
-            StreamReadId::Tails(_) => None,
+            StreamReadId::Tails(..) => None,
         }
+    }
+
+    /// Counts the read as in flight.
+    fn next_tail_read(&mut self) -> Option<(ObjectShard, u64)> {
+        for (shard, reads) in &mut self.tail_reads {
+            if reads.in_flight < MAX_TAIL_READS
+                && mem::take(&mut reads.is_needed)
+                && self.tails.values().any(|tail| tail.shard == *shard)
+            {
+                reads.in_flight += 1;
+                reads.last += 1;
+                return Some((*shard, reads.last));
+            }
+        }
+        None
     }
 
     fn is_in_tail(&self, id: OutletId) -> bool {
@@ -380,6 +403,7 @@ impl StreamHandler<'_> {
             outlet,
             requester,
             stream: stream.id,
+            shard: stream.shard,
             topics: stream.topics,
             next,
             unacked: BTreeMap::new(),
@@ -415,20 +439,11 @@ impl StreamHandler<'_> {
         if let Some(deadline) = self.streams.queue.take_deadline(now) {
             self.turn.set_exact_timer(deadline, Timer::Scans);
         }
-        let state = &mut *self.streams;
-        if state.needs_tail_read
-            && state.tail_reads_in_flight < MAX_TAIL_READS
-            && !state.tails.is_empty()
-        {
-            state.needs_tail_read = false;
-            state.tail_reads_in_flight += 1;
-            state.last_tail_read += 1;
-            let read = StreamReadId::Tails(state.last_tail_read);
-            let streams = state
-                .tails
-                .iter()
-                .map(|(id, tail)| (*id, tail.next))
-                .collect();
+        while let Some((shard, number)) = self.streams.next_tail_read() {
+            let tails = self.streams.tails.iter();
+            let tails = tails.filter(|(_, tail)| tail.shard == shard);
+            let streams = Vec::from_iter(tails.map(|(id, tail)| (*id, tail.next)));
+            let read = StreamReadId::Tails(shard, number);
             self.send(read, self.request(read, streams, None));
         }
     }
@@ -506,7 +521,7 @@ impl StreamHandler<'_> {
             topics,
             max_messages: half(limits.max_queue_messages),
             max_bytes: half(limits.max_queue_bytes),
-            waits: matches!(read, StreamReadId::Tails(_)),
+            waits: matches!(read, StreamReadId::Tails(..)),
         }
     }
 
@@ -551,13 +566,13 @@ impl StreamHandler<'_> {
                 .readers
                 .get(&OutletId(id))
                 .map(|reader| reader.next),
-            StreamReadId::Tails(_) => self.streams.tails.get(&part.stream).map(|tail| tail.next),
+            StreamReadId::Tails(..) => self.streams.tails.get(&part.stream).map(|tail| tail.next),
         };
         if next.map(|next| next.offset) != Some(part.from) {
             return false;
         }
         self.streams.clock_offset = outlet::clock_offset(self.shared);
-        if matches!(read, StreamReadId::Tails(_)) {
+        if matches!(read, StreamReadId::Tails(..)) {
             self.count_missed(missed);
         }
         true
@@ -581,7 +596,7 @@ impl StreamHandler<'_> {
     pub(crate) fn move_to(&mut self, read: StreamReadId, stream: ObjectId, next: StreamPosition) {
         match read {
             StreamReadId::Reader(id) => self.advance(OutletId(id), next),
-            StreamReadId::Tails(_) => self.advance_tail(stream, next),
+            StreamReadId::Tails(..) => self.advance_tail(stream, next),
         }
     }
 
@@ -631,7 +646,7 @@ impl StreamHandler<'_> {
                 self.mark_behind(OutletId(id), fetched.time);
                 self.deliver_to(OutletId(id), &message, position, fetched.time)
             }
-            StreamReadId::Tails(_) => {
+            StreamReadId::Tails(..) => {
                 self.deliver_to_tail(stream, &message, position, fetched.time)
             }
         };
@@ -802,6 +817,7 @@ impl StreamHandler<'_> {
         };
         if is_at_end && !streams.tails.contains_key(&reader.stream) {
             let tail = Tail {
+                shard: reader.shard,
                 next: reader.next,
                 readers: BTreeSet::new(),
                 unfiltered: BTreeSet::new(),
@@ -809,7 +825,11 @@ impl StreamHandler<'_> {
                 skipped_to: reader.next.offset,
             };
             streams.tails.insert(reader.stream, tail);
-            streams.needs_tail_read = true;
+            streams
+                .tail_reads
+                .entry(reader.shard)
+                .or_default()
+                .is_needed = true;
         }
         if let Some(tail) = streams.tails.get_mut(&reader.stream)
             && reader.next.offset >= tail.next.offset
@@ -824,9 +844,10 @@ impl StreamHandler<'_> {
     pub(crate) fn finish_read(&mut self, read: StreamReadId) {
         match read {
             StreamReadId::Reader(id) => self.finish_own_read(OutletId(id)),
-            StreamReadId::Tails(number) => {
-                self.streams.tail_reads_in_flight -= 1;
-                self.streams.needs_tail_read |= number == self.streams.last_tail_read;
+            StreamReadId::Tails(shard, number) => {
+                let reads = self.streams.tail_reads.entry(shard).or_default();
+                reads.in_flight -= 1;
+                reads.is_needed |= number == reads.last;
             }
         }
         self.store_positions();

@@ -1,7 +1,7 @@
 //! Appends published messages to the message log.
 //!
 //! All messages of one client go to one session shard, in order, and those for streams and queues
-//! to the object shard. Each shard has a *writer*, shared by this
+//! to the object shards of their partitions. Each shard has a *writer*, shared by this
 //! node's reactors, which sends entries to the log in batches.
 //!
 //! A retained message is also stored in the cluster state, by a Raft proposal called its *retain
@@ -45,7 +45,7 @@ use crate::shared::Shared;
 use crate::state::connection::{Connections, Resource};
 use crate::state::session::{IdHolder, Probe, SessionEntry, Sessions};
 use crate::state::turn::{Effect, Turn};
-use crate::util::ids::{ConnectionKey, PendingAckId, SessionHandle, SessionKey};
+use crate::util::ids::{ConnectionKey, LogGeneration, PendingAckId, SessionHandle, SessionKey};
 
 /// Larger messages do not fit into a log entry.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
@@ -307,22 +307,35 @@ impl Appender {
 }
 
 /// The client's shards in the generations before its current one, in which its session has existed.
-pub(crate) fn former_shards<'a>(
+fn former_shards<'a>(
     entry: &SessionEntry,
     shared: &'a Shared,
 ) -> impl Iterator<Item = u8> + use<'a> {
     let session = entry.persistent.as_ref().map(|persistent| persistent.id());
     let client = ClientHash::from_client(entry.session.client_id());
     let log = &shared.log;
-    let mut later = log.generation_before(entry.log_shards);
+    let mut later = log.generation_before(entry.generation.shards);
     std::iter::from_fn(move || {
         let successor =
             later.filter(|later| session.is_some_and(|id| !id.is_after(later.since)))?;
-        // The object shard lies between the first two generations.
+        // Object shards lie between the generations.
         let mut ends = (0..=successor.shards.start).rev();
         later = ends.find_map(|end| log.generation_before(end));
         Some(later?.shard_of(client.0))
     })
+}
+
+/// The shards that may have a retransmitted message where this node would not put it.
+pub(crate) fn shards_to_probe<'a>(
+    entry: &SessionEntry,
+    shared: &'a Shared,
+) -> impl Iterator<Item = u8> + use<'a> {
+    let session = entry.persistent.as_ref().map(|persistent| persistent.id());
+    let changed_at = entry.generation.partitions;
+    let has_changed =
+        changed_at != Revision::default() && session.is_some_and(|id| !id.is_after(changed_at));
+    let object_shards = has_changed.then(|| shared.log.object_shards());
+    former_shards(entry, shared).chain(object_shards.into_iter().flatten())
 }
 
 pub(crate) struct AppendHandler<'a> {
@@ -349,17 +362,8 @@ impl AppendHandler<'_> {
         Some(self.source_in(shard, session, ack_token))
     }
 
-    /// Like [`Self::source`], for the object shard.
-    pub(crate) fn object_source(
-        &self,
-        session: Option<SessionKey>,
-        ack_token: Option<AckToken>,
-    ) -> Option<AppendSource> {
-        let shard = self.shared.log.object_shard()?;
-        Some(self.source_in(shard, session, ack_token))
-    }
-
-    fn source_in(
+    /// Like [`Self::source`], for a given shard.
+    pub(crate) fn source_in(
         &self,
         shard: u8,
         session: Option<SessionKey>,
@@ -385,24 +389,49 @@ impl AppendHandler<'_> {
         session: Option<SessionKey>,
         ack_token: Option<AckToken>,
     ) -> Option<u8> {
-        let entry = session.map(|session| &self.sessions[session]);
-        if let Some((entry, ack_token)) = entry.zip(ack_token)
-            && let Some(persistent) = &entry.persistent
-            && let packet_id = ack_token.packet_id()
-            && let Some(probe) = persistent.probe
-            && probe.packet_id == packet_id
-            && entry.connection == Some(probe.connection)
-        {
-            let has_id =
-                |shard: &u8| persistent.is_marked_unreleased(packet_id, IdHolder::Shard(*shard));
-            if let Some(former) = former_shards(entry, self.shared).find(has_id) {
+        if let Some(session) = session {
+            let found = self.probed(session, ack_token);
+            let has_id = |shard: &u8| found.iter().any(|(other, _)| other == shard);
+            if !found.is_empty()
+                && let Some(former) =
+                    former_shards(&self.sessions[session], self.shared).find(has_id)
+            {
                 return Some(former);
             }
         }
-        // Only a message with an ack waits for the client's earlier ones, and so stays with them.
-        let entry = entry.filter(|_| ack_token.is_some());
-        let log_shards = entry.map_or(self.turn.log_shards(), |entry| entry.log_shards);
-        self.shard_in(log_shards, client)
+        self.shard_in(self.generation(session, ack_token).shards, client)
+    }
+
+    /// Only a message with an ack waits for the client's earlier ones, and so stays with them.
+    pub(crate) fn generation(
+        &self,
+        session: Option<SessionKey>,
+        ack_token: Option<AckToken>,
+    ) -> LogGeneration {
+        match session.filter(|_| ack_token.is_some()) {
+            Some(session) => self.sessions[session].generation,
+            None => self.turn.generation(),
+        }
+    }
+
+    /// What a probe has found of this message. See `Probe::found`.
+    pub(crate) fn probed(
+        &self,
+        session: SessionKey,
+        ack_token: Option<AckToken>,
+    ) -> Vec<(u8, Revision)> {
+        let entry = &self.sessions[session];
+        if let Some(persistent) = &entry.persistent
+            && let Some(probe) = &persistent.probe
+            && ack_token.is_some_and(|token| token.packet_id() == probe.packet_id)
+            && entry.connection == Some(probe.connection)
+        {
+            let is_unreleased = |(shard, _): &(u8, Revision)| {
+                persistent.is_marked_unreleased(probe.packet_id, IdHolder::Shard(*shard))
+            };
+            return probe.found.iter().copied().filter(is_unreleased).collect();
+        }
+        Vec::new()
     }
 
     /// The client's shard in the generation that ends at `log_shards`.
@@ -423,33 +452,26 @@ impl AppendHandler<'_> {
         let Some(id) = self.publish_id(session, packet_id) else {
             return;
         };
-        let shards: Vec<u8> = former_shards(entry, self.shared).collect();
-        let probe = Probe {
-            connection,
-            packet_id,
-            log_shards: entry.log_shards,
-            outstanding: shards.len() as u8,
-        };
-        let is_running = |other: Probe| other.connection == connection && other.outstanding > 0;
-        let is_done = |other: Probe| {
-            other
-                == Probe {
-                    outstanding: 0,
-                    ..probe
-                }
+        let shards: Vec<u8> = shards_to_probe(entry, self.shared).collect();
+        let generation = entry.generation;
+        let is_running_or_done = |other: &Probe| {
+            let is_same = other.packet_id == packet_id && other.generation == generation;
+            other.connection == connection && (other.outstanding > 0 || is_same)
         };
         let handle = self.sessions.handle(session);
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
         };
-        if shards.is_empty()
-            || persistent
-                .probe
-                .is_some_and(|other| is_running(other) || is_done(other))
-        {
+        if shards.is_empty() || persistent.probe.as_deref().is_some_and(is_running_or_done) {
             return;
         }
-        persistent.probe = Some(probe);
+        persistent.probe = Some(Box::new(Probe {
+            connection,
+            packet_id,
+            generation,
+            outstanding: shards.len() as u8,
+            found: Vec::new(),
+        }));
         let probe = (connection, packet_id);
         for shard in shards {
             let queue = self.appender.queue(shard);
@@ -474,6 +496,7 @@ impl AppendHandler<'_> {
             session,
             probe,
             outcome: IdOutcome::Failed,
+            routed_at: Revision::default(),
         };
         let writer = &self.shared.log.shard(shard).writer;
         writer.look_up(id, (self.turn.reactor(), waiter), Patience::None);
@@ -485,6 +508,7 @@ impl AppendHandler<'_> {
         session: SessionHandle,
         (connection, packet_id): ProbeId,
         outcome: IdOutcome,
+        routed_at: Revision,
     ) {
         let entry = self.sessions.resolve_mut(session);
         let entry = entry.filter(|entry| entry.connection == Some(connection));
@@ -505,6 +529,9 @@ impl AppendHandler<'_> {
         }
         if let Some(probe) = &mut persistent.probe {
             probe.outstanding -= 1;
+            if outcome == IdOutcome::Succeeded {
+                probe.found.push((shard, routed_at));
+            }
         }
         self.connections.wake(connection);
     }
@@ -531,7 +558,7 @@ impl AppendHandler<'_> {
             .session
             .and_then(|session| self.sessions.resolve(session));
         if let Some(key) = entry.and_then(|entry| entry.connection) {
-            // A connection waits for one shard, but its messages can go to two.
+            // A connection waits for one shard, but its messages can go to several.
             let connection = self.connections.get(key);
             let previous = connection.and_then(|connection| connection.usage.shard());
             let is_overfull = |shard: &u8| self.shared.log.shard(*shard).writer.is_shard_overfull();
@@ -543,8 +570,7 @@ impl AppendHandler<'_> {
         }
 
         // A fenced node stops capturing QoS 0 messages instead, so that they keep flowing.
-        let is_capture =
-            append.ack_id.is_none() && self.shared.log.object_shard() == Some(source.shard);
+        let is_capture = append.ack_id.is_none() && self.shared.log.stores_objects(source.shard);
         let may_pause = !is_capture || !self.turn.is_fenced();
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
@@ -563,10 +589,10 @@ impl AppendHandler<'_> {
     }
 
     /// Tells the publisher's `Pace` if its message goes to a busy shard.
-    pub(crate) fn record_pace(&mut self, sources: [Option<AppendSource>; 2]) {
+    pub(crate) fn record_pace(&mut self, mut sources: impl Iterator<Item = AppendSource>) {
         let is_busy =
             |source: &AppendSource| self.shared.log.shard(source.shard).writer.is_shard_busy();
-        if let Some(source) = sources.into_iter().flatten().find(is_busy)
+        if let Some(source) = sources.find(is_busy)
             && let Some(session) = source.session
             && let Some(entry) = self.sessions.resolve_mut(session)
         {
@@ -702,12 +728,13 @@ impl AppendHandler<'_> {
         }
     }
 
-    /// The shards to which the client's new messages go.
-    fn shards_of(&self, session: SessionKey) -> impl Iterator<Item = u8> + use<> {
-        let client = ClientHash::from_client(self.sessions[session].session.client_id());
-        let object_shard = self.shared.log.object_shard();
-        let session_shard = self.shard_in(self.sessions[session].log_shards, Some(client));
-        session_shard.into_iter().chain(object_shard)
+    /// The shards to which the client's new messages can go.
+    fn shards_of(&self, session: SessionKey) -> Vec<u8> {
+        let entry = &self.sessions[session];
+        let client = ClientHash::from_client(entry.session.client_id());
+        let session_shard = self.shard_in(entry.generation.shards, Some(client));
+        let object_shards = self.shared.log.object_shards();
+        session_shard.into_iter().chain(object_shards).collect()
     }
 
     /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
@@ -733,7 +760,7 @@ impl AppendHandler<'_> {
                     topic,
                     filters,
                     append,
-                } if self.shared.log.object_shard() == Some(slot.shard) => {
+                } if self.shared.log.stores_objects(slot.shard) => {
                     self.write_message(&topic, filters.get(), append);
                 }
                 LogEntry::Message {

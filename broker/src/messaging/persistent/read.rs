@@ -12,6 +12,7 @@
 //!
 //! The lagging sessions have equal shares of the memory for reading ahead of their clients.
 
+use crate::util::ids::LogGeneration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::num::NonZeroU16;
@@ -92,8 +93,11 @@ impl LogReader {
         let shards = shared.log.shards();
         if self.dispatched.len() < shards.len() {
             self.add_shards(shards.len(), sessions);
-            turn.set_log_shards(shards.len() as u8);
         }
+        turn.set_generation(LogGeneration {
+            shards: self.dispatched.len() as u8,
+            partitions: shared.log.repartitioned_at(),
+        });
         for (number, shard) in (0..).zip(shards) {
             let Some(end) = shard.end().filter(|_| shard.tail.is_finished()) else {
                 continue;

@@ -154,11 +154,12 @@ impl PublishOrigin {
     }
 }
 
-/// A message's appends to its session shard and to the object shard.
+/// A message's appends to its session shard and to the object shards.
 #[derive(Default)]
 struct Appends {
     for_sessions: Option<Append>,
-    for_objects: Option<Append>,
+    /// In the order of `Plan::objects`.
+    for_objects: Vec<Append>,
 }
 
 pub(crate) struct PublishHandler<'a> {
@@ -472,7 +473,7 @@ impl PublishHandler<'_> {
         let objects = self.forwarder.routes().objects();
         if !objects.is_empty() {
             let objects = objects.to_vec();
-            plan.objects = self.plan_objects(message, origin, will, objects)?;
+            plan.objects = self.plan_objects(message, origin, will, &objects)?;
         }
         Ok(plan)
     }
@@ -493,7 +494,7 @@ impl PublishHandler<'_> {
             LiveDelivery::Addressed(_) => plan.log_revision.is_some(),
             LiveDelivery::Done => true,
         };
-        let is_matched = has_subscribers || plan.objects.is_some();
+        let is_matched = has_subscribers || !plan.objects.is_empty();
         let publisher = origin
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
@@ -515,8 +516,9 @@ impl PublishHandler<'_> {
         });
         let for_objects = plan
             .objects
-            .as_ref()
-            .map(|objects| self.object_append(message, origin, will, objects, ack_id));
+            .iter()
+            .map(|objects| self.object_append(message, origin, will, objects, ack_id))
+            .collect();
         let mut appends = Appends {
             for_sessions,
             for_objects,
@@ -547,7 +549,7 @@ impl PublishHandler<'_> {
             })
             .forward(message, ack_id, origin.session);
         }
-        if plan.append.is_some() || plan.objects.is_some() {
+        if plan.append.is_some() || !plan.objects.is_empty() {
             self.append(message.topic, plan, publisher, appends);
         }
         match plan.retain_action {
@@ -566,16 +568,14 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Writes the appends to the session shard and to the object shard, unless they wait for a retain
+    /// Writes the appends to the session shard and to the object shards, unless they wait for a retain
     /// command.
     fn append(&mut self, topic: &str, plan: &Plan, publisher: Option<Publisher>, appends: Appends) {
         let mut handler =
             handler!(self => AppendHandler { shared, turn, connections, sessions, appender });
-        let sources = [
-            plan.append,
-            plan.objects.as_ref().map(|objects| objects.source),
-        ];
-        for source in sources.into_iter().flatten() {
+        let object_sources = plan.objects.iter().map(|objects| objects.source);
+        let sources = plan.append.into_iter().chain(object_sources);
+        for source in sources.clone() {
             if let Some(publisher) = publisher.filter(|_| source.id.is_some()) {
                 let packet_id = publisher.ack_token.packet_id();
                 handler.mark_unreleased(publisher.session.key, packet_id, source.shard);
@@ -584,7 +584,7 @@ impl PublishHandler<'_> {
         if plan.retain_action != RetainAction::Propose {
             handler.record_pace(sources);
         }
-        if let Some((append, objects)) = appends.for_objects.zip(plan.objects.as_ref()) {
+        for (append, objects) in appends.for_objects.into_iter().zip(&plan.objects) {
             handler.append(topic, objects.keys.get(), append);
         }
         if let Some(append) = appends.for_sessions {
@@ -702,7 +702,7 @@ impl PublishHandler<'_> {
         let is_awaited = publisher.is_some()
             || detached_ack.is_some()
             || appends.for_sessions.is_some()
-            || appends.for_objects.is_some();
+            || !appends.for_objects.is_empty();
         let lingering_session = origin.session.filter(|_| {
             !is_awaited && retained::may_linger(self.shared, &command, self.turn.now())
         });
@@ -722,10 +722,10 @@ impl PublishHandler<'_> {
             LiveDelivery::Addressed(_) | LiveDelivery::Done => None,
         };
         let filters = self.forwarder.routes().logged_for();
-        let keys = plan.objects.as_ref().map(|objects| objects.keys.get());
+        let keys = plan.objects.iter().map(|objects| objects.keys.get());
         let mut append_slots = Vec::new();
         let for_sessions = appends.for_sessions.map(|append| (append, filters));
-        let for_objects = appends.for_objects.zip(keys);
+        let for_objects = appends.for_objects.into_iter().zip(keys);
         for (append, filters) in for_sessions.into_iter().chain(for_objects) {
             append_slots.push(self.appender.queue_retained(message.topic, filters, append));
         }
@@ -900,9 +900,10 @@ impl PublishHandler<'_> {
                 session,
                 probe,
                 outcome,
+                routed_at,
             } => {
                 self.append_handler()
-                    .on_probed(shard, session, probe, outcome);
+                    .on_probed(shard, session, probe, outcome, routed_at);
             }
         }
     }
@@ -975,7 +976,7 @@ impl PublishHandler<'_> {
         entry.pace.record_ack(self.turn.now());
         let is_persistent = entry.persistent.is_some();
         if let Some(key) = entry.connection
-            && entry.log_shards != self.turn.log_shards()
+            && entry.generation != self.turn.generation()
         {
             self.connections.wake(key);
         }

@@ -1,4 +1,5 @@
-//! What streams, queues and delayed messages add to a publish: one more append, to the object shard.
+//! What streams, queues and delayed messages add to a publish: an append to the shard of each
+//! partition that gets the message.
 //!
 //! A delayed message is only appended. When it is due, it is published like a request of the admin
 //! API, on behalf of its author.
@@ -16,6 +17,8 @@ use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::EventSubject;
 use quorate_model::session::will::WillKind;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::reserved::DELAYED_PREFIX;
 use quorate_mqtt::message::{Message, MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
@@ -27,7 +30,33 @@ use crate::messaging::forwarding::MatchedObject;
 use crate::messaging::persistent::{Append, fits_into_log};
 use crate::state::mailbox::PublishReply;
 use crate::state::turn::DueMessage;
-use crate::util::ids::PendingAckId;
+use crate::util::ids::{LogGeneration, PendingAckId};
+
+/// The partitions that a message is to be stored in.
+#[derive(Default)]
+pub(super) struct Selection {
+    pub(super) partitions: Vec<MatchedObject>,
+    routed_at: Revision,
+    /// The shards in which a probe has found an earlier transmission.
+    shards_with_id: Vec<u8>,
+}
+
+/// Leaves out the objects that have an earlier transmission. See `Probe::found` for `probed`.
+fn without_stored<'a>(
+    view: &'a ClusterView,
+    objects: &'a [ObjectId],
+    publisher: Option<ClientHash>,
+    probed: &'a [(u8, Revision)],
+) -> impl Iterator<Item = ObjectId> + 'a {
+    objects.iter().copied().filter(move |object| {
+        !probed.iter().any(|&(shard, routed_at)| {
+            let (partition, _) = view
+                .catalog()
+                .select_partition(*object, publisher, routed_at);
+            view.shard_of_object(partition) == Some(shard)
+        })
+    })
+}
 
 impl PublishHandler<'_> {
     /// Returns the topic that subscribers will see, and a delayed message's due time.
@@ -102,21 +131,8 @@ impl PublishHandler<'_> {
         origin: &PublishOrigin,
         will: Option<&ClientWill>,
     ) -> Result<Plan, Refusal> {
-        let mut delayed = None;
-        self.shared
-            .control
-            .view(&mut |view| delayed = Some(MatchedObject::new(view, ObjectId::DELAYED)));
-        if delayed.is_none() && origin.can_be_refused() {
-            return Err(Refusal::Temporary);
-        }
-        let delayed = delayed.unwrap_or(MatchedObject {
-            id: ObjectId::DELAYED,
-            fill: Fill::HasRoom,
-            refuses_by_name: false,
-            refusal_limit: None,
-        });
         let mut plan = Plan::without_delivery(RetainAction::NotRequested);
-        plan.objects = self.plan_objects(message, origin, will, vec![delayed])?;
+        plan.objects = self.plan_objects(message, origin, will, &[ObjectId::DELAYED])?;
         Ok(plan)
     }
 
@@ -138,15 +154,61 @@ impl PublishHandler<'_> {
         });
     }
 
-    /// Chooses those of the `matching` objects that store the message. One that can be refused goes
-    /// to all of them, or nowhere at all.
+    /// Selects the partition of each of `objects`. `None` if there is no view.
+    pub(super) fn select_partitions(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+        objects: &[ObjectId],
+    ) -> Option<Selection> {
+        let publisher = message.meta.publisher.filter(|_| !origin.is_event(will));
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        let handler = self.append_handler();
+        let generation = handler.generation(origin.session, ack_token);
+        let probed = origin
+            .session
+            .map(|session| handler.probed(session, ack_token));
+        let probed = probed.unwrap_or_default();
+        let mut selection = None;
+        self.shared.control.view(&mut |view| {
+            let routed_at = if generation == LogGeneration::UNKNOWN {
+                view.catalog().repartitioned_at()
+            } else {
+                generation.partitions
+            };
+            let lacking = without_stored(view, objects, publisher, &probed);
+            let partitions = lacking.map(|object| {
+                let (id, shard) = view
+                    .catalog()
+                    .select_partition(object, publisher, routed_at);
+                MatchedObject::new(view, id, shard)
+            });
+            selection = Some(Selection {
+                partitions: partitions.collect(),
+                routed_at,
+                shards_with_id: probed.iter().map(|(shard, _)| *shard).collect(),
+            });
+        });
+        selection
+    }
+
+    /// Chooses those of the `objects` that store the message. One that can be refused goes to all of
+    /// them, or nowhere at all.
     pub(super) fn plan_objects(
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
         will: Option<&ClientWill>,
-        mut matching: Vec<MatchedObject>,
-    ) -> Result<Option<ObjectAppend>, Refusal> {
+        objects: &[ObjectId],
+    ) -> Result<Vec<ObjectAppend>, Refusal> {
+        let selection = self.select_partitions(message, origin, will, objects);
+        let mut refusal = selection.is_none().then_some(Refusal::Temporary);
+        let Selection {
+            partitions: mut matching,
+            routed_at,
+            shards_with_id,
+        } = selection.unwrap_or_default();
         if matching.iter().any(|object| object.refuses_by_name) {
             self.apply_refusals_by_name(self.author(origin, will), &mut matching);
         }
@@ -157,36 +219,29 @@ impl PublishHandler<'_> {
         } else {
             Fill::HasRoom
         };
-        let mut keys = LoggedForBuf::default();
-        let mut refusal = None;
-        matching.retain(|object| {
-            let has_room = object.fill <= max_fill;
-            if has_room {
-                keys.push_object(object.id);
-            } else {
-                refusal = Some(Refusal::ObjectFull);
-            }
-            has_room
-        });
-        if refusal.is_some() {
+        let matched = matching.len();
+        matching.retain(|object| object.fill <= max_fill);
+        if matching.len() < matched {
+            refusal = Some(Refusal::ObjectFull);
             self.shared.control.view(&mut |view| {
                 if view.is_log_full() {
                     refusal = Some(Refusal::Temporary);
                 }
             });
         }
-        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
-        let mut source = self
-            .append_handler()
-            .object_source(origin.session, ack_token);
-        // Without a quorum, waiting for the log would also stop the QoS 0 message's live delivery.
-        let may_wait = is_reliable || !self.turn.is_fenced();
-        source.take_if(|source| !may_wait && self.append_handler().is_full(source.shard));
-        if source.is_none() {
-            refusal = Some(Refusal::Temporary);
-        } else if !fits_into_log(message, keys.get().as_str().len()) {
-            source = None;
-            refusal = Some(Refusal::TooLargeForLog);
+        matching.sort_unstable_by_key(|object| (object.shard, object.id));
+        let mut appends = Vec::new();
+        for objects in matching.chunk_by(|one, next| one.shard == next.shard) {
+            match self.plan_shard(message, origin, objects, routed_at) {
+                Ok(append) => appends.push(append),
+                Err(reason) => refusal = Some(reason),
+            }
+        }
+        for ObjectAppend { source, .. } in &mut appends {
+            // The shard has the packet ID for other objects, and would take this for a duplicate.
+            source
+                .id
+                .take_if(|_| shards_with_id.contains(&source.shard));
         }
         match refusal {
             Some(refusal) if origin.can_be_refused() => return Err(refusal),
@@ -200,15 +255,43 @@ impl PublishHandler<'_> {
             }
             None => {}
         }
-        let source = source.filter(|_| !keys.get().as_str().is_empty());
-        Ok(source.map(|source| ObjectAppend {
-            source,
-            keys,
-            objects: matching,
-        }))
+        Ok(appends)
     }
 
-    /// Encodes the message for the object shard, and takes its room in the objects' windows.
+    /// `objects` are partitions on one shard, in ascending order.
+    fn plan_shard(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        objects: &[MatchedObject],
+        routed_at: Revision,
+    ) -> Result<ObjectAppend, Refusal> {
+        let shard = self.shared.log.number_of(objects[0].shard);
+        let shard = shard.ok_or(Refusal::Temporary)?;
+        // Without a quorum, waiting for the log would also stop the QoS 0 message's live delivery.
+        let may_wait = message.meta.qos != QoS::AtMostOnce || !self.turn.is_fenced();
+        if !may_wait && self.append_handler().is_full(shard) {
+            return Err(Refusal::Temporary);
+        }
+        let mut keys = LoggedForBuf::default();
+        for object in objects {
+            keys.push_object(object.id);
+        }
+        if !fits_into_log(message, keys.get().as_str().len()) {
+            return Err(Refusal::TooLargeForLog);
+        }
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        Ok(ObjectAppend {
+            source: self
+                .append_handler()
+                .source_in(shard, origin.session, ack_token),
+            keys,
+            objects: objects.to_vec(),
+            routed_at,
+        })
+    }
+
+    /// Encodes the message for an object shard, and takes its room in the objects' windows.
     pub(super) fn object_append(
         &self,
         message: &MessageRef<'_>,
@@ -245,8 +328,7 @@ impl PublishHandler<'_> {
             source: planned.source,
             addressees: None,
             logged_groups: None,
-            // The keys alone say which objects have the message.
-            view_revision: Some(Revision::default()),
+            view_revision: Some(planned.routed_at),
             is_will_or_event: false,
             will_readers: Box::default(),
             ack_id,
@@ -285,7 +367,7 @@ impl PublishHandler<'_> {
         let event = MessageRef::from_shared(event);
         let shared = self.shared;
         match self.plan_event(&event, sink) {
-            Ok(None) => {}
+            Ok(objects) if objects.is_empty() => {}
             Ok(objects) => {
                 let mut plan = Plan::without_delivery(RetainAction::NotRequested);
                 plan.objects = objects;
@@ -300,27 +382,25 @@ impl PublishHandler<'_> {
         &mut self,
         event: &MessageRef<'_>,
         sink: ObjectId,
-    ) -> Result<Option<ObjectAppend>, Refusal> {
-        let mut object = None;
+    ) -> Result<Vec<ObjectAppend>, Refusal> {
+        let mut is_known = false;
         let mut matching = Vec::new();
         self.shared.control.view(&mut |view| {
-            if view.catalog().contains(sink) {
-                view.catalog().find_matching(event.topic, &mut matching);
-                object = Some(MatchedObject::new(view, sink));
-            }
+            is_known = view.catalog().contains(sink);
+            view.catalog().find_matching(event.topic, &mut matching);
         });
-        let Some(object) = object.filter(|_| !self.turn.is_fenced()) else {
+        if !is_known || self.turn.is_fenced() {
             return Err(Refusal::Temporary);
-        };
-        if !matching.contains(&sink) {
-            return Ok(None);
+        }
+        if !matching.contains(&sink.object()) {
+            return Ok(Vec::new());
         }
         // Unlike the original event, this one can be refused, and so leaves the reserve alone.
         let origin = PublishOrigin {
             is_request: true,
             ..PublishOrigin::default()
         };
-        self.plan_objects(event, &origin, None, vec![object])
+        self.plan_objects(event, &origin, None, &[sink.object()])
     }
 
     /// Publishes a delayed message, or holds it back if its author may no longer do so. Dropping

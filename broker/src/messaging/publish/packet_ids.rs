@@ -3,6 +3,9 @@
 //! The log may have stored an earlier transmission of a message that this node would refuse, such as
 //! the one that has filled a queue. A lookup finds that out. See `docs/design/durable-delivery.md`.
 
+use std::collections::BTreeSet;
+
+use quorate_model::object::ObjectShard;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::MessageRef;
@@ -80,11 +83,8 @@ impl PublishHandler<'_> {
         if !origin.has_dup_flag || !origin.is_persistent || message.meta.qos != QoS::ExactlyOnce {
             return Vec::new();
         }
-        let Some(object_shard) = self.shared.log.object_shard() else {
-            return Vec::new();
-        };
         if origin.due.is_some() {
-            return vec![object_shard];
+            return Vec::from_iter(self.shared.log.number_of(ObjectShard::FIRST));
         }
         // A message is appended even if the outcome of its retain command is unknown.
         if message.meta.retain {
@@ -99,10 +99,16 @@ impl PublishHandler<'_> {
         if destinations.is_unknown {
             return Vec::new();
         }
-        let mut shards = Vec::new();
-        if !routes.objects().is_empty() {
-            shards.push(object_shard);
-        }
+        let objects = routes.objects().to_vec();
+        let Some(selection) = self.select_partitions(message, origin, None, &objects) else {
+            return Vec::new();
+        };
+        let partitions = selection.partitions.iter();
+        let shards = partitions.map(|partition| self.shared.log.number_of(partition.shard));
+        let Some(shards) = shards.collect::<Option<BTreeSet<u8>>>() else {
+            return Vec::new();
+        };
+        let mut shards = Vec::from_iter(shards);
         if destinations.log_revision.is_some() {
             let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
             let handler = self.append_handler();

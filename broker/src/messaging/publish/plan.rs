@@ -42,16 +42,19 @@ pub(super) struct Plan {
     /// Set if a persistent subscription or an addressee needs the message in the log. It is the
     /// revision of the view in which that was found.
     pub(super) log_revision: Option<Revision>,
-    pub(super) objects: Option<ObjectAppend>,
+    /// At most one for each object shard.
+    pub(super) objects: Vec<ObjectAppend>,
 }
 
-/// An append to the object shard.
+/// An append to an object shard.
 #[derive(Debug)]
 pub(super) struct ObjectAppend {
     pub(super) source: AppendSource,
     pub(super) keys: LoggedForBuf,
-    /// The objects that `keys` stand for.
+    /// The partitions that `keys` stand for.
     pub(super) objects: Vec<MatchedObject>,
+    /// The revision as of which they were selected.
+    pub(super) routed_at: Revision,
 }
 
 /// Why a message cannot be stored or forwarded everywhere that it must go.
@@ -150,7 +153,7 @@ impl Plan {
             retain_action,
             append: append.filter(|_| !is_unloggable),
             log_revision,
-            objects: None,
+            objects: Vec::new(),
         })
     }
 
@@ -163,7 +166,7 @@ impl Plan {
             retain_action,
             append: None,
             log_revision: None,
-            objects: None,
+            objects: Vec::new(),
         }
     }
 
@@ -183,7 +186,7 @@ impl Plan {
         let destinations = [
             (has_local_match, "subscribers on this node"),
             (self.peer_count > 0, &peers),
-            (self.objects.is_some(), "streams or queues"),
+            (!self.objects.is_empty(), "streams or queues"),
             (
                 self.append.and(self.log_revision).is_some(),
                 "the message log",
@@ -202,7 +205,7 @@ impl Plan {
 
     /// The confirmations that the ack needs from peers and the log.
     pub(super) fn remote_acks(&self) -> usize {
-        self.peer_count + usize::from(self.append.is_some()) + usize::from(self.objects.is_some())
+        self.peer_count + usize::from(self.append.is_some()) + self.objects.len()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The events that other threads send to a reactor.
 
+use quorate_model::object::ObjectShard;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -172,7 +173,7 @@ pub(crate) enum StreamReadId {
     /// The reader with this number.
     Reader(u64),
     /// All tails of the reactor. These reads are numbered too.
-    Tails(u64),
+    Tails(ObjectShard, u64),
 }
 
 /// The search for the position at which a subscription starts to read a stream.

@@ -18,6 +18,7 @@ mod traffic;
 mod wide_windows;
 mod withheld;
 
+use crate::util::ids::LogGeneration;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -124,9 +125,9 @@ pub(crate) struct SessionEntry {
     pub(crate) filters: FilterSet,
     /// For each new subscription, how far the sending of retained messages has progressed.
     pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
-    /// `Turn::log_shards` when the client last had no unacknowledged publish. It appends to that
+    /// `Turn::generation` when the client last had no unacknowledged publish. It appends to that
     /// generation, so that none of its messages can be stored ahead of one that then fails.
-    pub(crate) log_shards: u8,
+    pub(crate) generation: LogGeneration,
     /// The number of the last live broadcast that the session has got, or does not subscribe to.
     pub(crate) passed_broadcast: u64,
     /// The deadline of the session's earliest pending timer, or `NEVER` once a timer has fired.
@@ -375,7 +376,7 @@ impl Sessions {
             persistent: None,
             filters: FilterSet::new(),
             retained_cursors: None,
-            log_shards: 0,
+            generation: LogGeneration::UNKNOWN,
             passed_broadcast: 0,
             next_timer: MonotonicTime::NEVER,
             match_stamp: 0,

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use quorate_model::ids::{ObjectId, Offset, SessionId, Timestamp};
+use quorate_model::ids::{ObjectId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::message_log::MessageId;
 use quorate_model::message_log::objects::StreamPosition;
 use quorate_model::session::hold::Hold;
@@ -29,7 +29,7 @@ use super::replay_window::ReplayWindow;
 use super::withheld::Withheld;
 use crate::internode::proposals::Continuation;
 use crate::util::content_hash;
-use crate::util::ids::{ConnectionKey, ReactorNumber};
+use crate::util::ids::{ConnectionKey, LogGeneration, ReactorNumber};
 
 /// The assumed maximum difference between two cores' estimates of cluster time.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
@@ -42,15 +42,18 @@ pub(crate) enum IdHolder {
     ClusterState,
 }
 
-/// Asks the client's shards of earlier generations whether they have its next retransmission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Asks the shards that the client may have used in earlier generations whether they have its next
+/// retransmission.
+#[derive(Debug)]
 pub(crate) struct Probe {
     pub(crate) connection: ConnectionKey,
     pub(crate) packet_id: PacketId,
-    /// See `SessionEntry::log_shards`.
-    pub(crate) log_shards: u8,
+    /// See `SessionEntry::generation`.
+    pub(crate) generation: LogGeneration,
     /// The lookups that have yet to end.
     pub(crate) outstanding: u8,
+    /// The shards that have it. For an object shard, the revision as of which it was routed there.
+    pub(crate) found: Vec<(u8, Revision)>,
 }
 
 #[derive(Debug)]
@@ -78,7 +81,7 @@ pub(crate) struct PersistentSession {
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
     /// Each is listed with whatever remembers it.
     unreleased: BTreeSet<(PacketId, IdHolder)>,
-    pub(crate) probe: Option<Probe>,
+    pub(crate) probe: Option<Box<Probe>>,
     /// Like `SessionEntry::passed_broadcast`, for the broadcasts from the log.
     pub(crate) passed_broadcast: u64,
     /// As in `SessionCheckpoint`.

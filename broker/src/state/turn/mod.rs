@@ -4,6 +4,7 @@
 mod effect;
 mod timer;
 
+use crate::util::ids::LogGeneration;
 use std::mem;
 use std::sync::Arc;
 
@@ -49,8 +50,7 @@ pub(crate) struct Turn {
     refuse_connects_at: Option<MonotonicTime>,
     awaits_policy: bool,
     stage: Stage,
-    /// The shards that this reactor's sessions have a position in. The last are the current ones.
-    log_shards: u8,
+    generation: LogGeneration,
     may_yield: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
@@ -75,7 +75,7 @@ impl Turn {
             refuse_connects_at: None,
             awaits_policy: false,
             stage: Stage::Serving,
-            log_shards: 0,
+            generation: LogGeneration::UNKNOWN,
             may_yield: true,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
@@ -174,13 +174,13 @@ impl Turn {
         self.stage = Stage::Draining;
     }
 
-    /// Identifies the generation of shards that this reactor appends to, by their end.
-    pub(crate) const fn log_shards(&self) -> u8 {
-        self.log_shards
+    /// What this reactor appends to.
+    pub(crate) const fn generation(&self) -> LogGeneration {
+        self.generation
     }
 
-    pub(crate) const fn set_log_shards(&mut self, count: u8) {
-        self.log_shards = count;
+    pub(crate) const fn set_generation(&mut self, generation: LogGeneration) {
+        self.generation = generation;
     }
 
     /// Metric increments, added to the shared metrics at the end of the turn.

@@ -162,7 +162,9 @@ impl<'a> Bridge<'a> {
         let derived_id = derived_client_id(&settings.context);
         let dialer = Dialer {
             endpoint: settings.endpoint(1883, ("mqtts", 8883))?,
-            client_id: settings.get(CLIENT_ID).map_or(derived_id, str::to_owned),
+            client_id: settings.get(CLIENT_ID).map_or(derived_id, |id| {
+                format!("{id}{}", settings.context.share.suffix())
+            }),
             version: settings
                 .choice(PROTOCOL, &[("5", Version::V5), ("3.1.1", Version::V3_1_1)])?,
             username: settings.get(USERNAME).map(str::to_owned),

@@ -88,6 +88,8 @@ pub(super) struct Scheduler {
     max_backoff: Duration,
     /// In messages per second.
     max_rate: Option<usize>,
+    /// Set in a closed partition: the failures after which a publisher's last message is given up.
+    last_attempts: Option<u32>,
 }
 
 impl Request {
@@ -146,6 +148,11 @@ impl Scheduler {
             batch_delay: settings.duration(BATCH_DELAY)?,
             max_backoff: settings.duration(MAX_BACKOFF)?,
             max_rate: settings.max_rate()?,
+            last_attempts: settings
+                .context
+                .share
+                .is_closed
+                .then_some(settings.max_attempts()?),
         })
     }
 
@@ -438,7 +445,9 @@ impl Scheduler {
             return (error.fault != Fault::Rejected || self.health.is_down()).then_some(error);
         }
         self.doubt(first, &request.messages[0], &error, now);
-        if is_single && self.health.blames_message(history, &error) {
+        let is_bad = self.health.blames_message(history, &error)
+            || self.blocks_handover(lane, history, &error);
+        if is_single && is_bad {
             self.settle(request.messages.remove(0), Outcome::Rejected(error.reason));
             self.health.on_dead_letter(lane);
             self.window.release(lane, Pace::Probation(1));
@@ -457,6 +466,15 @@ impl Scheduler {
         self.backing_off
             .insert((due.max(allowed), attempt), (request, allowed));
         Some(error)
+    }
+
+    /// No later message can show that the target works, and the next generation waits for this one.
+    fn blocks_handover(&self, lane: LaneKey, history: History, error: &SendError) -> bool {
+        let may_be_at_fault = error.fault != Fault::Unavailable && error.retry_after.is_zero();
+        let is_exhausted = self
+            .last_attempts
+            .is_some_and(|limit| history.failures >= limit);
+        may_be_at_fault && is_exhausted && !self.window.has_more(lane) && !self.window.is_full()
     }
 
     /// The backoff starts again with the first strike, so that the verdict takes a bounded time.

@@ -345,6 +345,12 @@ impl Window {
             .retain(|key| self.lanes.get(key).is_some_and(has_waiting));
     }
 
+    /// Whether the lane has messages beyond those in its request.
+    pub(super) fn has_more(&self, key: LaneKey) -> bool {
+        let lane = self.lanes.get(&key);
+        self.is_deferred(key) || lane.is_some_and(|lane| !lane.waiting.is_empty())
+    }
+
     pub(super) fn is_deferred(&self, key: LaneKey) -> bool {
         self.deferred.contains_key(&key)
     }

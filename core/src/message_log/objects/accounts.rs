@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::message_log::Record;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables, Selection};
-use quorate_model::object::{Catalog, Holding, Object, ObjectKind, Overflow, Publisher};
+use quorate_model::object::{Holding, Object, ObjectKind, Overflow, Part, Publisher, ShardCatalog};
 
 use super::holders::{Cuts, Largest, Tally};
 use super::ledger::{Ledger, PageBudget};
@@ -20,7 +20,6 @@ use crate::message_log::index::IndexError;
 /// Counting follows both the appends and the evictions, so it gets more than those.
 const PAGES_TO_COUNT: u32 = 24;
 const PAGES_TO_EVICT: u32 = 12;
-const REPORTED_HOLDERS: usize = 3;
 
 #[derive(Clone, Default)]
 pub(super) struct Accounts {
@@ -39,20 +38,13 @@ pub(super) struct Evictions {
     pub(super) has_more: bool,
 }
 
-/// Each part of an object has the object's size limit for itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
-    Waiting,
-    DeadLetters,
-}
-
 impl Accounts {
     /// Opens and closes ledgers, and tells them what has changed. Does no I/O.
-    pub(super) fn update(&mut self, catalog: &Catalog, tables: &ObjectTables) {
+    pub(super) fn update(&mut self, catalog: &ShardCatalog, tables: &ObjectTables) {
         self.ledgers.retain(|(id, part), ledger| {
-            let limit = catalog.get(*id).map(|object| object.spec.max_bytes);
+            let limit = catalog.get(*id).map(|_| catalog.limit(*id, *part));
             // Lower than for opening, so that an object is not counted again and again.
-            let is_needed = part.needs_ledger(*id, tables, ledger.limit() / 3);
+            let is_needed = needs_ledger(*id, *part, tables, ledger.limit() / 3);
             // The limit decides the weights of dead letters, but otherwise only the size of spans.
             let tolerance = match part {
                 Part::Waiting => ledger.limit() / 4,
@@ -64,8 +56,9 @@ impl Accounts {
             self.report_changes(tables);
         }
         for object in catalog.iter() {
-            for part in Part::with_ledgers(object, tables) {
-                let open = || Ledger::new(object.id, part.selection(), object.spec.max_bytes);
+            for part in parts_with_ledgers(object.id, catalog, tables) {
+                let open =
+                    || Ledger::new(object.id, selection(part), catalog.limit(object.id, part));
                 self.ledgers.entry((object.id, part)).or_insert_with(open);
             }
         }
@@ -109,8 +102,12 @@ impl Accounts {
     }
 
     /// Whether there is any ledger, or `update` would open one.
-    pub(super) fn is_needed(&self, catalog: &Catalog, tables: &ObjectTables) -> bool {
-        let needs_ledger = |object| Part::with_ledgers(object, tables).next().is_some();
+    pub(super) fn is_needed(&self, catalog: &ShardCatalog, tables: &ObjectTables) -> bool {
+        let needs_ledger = |object: &Object| {
+            parts_with_ledgers(object.id, catalog, tables)
+                .next()
+                .is_some()
+        };
         !self.ledgers.is_empty() || catalog.iter().any(needs_ledger)
     }
 
@@ -147,11 +144,11 @@ impl Accounts {
     }
 
     /// Whether [`Self::evict`] has anything to do.
-    pub(super) fn has_excess(&self, catalog: &Catalog, tables: &ObjectTables) -> bool {
+    pub(super) fn has_excess(&self, catalog: &ShardCatalog, tables: &ObjectTables) -> bool {
         let mut ledgers = self.ledgers.iter();
         ledgers.any(|((id, part), ledger)| {
             let object = catalog.get(*id);
-            object.is_some_and(|object| part.excess(object, tables, ledger) > 0)
+            object.is_some_and(|object| excess(object, *part, catalog, tables, ledger) > 0)
         })
     }
 
@@ -163,7 +160,7 @@ impl Accounts {
         shard: &Shard,
         snapshot: &ObjectSnapshot,
         unexpired: &ObjectTables,
-        catalog: &Catalog,
+        catalog: &ShardCatalog,
     ) -> Result<Evictions, IndexError> {
         let mut budget = PageBudget(PAGES_TO_EVICT);
         let mut commands = Vec::new();
@@ -173,7 +170,7 @@ impl Accounts {
             let Some((object, ledger)) = catalog.get(id).zip(self.ledgers.get_mut(&key)) else {
                 continue;
             };
-            let excess = part.excess(object, unexpired, ledger);
+            let excess = excess(object, part, catalog, unexpired, ledger);
             if excess == 0 {
                 continue;
             }
@@ -216,57 +213,67 @@ impl Accounts {
     }
 }
 
-impl Part {
-    const fn selection(self) -> Selection {
-        match self {
-            Self::Waiting => Selection::Waiting,
-            Self::DeadLetters => Selection::DeadLetters,
-        }
+const fn selection(part: Part) -> Selection {
+    match part {
+        Part::Waiting => Selection::Waiting,
+        Part::DeadLetters => Selection::DeadLetters,
     }
+}
 
-    pub(super) fn bytes(self, id: ObjectId, tables: &ObjectTables) -> u64 {
-        match self {
-            // They count towards the limit of the sink's stream.
-            Self::Waiting if tables.attachment(id).is_some() => 0,
-            Self::Waiting => tables.waiting(id).bytes,
-            Self::DeadLetters => tables.dead_letters(id).bytes,
-        }
+/// What counts towards the limit for `part`.
+pub(super) fn held_bytes(id: ObjectId, part: Part, tables: &ObjectTables) -> u64 {
+    match part {
+        // They count towards the limit of the sink's stream.
+        Part::Waiting if tables.attachment(id).is_some() => 0,
+        Part::Waiting => tables.waiting(id).bytes,
+        Part::DeadLetters => tables.dead_letters(id).bytes,
     }
+}
 
-    fn with_ledgers(object: &Object, tables: &ObjectTables) -> impl Iterator<Item = Self> {
-        let parts = [Self::Waiting, Self::DeadLetters].into_iter();
-        parts.filter(|part| part.needs_ledger(object.id, tables, object.spec.max_bytes / 2))
-    }
+fn parts_with_ledgers(
+    id: ObjectId,
+    catalog: &ShardCatalog,
+    tables: &ObjectTables,
+) -> impl Iterator<Item = Part> {
+    let half_full = catalog.limit(id, Part::Waiting) / 2;
+    let parts = [Part::Waiting, Part::DeadLetters].into_iter();
+    parts.filter(move |part| needs_ledger(id, *part, tables, half_full))
+}
 
-    fn needs_ledger(self, id: ObjectId, tables: &ObjectTables, min_waiting_bytes: u64) -> bool {
-        match self {
-            Self::Waiting => self.bytes(id, tables) >= min_waiting_bytes,
-            Self::DeadLetters => self.bytes(id, tables) > 0,
-        }
+fn needs_ledger(id: ObjectId, part: Part, tables: &ObjectTables, min_waiting_bytes: u64) -> bool {
+    match part {
+        Part::Waiting => held_bytes(id, part, tables) >= min_waiting_bytes,
+        Part::DeadLetters => held_bytes(id, part, tables) > 0,
     }
+}
 
-    /// How much of what is counted must be removed.
-    fn excess(self, object: &Object, tables: &ObjectTables, ledger: &Ledger) -> u64 {
-        let limit = object.spec.max_bytes;
-        let held = match (self, object.spec.overflow) {
-            (Self::Waiting, Overflow::Refuse) => return 0,
-            // Such a source leaves further messages on its server instead.
-            (_, Overflow::Refuse) if object.spec.kind() == ObjectKind::Source => return 0,
-            (Self::Waiting, Overflow::DropOldest) => tables.waiting(object.id).bytes,
-            (Self::DeadLetters, _) => ledger.counted_weight(),
-        };
-        if held <= limit {
-            return 0;
-        }
-        let counted = ledger.counted_weight().min(held);
-        counted.saturating_sub(limits::size_after_removal(limit))
+/// How much of what is counted must be removed.
+fn excess(
+    object: &Object,
+    part: Part,
+    catalog: &ShardCatalog,
+    tables: &ObjectTables,
+    ledger: &Ledger,
+) -> u64 {
+    let limit = catalog.limit(object.id, part);
+    let held = match (part, object.spec.overflow) {
+        (Part::Waiting, Overflow::Refuse) => return 0,
+        // Such a source leaves further messages on its server instead.
+        (_, Overflow::Refuse) if object.spec.kind() == ObjectKind::Source => return 0,
+        (Part::Waiting, Overflow::DropOldest) => tables.waiting(object.id).bytes,
+        (Part::DeadLetters, _) => ledger.counted_weight(),
+    };
+    if held <= limit {
+        return 0;
     }
+    let counted = ledger.counted_weight().min(held);
+    counted.saturating_sub(limits::size_after_removal(limit))
 }
 
 /// Reads the names of the largest holders. May wait for the disk.
 pub(super) fn name_largest(shard: &Shard, tally: &Tally) -> Result<Vec<Holding>, IndexError> {
     let mut holdings = Vec::new();
-    for largest in tally.largest().into_iter().take(REPORTED_HOLDERS) {
+    for largest in tally.largest().into_iter().take(Holding::MAX_REPORTED) {
         let Some(publisher) = name(shard, largest)? else {
             continue;
         };

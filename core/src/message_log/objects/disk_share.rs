@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::ObjectTables;
-use quorate_model::object::{Catalog, ObjectKind, Overflow};
+use quorate_model::object::{ObjectKind, Overflow, Part, ShardCatalog};
 
-use super::accounts::Part;
+use super::accounts::held_bytes;
 use crate::message_log::retention::fair_share::level_of_sizes;
 
 const MIN_CAP_BYTES: u64 = 64 * 1024;
@@ -35,7 +35,7 @@ impl DiskShares {
     /// The needed messages take `stored_bytes` on disk, and may take `max_stored_bytes`.
     pub(super) fn next(
         &self,
-        catalog: &Catalog,
+        catalog: &ShardCatalog,
         tables: &ObjectTables,
         stored_bytes: u64,
         max_stored_bytes: u64,
@@ -50,8 +50,8 @@ impl DiskShares {
                 let follows_policy = part == Part::Waiting || spec.kind() == ObjectKind::Source;
                 holdings.push(Holding {
                     id: object.id,
-                    bytes: part.bytes(object.id, tables),
-                    max_bytes: spec.max_bytes,
+                    bytes: held_bytes(object.id, part, tables),
+                    max_bytes: catalog.limit(object.id, part),
                     overflow: if follows_policy {
                         spec.overflow
                     } else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::Selection;
-use quorate_model::object::{Catalog, CatalogCommand, ObjectSpec};
+use quorate_model::object::{CatalogCommand, ObjectSpec, ShardCatalog};
 
 use super::snapshot::ObjectSnapshot;
 use crate::message_log::index::IndexError;
@@ -33,7 +33,7 @@ enum Finding {
 impl Review {
     pub(super) fn next(
         mut self,
-        catalog: &Catalog,
+        catalog: &ShardCatalog,
         snapshot: &ObjectSnapshot,
     ) -> Result<(Self, Vec<CatalogCommand>), IndexError> {
         let mut next = Self::default();
@@ -52,7 +52,12 @@ impl Review {
             };
             let shard_end = snapshot.end(&snapshot.progress(id)).offset;
             let previous = self.0.remove(&id).unwrap_or_default();
-            let (findings, numbers) = review(&sink.spec, &previous, shard_end, holds)?;
+            let (findings, numbers) = review(
+                (&sink.spec, id.partition_number()),
+                &previous,
+                shard_end,
+                holds,
+            )?;
             next.0.insert(id, findings);
             if !numbers.is_empty() {
                 commands.push(CatalogCommand::PruneEditions { id, numbers });
@@ -64,43 +69,45 @@ impl Review {
 
 /// Also returns the editions that have been unneeded twice in a row.
 fn review(
-    spec: &ObjectSpec,
+    (spec, partition): (&ObjectSpec, u8),
     previous: &Findings,
     shard_end: Offset,
     holds: impl Fn(Selection, Range<Offset>) -> Result<bool, IndexError>,
 ) -> Result<(Findings, Vec<u64>), IndexError> {
-    let editions = spec.earlier_editions();
+    let editions = spec.earlier_editions().iter();
+    let editions = editions.filter_map(|edition| Some((edition, edition.end_in(partition)?)));
+    let editions = Vec::from_iter(editions);
     let mut findings = Findings::new();
     let mut pruned = Vec::new();
     // The offsets of an unneeded edition fall to its successor.
     let mut start = Offset::default();
-    for (index, edition) in editions.iter().enumerate() {
+    for (index, &(edition, end)) in editions.iter().enumerate() {
         let before = previous.get(&edition.number).copied();
         let horizon = match before {
             Some(Finding::Needed(horizon) | Finding::Unneeded(horizon)) => horizon,
             // A deposed leader may lack some of the edition's messages.
-            Some(Finding::New) if shard_end >= edition.end => shard_end,
+            Some(Finding::New) if shard_end >= end => shard_end,
             Some(Finding::New) | None => {
                 findings.insert(edition.number, Finding::New);
                 continue;
             }
         };
         let successor = editions.get(index + 1);
-        let next_topics = successor.map_or(&spec.topics, |next| &next.topics);
+        let next_topics = successor.map_or(&spec.topics, |(next, _)| &next.topics);
         let is_covered = |topic| next_topics.iter().any(|next| next.covers(topic));
         // Without topics, a sink selects all of its stream.
         let is_superseded = next_topics.is_empty()
             || (!edition.topics.is_empty() && edition.topics.iter().all(is_covered));
         let is_needed = if is_superseded {
             // The successor serves its dead letters, and whatever was appended late.
-            holds(Selection::Waiting, start..edition.end)?
+            holds(Selection::Waiting, start..end)?
         } else {
             holds(Selection::Waiting, start..horizon)?
                 || holds(Selection::DeadLetters, start..horizon)?
         };
         if is_needed {
             findings.insert(edition.number, Finding::Needed(horizon));
-            start = edition.end;
+            start = end;
             continue;
         }
         findings.insert(edition.number, Finding::Unneeded(horizon));
@@ -116,6 +123,8 @@ mod tests {
     use quorate_model::object::{Edition, ObjectKind};
     use quorate_model::topic::filter::TopicFilter;
 
+    use quorate_model::object::PartitionOffset;
+
     use super::*;
 
     /// Editions 0 and 1 are for the topic `a`, and end at 10 and 20. The current one is for `b`.
@@ -125,7 +134,10 @@ mod tests {
         for number in 0..2 {
             spec.sink_mut().unwrap().earlier.push(Edition {
                 number,
-                end: Offset::new(10 * (number + 1)),
+                ends: vec![PartitionOffset {
+                    number: 0,
+                    offset: Offset::new(10 * (number + 1)),
+                }],
                 topics: topics("a"),
                 ..Edition::default()
             });
@@ -137,7 +149,8 @@ mod tests {
         let mut pruned = Vec::new();
         for _ in 0..3 {
             assert!(pruned.is_empty(), "an edition was pruned early");
-            (findings, pruned) = review(&spec, &findings, Offset::new(shard_end), holds).unwrap();
+            (findings, pruned) =
+                review((&spec, 0), &findings, Offset::new(shard_end), holds).unwrap();
         }
         pruned
     }

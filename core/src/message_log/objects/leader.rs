@@ -1,7 +1,8 @@
-//! The periodic work of the object shard's leader. Each step does the following, in this order, so
+//! The periodic work of an object shard's leader. Each step does the following, in this order, so
 //! that no acknowledged message counts against a limit:
 //!
-//! 1. It commits what the consumers have done, and starts or rewinds the sinks of streams.
+//! 1. It commits what the consumers have done, starts or rewinds the sinks of streams, and takes
+//!    closed partitions a step further.
 //! 2. It counts who holds the objects that are filling, and removes what exceeds a limit.
 //! 3. It commits the statuses and usages that have changed to the metadata group.
 //! 4. It removes the rows of deleted objects, and the editions of sinks that no message needs.
@@ -10,22 +11,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::message_log::resize::{DRAIN_TIME, MAX_SWITCH_TIME};
 use parking_lot::Mutex;
 use quorate_model::cluster::log_limits::LogLimitsUpdate;
-use quorate_model::ids::{ObjectId, Timestamp};
+use quorate_model::ids::{ObjectId, Revision, Timestamp};
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
 use quorate_model::message_log::{LogAlarm, ShardCommand, Urgency};
 use quorate_model::object::{
-    Catalog, CatalogCommand, Holding, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow,
+    Catalog, CatalogCommand, Holding, Object, ObjectKind, ObjectShard, ObjectStatus, ObjectUsage,
+    Overflow, Part, ShardCatalog, fair_limit,
 };
 use quorate_model::quota::Quotas;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::accounts::{self, Accounts, Evictions, Part};
+use super::accounts::{self, Accounts, Evictions};
 use super::disk_share::DiskShares;
 use super::editions;
+use super::handover::{self, Handover, SealDelays};
 use super::holders::Tally;
 use super::ledger::Ledger;
 use super::limits::{self, Removal};
@@ -55,13 +60,15 @@ const USAGES_PER_STEP: usize = 32;
 const DIVISION_PAUSE_FACTOR: u32 = 100;
 
 /// Does the work while this core leads the shard. Never returns.
-pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
+pub(crate) async fn run(log: Arc<LogServer>, shard: Shard, watermark: watch::Receiver<Revision>) {
     loop {
         shard.replica.group().wait_for_leadership().await;
         log.peers.core().sleep_aligned(CHECKPOINT_INTERVAL).await;
         let mut leader = Leader {
             log: &log,
             shard: &shard,
+            watermark: &watermark,
+            handover: Handover::default(),
             last_review: None,
             dropped_at: BTreeMap::new(),
             accounts: Arc::default(),
@@ -96,6 +103,8 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
 struct Leader<'a> {
     log: &'a LogServer,
     shard: &'a Shard,
+    watermark: &'a watch::Receiver<Revision>,
+    handover: Handover,
     /// When the limits were last checked, and the shard's `total_bytes` at that time.
     last_review: Option<(Instant, u64)>,
     /// The objects whose status is `is_dropping`, each with the time of its latest drop.
@@ -118,7 +127,7 @@ enum Remaining {
 
 /// What the limits need of the cluster state.
 struct Settings {
-    catalog: Catalog,
+    catalog: ShardCatalog,
     quotas: Quotas,
     budget: Option<Budget>,
     is_v3: bool,
@@ -131,9 +140,11 @@ impl Remaining {
 }
 
 impl Settings {
-    fn of(state: &ClusterState) -> Self {
+    /// A shard that is still being prepared has no partitions.
+    fn of(state: &ClusterState, shard: u8) -> Self {
+        let unused = || ShardCatalog::new(state.view().catalog().clone(), ObjectShard(u8::MAX));
         Self {
-            catalog: state.view().catalog().clone(),
+            catalog: state.view().catalog_of(shard).unwrap_or_else(unused),
             quotas: *state.view().quotas(),
             budget: Budget::of_objects(state.view()),
             is_v3: state.view().cluster_version() < 4,
@@ -141,9 +152,7 @@ impl Settings {
     }
 
     fn capped(mut self, shares: &DiskShares) -> Self {
-        for (id, cap) in &shares.caps {
-            self.catalog.cap_size(*id, *cap);
-        }
+        self.catalog = self.catalog.with_caps(shares.caps.clone());
         self
     }
 
@@ -155,13 +164,13 @@ impl Settings {
         accounts: &Accounts,
         now: Timestamp,
     ) -> Option<ObjectStatus> {
-        let current = self.catalog.status(id);
+        let current = self.catalog.whole().status(id);
         if id == ObjectId::DELAYED {
             return Some(limits::delayed_status(tables, &self.quotas, current));
         }
         let object = self.catalog.get(id)?;
         let mut status = limits::status(object, tables, current, now);
-        if object.spec.kind() == ObjectKind::Source {
+        if object.spec.kind() == ObjectKind::Source || self.catalog.is_closed(id) {
             // It has no publishers to refuse.
             return Some(status);
         }
@@ -172,7 +181,7 @@ impl Settings {
             let ledger = accounts.ledger(id, Part::Waiting);
             let counted = || ledger.map(Ledger::counted).unwrap_or_default();
             let newest = |bytes| ledger.map_or_else(Tally::default, |ledger| ledger.newest(bytes));
-            let max_bytes = object.spec.max_bytes;
+            let max_bytes = self.catalog.limit(id, Part::Waiting);
             let refusal = limits::refusal(held_bytes, max_bytes, current, counted, newest);
             status.fill = refusal.fill;
             status.refused_keys = refusal.keys;
@@ -182,20 +191,20 @@ impl Settings {
 
     /// Whether the object must refuse more than it does, as far as its size shows that.
     fn has_filled(&self, id: ObjectId, tables: &ObjectTables) -> bool {
-        let current = self.catalog.status(id);
+        let current = self.catalog.whole().status(id);
         if id == ObjectId::DELAYED {
             let status = limits::delayed_status(tables, &self.quotas, current);
             return status.fill > current.fill
                 || status.refused_keys.len() > current.refused_keys.len();
         }
-        let Some(object) = self.catalog.get(id) else {
+        let Some(object) = self.catalog.get(id).filter(|_| !self.catalog.is_closed(id)) else {
             return false;
         };
         if self.is_v3 {
             return v3::fill(object, tables, current.fill) > current.fill;
         }
         let held_bytes = tables.waiting(id).bytes;
-        let max_bytes = object.spec.max_bytes;
+        let max_bytes = self.catalog.limit(id, Part::Waiting);
         let is_newly_full = held_bytes >= max_bytes && !current.is_refusing();
         object.spec.overflow == Overflow::Refuse
             && (is_newly_full || limits::ceiling(held_bytes, max_bytes) > current.fill)
@@ -219,15 +228,29 @@ impl Settings {
 
 impl Leader<'_> {
     fn settings(&self) -> Settings {
-        let declared = self.log.peers.core().read_local(Settings::of);
-        declared.capped(&self.shares)
+        self.declared_settings().capped(&self.shares)
+    }
+
+    fn declared_settings(&self) -> Settings {
+        let core = self.log.peers.core();
+        core.read_local(|state| Settings::of(state, self.shard.number))
+    }
+
+    /// This shard's part of the budget that it shares with the core's other object shards.
+    fn max_live_bytes(&self, budget: Budget) -> u64 {
+        let mut others = self.log.shards.of_objects();
+        others.retain(|other| other.number != self.shard.number);
+        let sizes = others.iter().map(Shard::retained_bytes).collect();
+        fair_limit(budget.max_live_bytes(), sizes)
     }
 
     /// Reviews the objects' shares of the disks.
     async fn divide_budget(&mut self) -> Result<(), RetentionError> {
         let core = self.log.peers.core();
-        let declared = core.read_local(Settings::of);
-        let max_bytes = declared.budget.map_or(u64::MAX, Budget::max_live_bytes);
+        let declared = self.declared_settings();
+        let max_bytes = declared
+            .budget
+            .map_or(u64::MAX, |budget| self.max_live_bytes(budget));
         let total_bytes = self.shard.total_bytes();
         let started = Instant::now();
         let is_due = self.last_division.is_none_or(|(until, bytes)| {
@@ -247,9 +270,12 @@ impl Leader<'_> {
             let until = Instant::now() + started.elapsed() * DIVISION_PAUSE_FACTOR;
             self.last_division = Some((until, total_bytes));
         }
-        let caps_objects = !self.shares.caps.is_empty();
-        if core.read_local(|state| state.view().log_limits().caps_objects) != caps_objects {
-            budget::commit(core, LogLimitsUpdate::CapsObjects(caps_objects)).await?;
+        let shard = self.shard.number;
+        let is_capping = !self.shares.caps.is_empty();
+        let was_capping =
+            core.read_local(|state| state.view().log_limits().capping_shards.contains(&shard));
+        if is_capping != was_capping {
+            budget::commit(core, LogLimitsUpdate::Capping { shard, is_capping }).await?;
         }
         Ok(())
     }
@@ -281,6 +307,7 @@ impl Leader<'_> {
         // A part that fails must not keep a full object from refusing messages.
         let checkpointed = self.checkpoint(term).await;
         let checkpointed = checkpointed.and(self.rewind_sinks().await);
+        let checkpointed = checkpointed.and(self.hand_over().await);
         let total_bytes = self.shard.total_bytes();
         let is_reviewed = self
             .last_review
@@ -343,6 +370,37 @@ impl Leader<'_> {
         }
     }
 
+    async fn hand_over(&mut self) -> Result<(), RetentionError> {
+        let core = self.log.peers.core();
+        let catalog = self.declared_settings().catalog;
+        let timing = core.config().timing;
+        let delays = SealDelays {
+            once_known: timing.with_latency(DRAIN_TIME),
+            longest: timing.with_latency(MAX_SWITCH_TIME),
+        };
+        let watermark = *self.watermark.borrow();
+        let due = self
+            .handover
+            .due_seals(&catalog, &self.shard.objects(), watermark, delays);
+        self.commit(
+            due.into_iter()
+                .map(|id| (id, ObjectCommand::Seal))
+                .collect(),
+        )
+        .await?;
+        let mut commands = Vec::new();
+        for (id, phase) in handover::reached_phases(&catalog, &self.shard.objects()) {
+            commands.push(Command::Catalog(Box::new(CatalogCommand::SetPhase {
+                id,
+                phase,
+            })));
+        }
+        if !commands.is_empty() {
+            tokio::time::timeout(METADATA_TIMEOUT, core.propose_many(commands)).await??;
+        }
+        Ok(())
+    }
+
     /// Raises the alarm of each sink that has lost messages to its stream's limits since `before`.
     fn note_overtaken_sinks(&mut self, before: &ObjectTables) {
         let after = self.shard.objects();
@@ -388,7 +446,9 @@ impl Leader<'_> {
             return Ok(Remaining::Nothing);
         }
         // The local state may have limits that an operator has raised since.
-        let current = core.read_with_timeout(METADATA_TIMEOUT, Settings::of);
+        let current = core.read_with_timeout(METADATA_TIMEOUT, |state| {
+            Settings::of(state, self.shard.number)
+        });
         let current = current.await?.value.capped(&self.shares);
         let catalog = current.catalog.clone();
         let shard = self.shard.clone();
@@ -433,23 +493,29 @@ impl Leader<'_> {
             return Ok(());
         }
         let catalog = &settings.catalog;
-        let delayed = self.delayed_usage_change(catalog, changed).await?;
+        let whole = catalog.whole();
+        let mut commands = Vec::new();
+        if catalog.contains(ObjectId::DELAYED) {
+            commands.extend(self.delayed_usage_change(whole, changed).await?);
+        }
         let tables = self.shard.objects();
         let now = Instant::now();
         let urgent = changed.iter().filter_map(|id| catalog.get(*id));
         let others = catalog
             .iter()
             .filter(|object| !changed.contains(&object.id));
-        let mut commands = Vec::from_iter(delayed);
         for object in urgent.chain(others) {
             if commands.len() >= USAGES_PER_STEP {
                 break;
             }
             let id = object.id;
-            let old = catalog.usage(id);
+            let old = whole.usage(id);
             let cap_bytes = self.shares.caps.get(&id).copied();
-            let status = catalog.status(id);
-            let full_in_secs = self.reporter.seconds_left(object, status, &tables, now);
+            let status = whole.status(id);
+            let limit = catalog.limit(id, Part::Waiting);
+            let full_in_secs = self
+                .reporter
+                .seconds_left(object, limit, status, &tables, now);
             let is_urgent = changed.contains(&id);
             let [mut waiting, dead_letters] = [Part::Waiting, Part::DeadLetters].map(|part| {
                 let accounts = self.accounts.lock();
@@ -470,6 +536,8 @@ impl Leader<'_> {
                     .name(dead_letters, &old.largest_in_dead_letters)
                     .await?,
                 cap_bytes,
+                waiting_bytes: usage::reported_bytes(whole, id, Part::Waiting, &tables),
+                dead_letter_bytes: usage::reported_bytes(whole, id, Part::DeadLetters, &tables),
             };
             commands.extend(usage_change(id, old, new));
         }
@@ -540,7 +608,7 @@ impl Leader<'_> {
     async fn forget_deleted(&self) -> Result<(), RetentionError> {
         let catalog = self.settings().catalog;
         let tables = self.shard.objects();
-        let deleted = tables.ids().filter(|id| catalog.is_deleted(*id));
+        let deleted = tables.ids().filter(|id| catalog.whole().is_deleted(*id));
         let commands = deleted.map(|id| (id, ObjectCommand::Forget)).collect();
         self.commit(commands).await
     }
@@ -552,11 +620,12 @@ impl Leader<'_> {
         let catalog = &settings.catalog;
         let tables = self.shard.objects();
         let now = self.shard.replica.entry_time();
-        let mut commands = Vec::from_iter(self.disk_alarm_change());
+        let mut commands = Vec::from_iter(self.disk_alarm_change(&settings));
         let mut changed = BTreeSet::new();
         let ids = catalog.iter().map(|object| object.id);
-        for id in ids.chain([ObjectId::DELAYED]) {
-            let current = catalog.status(id);
+        let delayed = Some(ObjectId::DELAYED).filter(|id| catalog.contains(*id));
+        for id in ids.chain(delayed) {
+            let current = catalog.whole().status(id);
             let Some(mut status) = settings.status(id, &tables, &self.accounts.lock(), now) else {
                 continue;
             };
@@ -576,7 +645,8 @@ impl Leader<'_> {
             }
         }
         self.dropped_at.retain(|id, at| {
-            let is_raised = at.elapsed() < DROP_ALARM_TIME || catalog.status(*id).is_dropping;
+            let is_raised =
+                at.elapsed() < DROP_ALARM_TIME || catalog.whole().status(*id).is_dropping;
             is_raised && catalog.contains(*id)
         });
         if !commands.is_empty() {
@@ -585,12 +655,12 @@ impl Leader<'_> {
         Ok(changed)
     }
 
-    /// Refuses all objects if nothing else keeps them from taking the space of the sessions.
-    fn disk_alarm_change(&self) -> Option<Command> {
+    /// Refuses all objects of the shard if nothing else keeps them from taking the space of the sessions.
+    fn disk_alarm_change(&self, settings: &Settings) -> Option<Command> {
         let core = self.log.peers.core();
-        let alarm = LogAlarm::NoDiskForObjects;
+        let alarm = LogAlarm::no_disk_for_objects(settings.catalog.shard().0);
         let is_raised = core.read_local(|state| state.view().has_alarm(&alarm));
-        let lacks_disk = if core.read_local(Settings::of).budget.is_some() {
+        let lacks_disk = if settings.budget.is_some() {
             self.shares.is_exhausted
         } else {
             let min_free_bytes = core.config().sessions().min_free_disk.bytes();
@@ -621,6 +691,7 @@ impl Leader<'_> {
                     ObjectCommand::Remove { pending, .. } | ObjectCommand::Retry(pending) => {
                         pending.len()
                     }
+                    ObjectCommand::Seal => 0,
                     ObjectCommand::MarkAppended(rows) => rows.len(),
                     ObjectCommand::Evict(eviction) => {
                         eviction.pending.len() + eviction.gaps.len() + eviction.dead_letters.len()

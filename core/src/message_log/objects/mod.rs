@@ -1,4 +1,4 @@
-//! Serves the streams, queues and delayed messages in the object shard. Their consumers are served
+//! Serves the streams, queues and delayed messages in an object shard. Their consumers are served
 //! by `shared`, like any logged group. See `docs/design/streams-and-queues.md`.
 //!
 //! - `sinks`: the reads and checkpoints of the workers of sinks.
@@ -14,6 +14,7 @@
 //! - `disk_share`: lowers the limits of the largest objects, so that all fit the disks.
 //! - `forecast`, `usage`: what operators are told about an object that fills.
 //! - `editions`: decides which earlier rules of a sink are no longer needed.
+//! - `handover`: seals closed partitions, and notices when they are drained.
 //! - `leader`: commits checkpoints and those decisions.
 //! - `v3`: the size limits of cluster version 3.
 
@@ -23,6 +24,7 @@ mod delayed_tests;
 mod disk_share;
 mod editions;
 mod forecast;
+mod handover;
 mod holders;
 pub(crate) mod leader;
 mod ledger;

@@ -23,13 +23,16 @@ pub(super) async fn commands(
     core: &Core,
     shard: &Shard,
 ) -> Result<Vec<(ObjectId, ObjectCommand)>, IndexError> {
-    let catalog = core.read_local(|state| state.view().catalog().clone());
+    let catalog = core.read_local(|state| state.view().catalog_of(shard.number));
+    let Some(catalog) = catalog else {
+        return Ok(Vec::new());
+    };
     let tables = shard.objects();
     let mut commands = Vec::new();
     for sink in catalog.connectors() {
         if let Some(input) = sink.spec.input()
             && !tables.is_attached(sink.id, input.rewinds)
-            && let Some(stream) = catalog.stream_of(&sink.spec)
+            && let Some(stream) = catalog.whole().stream_of(&sink.spec)
         {
             let attachment = Attachment {
                 stream: stream.id,

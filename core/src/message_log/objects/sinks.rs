@@ -135,7 +135,8 @@ pub(super) async fn commit(
     outcomes.retain(|(_, sink)| !catalog.is_deleted(sink.id));
     let mut rows = 0;
     for (_, sink) in &outcomes {
-        let kind = catalog.get(sink.id).map(|object| object.spec.kind());
+        let partition = catalog.partition(sink.id);
+        let kind = partition.map(|partition| partition.object.spec.kind());
         if !matches!(kind, Some(ObjectKind::Sink | ObjectKind::Source)) {
             return Err(FeedRefusal::unavailable("this core knows no such sink"));
         }

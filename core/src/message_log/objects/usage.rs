@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::objects::ObjectTables;
-use quorate_model::object::{Holding, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow};
+use quorate_model::object::{
+    Catalog, Holding, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow, Part,
+};
 use tokio::time::Instant;
 
-use super::accounts::{Accounts, Part};
+use super::accounts::{Accounts, held_bytes};
 use super::forecast::Forecast;
 use super::holders::Tally;
 
@@ -44,23 +46,24 @@ impl Reporter {
     pub(super) fn seconds_left(
         &mut self,
         object: &Object,
+        max_bytes: u64,
         status: &ObjectStatus,
         tables: &ObjectTables,
         now: Instant,
     ) -> Option<u64> {
         let spec = &object.spec;
-        let bytes = Part::Waiting.bytes(object.id, tables);
+        let bytes = held_bytes(object.id, Part::Waiting, tables);
         let is_meant_to_fill =
             spec.kind() == ObjectKind::Stream && spec.overflow == Overflow::DropOldest;
         let has_only_retries = spec.kind() == ObjectKind::Source;
-        if is_meant_to_fill || has_only_retries || !Forecast::is_needed(bytes, spec.max_bytes) {
+        if is_meant_to_fill || has_only_retries || !Forecast::is_needed(bytes, max_bytes) {
             self.forecasts.remove(&object.id);
             return None;
         }
         let forecast = self.forecasts.entry(object.id);
         let forecast = forecast.or_insert_with(|| Forecast::new(now, bytes));
-        let seconds = forecast.update(now, bytes, spec.max_bytes);
-        let is_at_limit = status.is_dropping && bytes >= spec.max_bytes - spec.max_bytes / 10;
+        let seconds = forecast.update(now, bytes, max_bytes);
+        let is_at_limit = status.is_dropping && bytes >= max_bytes - max_bytes / 10;
         if is_at_limit || status.is_refusing() {
             return None;
         }
@@ -83,7 +86,7 @@ impl Reporter {
         let is_due = self.named.get(&key).is_none_or(|(version, at)| {
             *version != ledger.version() && (is_urgent || at.elapsed() >= INTERVAL)
         });
-        let expected = part.bytes(id, tables).min(ledger.limit());
+        let expected = held_bytes(id, part, tables).min(ledger.limit());
         if !is_due || ledger.counted_weight() < expected - expected / 4 {
             return Holders::Unchanged;
         }
@@ -105,6 +108,24 @@ impl Reporter {
     }
 }
 
+/// The size of `part` that the object's other partitions are to assume. Their errors add up to
+/// 1/32 of its limit.
+pub(super) fn reported_bytes(
+    catalog: &Catalog,
+    id: ObjectId,
+    part: Part,
+    tables: &ObjectTables,
+) -> u64 {
+    let partitions = catalog.live_partitions_of(id).count() as u64;
+    let Some(object) = catalog.get(id).filter(|_| partitions > 1) else {
+        return 0;
+    };
+    let reported = catalog.usage(id).bytes(part);
+    let held = held_bytes(id, part, tables);
+    let is_close = held.abs_diff(reported) <= object.spec.max_bytes / 32 / partitions;
+    if is_close && held > 0 { reported } else { held }
+}
+
 pub(super) fn is_material(old: &ObjectUsage, new: &ObjectUsage) -> bool {
     let is_same_time = match (old.full_in_secs, new.full_in_secs) {
         (Some(old), Some(new)) => old.abs_diff(new) <= (old / 5).max(INTERVAL.as_secs()),
@@ -115,6 +136,8 @@ pub(super) fn is_material(old: &ObjectUsage, new: &ObjectUsage) -> bool {
         (old, new) => old == new,
     };
     !is_same_time
+        || old.waiting_bytes != new.waiting_bytes
+        || old.dead_letter_bytes != new.dead_letter_bytes
         || !is_same_cap
         || !are_alike(&old.largest, &new.largest)
         || !are_alike(&old.largest_in_dead_letters, &new.largest_in_dead_letters)

@@ -304,7 +304,7 @@ impl<'a> Round<'a> {
         }
         let alarms = view.alarms();
         let alarms = alarms
-            .filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_) | LogAlarm::NoDiskForObjects));
+            .filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_)) && !alarm.is_about_objects());
         Some(Self {
             log,
             mode: Mode::Enforce,

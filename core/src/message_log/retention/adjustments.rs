@@ -110,9 +110,10 @@ fn check(
     }
     let core = log.peers.core();
     let mut session_sizes = sizes.to_vec();
-    let object_shard = core.read_local(|state| state.view().object_shard());
-    if let Some(size) = object_shard.and_then(|shard| session_sizes.get_mut(usize::from(shard))) {
-        *size = 0;
+    for (shard, size) in (0..).zip(&mut session_sizes) {
+        if core.read_local(|state| state.view().is_object_shard(shard)) {
+            *size = 0;
+        }
     }
     let fullest = |layout| bytes_by_core(layout, &session_sizes).into_values().max();
     core.read_local(|state| {

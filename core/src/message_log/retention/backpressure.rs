@@ -145,7 +145,7 @@ impl Fill {
         let (budget, is_refusing) = core.read_local(|state| {
             let view = state.view();
             if shard.stores_objects {
-                let is_refusing = view.has_alarm(&LogAlarm::NoDiskForObjects);
+                let is_refusing = view.alarms().any(LogAlarm::is_about_objects);
                 return Some((Budget::of_objects(view)?, is_refusing));
             }
             let budget = Budget::of_sessions(core.config(), view);

@@ -91,7 +91,9 @@ fn budget_of(log: &LogServer, shard: &Shard) -> (Budget, u64) {
     if shard.stores_objects {
         let budget = core.read_local(|state| Budget::of_objects(state.view()));
         let unlimited = Budget { bytes: u64::MAX };
-        return (budget.unwrap_or(unlimited), shard.retained_bytes());
+        let shards = log.shards.of_objects();
+        let stored_bytes = shards.iter().map(Shard::retained_bytes).sum();
+        return (budget.unwrap_or(unlimited), stored_bytes);
     }
     let budget = core.read_local(|state| Budget::of_sessions(core.config(), state.view()));
     let shards = log.shards.of_sessions();

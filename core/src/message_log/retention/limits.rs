@@ -133,19 +133,27 @@ async fn update_budget(log: &LogServer, health: &Health) -> Result<(), Retention
         let view = state.view();
         let layout = view.log_layout().filter(|_| may_update(core, view))?;
         let inputs = BudgetInputs::of(core, view, layout)?;
-        Some((inputs, layout.shard_count(), view.object_shard()?))
+        Some((inputs, view.shard_map()?.into_owned()))
     });
-    let Some((inputs, shard_count, object_shard)) = read else {
+    let Some((inputs, map)) = read else {
         return Ok(());
     };
     // This core's replicas may lack messages that the others hold.
     if inputs.is_close_to_current(inputs.budget(0, 0)) || health.is_lagging() {
         return Ok(());
     }
-    let mut sizes = try_join_all((0..shard_count).map(|shard| log.size(shard))).await?;
-    let objects = sizes.remove(object_shard.into());
-    let session_bytes = sizes.iter().map(|size| size.stored_bytes).sum();
-    let budget = inputs.budget(session_bytes, objects.stored_bytes);
+    let shards = 0..map.shard_count() as u8;
+    let sizes = try_join_all(shards.clone().map(|shard| log.size(shard))).await?;
+    let mut session_bytes = 0;
+    let mut object_bytes = 0;
+    for (shard, size) in shards.zip(sizes) {
+        if map.is_object_shard(shard) {
+            object_bytes += size.stored_bytes;
+        } else {
+            session_bytes += size.stored_bytes;
+        }
+    }
+    let budget = inputs.budget(session_bytes, object_bytes);
     if !inputs.is_close_to_current(budget) {
         budget::commit(core, LogLimitsUpdate::Budget(budget)).await?;
         tracing::info!(

@@ -1,4 +1,4 @@
-//! The requests about objects. Any replica of the object shard serves them. Seeks, statistics and
+//! The requests about objects. Any replica of their shard serves them. Seeks, statistics and
 //! listings are linearizable.
 
 use rkyv::{Archive, Deserialize, Serialize};
@@ -10,6 +10,7 @@ use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
 use crate::message_log::Author;
 use crate::object::StreamStart;
 use crate::session::event;
+use crate::state::view::ClusterView;
 use crate::stored_message::MessageBatch;
 use crate::topic::filter::TopicFilter;
 
@@ -45,6 +46,33 @@ pub enum ObjectRequest {
 
 /// The size of `ObjectRequest` is part of the format, so `List` must remain its largest variant.
 const _: () = assert!(size_of::<ArchivedObjectRequest>() == 40);
+
+impl ObjectRequest {
+    /// The partitions that it is about, which must all be on one shard.
+    pub fn partitions(&self) -> Vec<ObjectId> {
+        match self {
+            Self::Seek(id, _)
+            | Self::ReadSink(id, _)
+            | Self::Removed(id, _)
+            | Self::StoreDeadLetters(id, _)
+            | Self::ReadRewoundSink(_, id, _) => vec![*id],
+            Self::List(page) => vec![page.object],
+            Self::Find(search) | Self::Resolve(_, search) => vec![search.page.object],
+            Self::Stats(ids) => ids.clone(),
+            Self::Read(read) => read.streams.iter().map(|(id, _)| *id).collect(),
+            Self::AwaitSinks(ends) => ends.iter().map(|(id, _)| *id).collect(),
+            Self::CommitSinks(sinks) => sinks.iter().map(|sink| sink.id).collect(),
+            Self::CommitRewoundSinks(sinks) => sinks.iter().map(|(_, sink)| sink.id).collect(),
+        }
+    }
+
+    /// The shard to send it to. `None` if `view` is too old to tell.
+    pub fn shard_in(&self, view: &ClusterView) -> Option<u8> {
+        let mut ids = self.partitions().into_iter();
+        let existing = ids.find(|id| !view.catalog().is_deleted(*id));
+        view.shard_of_object(existing.unwrap_or(ObjectId::DELAYED))
+    }
+}
 
 /// Each variant responds to the request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -166,6 +194,18 @@ pub struct ObjectStats {
     pub appended: u64,
     pub dropped: u64,
     pub expired: u64,
+}
+
+impl ObjectStats {
+    /// Adds those of another partition of the object. The offsets stay.
+    pub fn include(&mut self, other: &Self) {
+        self.held = self.held + other.held;
+        self.dead_letters += other.dead_letters;
+        self.oldest = self.oldest.into_iter().chain(other.oldest).min();
+        self.appended += other.appended;
+        self.dropped += other.dropped;
+        self.expired += other.expired;
+    }
 }
 
 /// Lists the messages of a queue, or the delayed ones, in the order in which they were appended.

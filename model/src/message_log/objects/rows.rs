@@ -7,7 +7,8 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
-use crate::ids::{ObjectId, Offset, StreamOffset, Timestamp};
+use crate::ids::{ObjectId, Offset, Revision, StreamOffset, Timestamp};
+use crate::message_log::UnreleasedId;
 use crate::table::Schema;
 use crate::text::Text;
 
@@ -194,6 +195,40 @@ impl fmt::Display for Failure {
 pub(super) struct ProgressRows;
 
 pub(super) struct PendingRows;
+/// The partitions that take no more messages.
+pub(super) struct Seals;
+/// The revision as of which each unreleased QoS 2 message was routed, unless that is 0.
+pub(super) struct Routings;
+
+impl Schema for Seals {
+    const TAG: u8 = 86;
+    type Key = ObjectId;
+    type Value = ();
+
+    fn hash(id: &ObjectId, (): &(), hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+    }
+
+    fn row_bytes(_: &ObjectId, (): &()) -> usize {
+        16
+    }
+}
+
+impl Schema for Routings {
+    const TAG: u8 = 87;
+    type Key = UnreleasedId;
+    type Value = Revision;
+
+    fn hash(id: &UnreleasedId, revision: &Revision, hasher: &mut RowHasher) {
+        hasher.write_u64(id.session.get());
+        hasher.write_u64(id.packet_id.into());
+        hasher.write_u64(revision.get());
+    }
+
+    fn row_bytes(_: &UnreleasedId, _: &Revision) -> usize {
+        32
+    }
+}
 
 impl Schema for ProgressRows {
     const TAG: u8 = 93;

@@ -15,14 +15,16 @@ use super::delayed_clients::{DelayedCharge, DelayedClients, DelayedHolder};
 use super::gaps::{Gap, Gaps, Place};
 use super::requests::ObjectStats;
 use super::rows::{
-    Amount, Failure, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, message_size,
+    Amount, Failure, ObjectCursor, Pending, PendingRows, Progress, ProgressRows, Routings, Seals,
+    message_size,
 };
 use super::stream_sinks::{Attachment, Rewind, StreamSinks};
-use crate::ids::{Digest, ObjectId, Offset, StreamOffset, Timestamp};
+use crate::ids::{Digest, ObjectId, Offset, Revision, StreamOffset, Timestamp};
+use crate::message_log::UnreleasedId;
 use crate::message_log::record::Record;
-use crate::object::Catalog;
+use crate::object::{Partition, ShardCatalog};
 use crate::state::row_batches;
-use crate::stored_message::StoredMessage;
+use crate::stored_message::{StoredMessage, read_messages};
 use crate::table::Table;
 
 /// What a delayed message counts towards the quota, beyond its size: the memory of its row.
@@ -46,6 +48,9 @@ pub struct ObjectTables {
     /// Each is after its object's cursor.
     gaps: Gaps,
     stream_sinks: StreamSinks,
+    /// Each has a row in `progress`.
+    seals: Table<Seals>,
+    routings: Table<Routings>,
     /// Each is before its object's cursor, or in a gap. The remaining fields are derived from these
     /// rows.
     pending: Table<PendingRows>,
@@ -76,6 +81,8 @@ pub enum ObjectRow {
     Gaps(ObjectId, Offset, Option<Vec<u8>>),
     Attachment(ObjectId, Option<Attachment>),
     DelayedCharge(Offset, Option<DelayedCharge>),
+    Seal(ObjectId, Option<()>),
+    Routing(UnreleasedId, Option<Revision>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -103,6 +110,8 @@ pub enum ObjectCommand {
     Rewind(Box<Rewind>),
     /// The checkpoint of a sink that has had this many rewinds.
     RewoundCheckpoint(u32, Box<ObjectCheckpoint>),
+    /// Makes the shard reject further messages for a closed partition.
+    Seal,
 }
 
 /// Removes messages wherever they are.
@@ -165,6 +174,32 @@ impl ObjectTables {
     /// The objects that have had a message.
     pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
         self.progress.iter().map(|(id, _)| *id)
+    }
+
+    pub fn is_sealed(&self, id: ObjectId) -> bool {
+        self.seals.contains(&id)
+    }
+
+    /// Whether any of the encoded messages is for a sealed partition.
+    pub(in crate::message_log) fn has_sealed_key(&self, messages: &[u8]) -> bool {
+        if self.seals.len() == 0 {
+            return false;
+        }
+        let messages = read_messages(messages).flatten();
+        let keys = messages.flat_map(|message| message.filters.object_keys());
+        keys.filter_map(ObjectId::from_key)
+            .any(|id| self.is_sealed(id))
+    }
+
+    pub(in crate::message_log) fn routed_at(&self, id: UnreleasedId) -> Option<Revision> {
+        self.routings.get(&id).copied()
+    }
+
+    pub(in crate::message_log) fn set_routed_at(&mut self, id: UnreleasedId, at: Option<Revision>) {
+        match at {
+            Some(revision) => self.routings.insert(id, revision),
+            None => self.routings.remove(&id),
+        };
     }
 
     /// `None` unless this is a sink that reads a stream.
@@ -473,7 +508,9 @@ impl ObjectTables {
         time: Timestamp,
     ) -> Option<(u32, Offset)> {
         let mut progress = match command {
-            ObjectCommand::Rewind(_) => self.progress(id).cloned().unwrap_or_default(),
+            ObjectCommand::Rewind(_) | ObjectCommand::Seal => {
+                self.progress(id).cloned().unwrap_or_default()
+            }
             _ => self.progress(id)?.clone(),
         };
         if self.is_fenced(id, command) {
@@ -481,6 +518,7 @@ impl ObjectTables {
         }
         self.remove_from_sinks(id, command);
         match command {
+            ObjectCommand::Seal => _ = self.seals.insert(id, ()),
             ObjectCommand::Rewind(rewind) => self.rewind(id, &mut progress, rewind),
             ObjectCommand::RewoundCheckpoint(_, checkpoint) => {
                 self.checkpoint(id, &mut progress, checkpoint);
@@ -711,6 +749,7 @@ impl ObjectTables {
         self.gaps.forget(id, Self::ROWS_PER_COMMAND);
         if self.pending_count(id) == 0 && self.gap_count(id) == 0 {
             self.progress.remove(&id);
+            self.seals.remove(&id);
             self.stream_sinks.set(id, None);
         }
     }
@@ -811,7 +850,15 @@ impl ObjectTables {
         let to_charge = |(offset, row)| ObjectRow::DelayedCharge(offset, Some(row));
         let charges = row_batches(&self.delayed_clients.rows);
         let charges = charges.map(move |rows| rows.into_iter().map(to_charge).collect());
+        let to_seal = |(id, ())| ObjectRow::Seal(id, Some(()));
+        let seals = row_batches(&self.seals);
+        let seals = seals.map(move |rows| rows.into_iter().map(to_seal).collect());
+        let to_routing = |(id, revision)| ObjectRow::Routing(id, Some(revision));
+        let routings = row_batches(&self.routings);
+        let routings = routings.map(move |rows| rows.into_iter().map(to_routing).collect());
         progress
+            .chain(seals)
+            .chain(routings)
             .chain(pending)
             .chain(gaps)
             .chain(sinks)
@@ -832,6 +879,12 @@ impl ObjectTables {
         for (id, row) in self.stream_sinks.rows.changes_to(&later.stream_sinks.rows) {
             rows.push(ObjectRow::Attachment(id, row));
         }
+        for (id, row) in self.seals.changes_to(&later.seals) {
+            rows.push(ObjectRow::Seal(id, row));
+        }
+        for (id, row) in self.routings.changes_to(&later.routings) {
+            rows.push(ObjectRow::Routing(id, row));
+        }
         let charges = &self.delayed_clients.rows;
         for (offset, row) in charges.changes_to(&later.delayed_clients.rows) {
             rows.push(ObjectRow::DelayedCharge(offset, row));
@@ -847,6 +900,9 @@ impl ObjectTables {
                 ObjectRow::Pending(id, offset, pending) => {
                     _ = self.set_pending(id, offset, pending);
                 }
+                ObjectRow::Seal(id, Some(())) => _ = self.seals.insert(id, ()),
+                ObjectRow::Seal(id, None) => _ = self.seals.remove(&id),
+                ObjectRow::Routing(id, revision) => self.set_routed_at(id, revision),
                 ObjectRow::Attachment(id, row) => self.stream_sinks.set(id, row),
                 ObjectRow::DelayedCharge(offset, row) => self.delayed_clients.set(offset, row),
                 ObjectRow::Gaps(id, key, page) => self.gaps.set_page(id, key, page.map(Arc::from)),
@@ -857,7 +913,10 @@ impl ObjectTables {
     /// Adapts the rows to the `catalog` with which they are restored at `time`. Readers may have
     /// seen messages that the copy lacks, so each stream continues beyond the offsets that those
     /// can have had, also in an earlier restore from the same copy.
-    pub fn rebuild(&mut self, catalog: &Catalog, time: Timestamp) {
+    pub fn rebuild(&mut self, catalog: &ShardCatalog, time: Timestamp) {
+        // The catalog decides again which partitions are closed, and no packet ID is restored.
+        self.seals = Table::default();
+        self.routings = Table::default();
         // The rows can be newer than the catalog, and lack a stream that was being deleted.
         let appended = |id| self.stats(id).appended;
         let is_known = |id| catalog.contains(id) && appended(id) == appended(self.logged_for(id));
@@ -867,7 +926,7 @@ impl ObjectTables {
                 self.forget(id);
             }
         }
-        for object in catalog.iter() {
+        for Partition { object, .. } in catalog.partitions() {
             if let Some((mut row, input)) = self.attachment(object.id).zip(object.spec.input()) {
                 // A rewind that the catalog lacks would fence every worker.
                 row.rewinds = row.rewinds.min(input.rewinds);
@@ -889,6 +948,8 @@ impl ObjectTables {
     pub(in crate::message_log) fn digest(&self) -> Digest {
         let rows = self.progress.digest().with(self.pending.digest());
         rows.with(self.gaps.pages.digest())
+            .with(self.seals.digest())
+            .with(self.routings.digest())
             .with(self.stream_sinks.rows.digest())
             .with(self.delayed_clients.rows.digest())
     }
@@ -896,6 +957,8 @@ impl ObjectTables {
     pub(in crate::message_log) fn validate(&self) {
         self.progress.validate();
         self.pending.validate();
+        self.seals.validate();
+        self.routings.validate();
         self.gaps.pages.validate();
         self.stream_sinks.rows.validate();
         self.delayed_clients.rows.validate();

@@ -1,5 +1,6 @@
 //! Tests of the commands that change what objects hold.
 
+use crate::object::{ObjectShard, ShardCatalog};
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -118,15 +119,18 @@ fn restore_keeps_the_offsets_of_a_stream_and_reuses_none() {
         spec: ObjectSpec::new(ObjectKind::Stream, vec![filter("t")]),
         secrets: Options::default(),
     };
-    catalog.apply(catalog.decide(create, NOW).unwrap());
+    catalog.execute(create, NOW).unwrap();
     let mut backup = ObjectTables::default();
     append(&mut backup, 3);
     // The backup is of a cluster that has just been restored itself.
-    backup.rebuild(&catalog, NOW);
+    backup.rebuild(&ShardCatalog::new(catalog.clone(), ObjectShard::FIRST), NOW);
     let mut issued = backup.stats(ID).next_offset;
     for seconds in [10, 11] {
         let mut tables = backup.clone();
-        tables.rebuild(&catalog, NOW.plus_millis(seconds * 1_000));
+        tables.rebuild(
+            &ShardCatalog::new(catalog.clone(), ObjectShard::FIRST),
+            NOW.plus_millis(seconds * 1_000),
+        );
         append(&mut tables, 100);
         let progress = tables.progress(ID).unwrap();
         assert_eq!(progress.stream_offset(2).get(), 2);
@@ -393,11 +397,11 @@ fn restored_stream_sink_continues_although_the_catalog_lacks_its_rewind() {
             spec,
             secrets: Options::default(),
         };
-        catalog.apply(catalog.decide(create, NOW).unwrap());
+        catalog.execute(create, NOW).unwrap();
     }
     assert!(
         catalog
-            .decide(CatalogCommand::Delete { id: ID }, NOW)
+            .execute(CatalogCommand::Delete { id: ID }, NOW)
             .is_err()
     );
     let mut original = ObjectTables::default();
@@ -406,7 +410,7 @@ fn restored_stream_sink_continues_although_the_catalog_lacks_its_rewind() {
     let mut tables = ObjectTables::default();
     tables.apply_rows(original.row_batches().flatten().collect());
     assert_eq!(tables.digest(), original.digest());
-    tables.rebuild(&catalog, NOW);
+    tables.rebuild(&ShardCatalog::new(catalog.clone(), ObjectShard::FIRST), NOW);
     append(&mut tables, 1);
     deliver(&mut tables, 0, 2, &[]);
     assert_eq!(held_by(&tables, SINK), [2, 3]);

@@ -2,6 +2,7 @@
 
 use super::transaction::{CommandResult, Transaction};
 use crate::ids::ObjectId;
+use crate::object::catalog::CommandContext;
 use crate::object::{
     CatalogChange, CatalogCommand, CatalogRejection, InvalidSpec, MAX_CONNECTOR_BYTES,
 };
@@ -10,22 +11,35 @@ use crate::state::reply::{Rejection, Reply};
 
 /// A connector's secrets stay out of the change, which every node receives.
 pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> CommandResult {
-    let decided = tx.view.catalog().decide(command.clone(), tx.time);
+    let object_shards = tx
+        .view
+        .shard_map()
+        .map_or(0, |map| map.object_shards().count());
+    let context = CommandContext {
+        time: tx.time,
+        revision: tx.revision,
+        object_shards: object_shards as u8,
+    };
+    let decided = tx.view.catalog().decide(command.clone(), context);
     let change = decided.map_err(Rejection::Catalog)?;
     let connectors = &mut tx.core.rows.connectors;
-    match &change {
-        CatalogChange::ObjectSet(object) if object.spec.connector().is_some() => {
-            let mut state = connectors.get(&object.id).cloned().unwrap_or_default();
-            if let Some(secrets) = command.secrets() {
-                state.secrets = secrets.clone();
-            }
-            connectors.insert(object.id, state);
+    let set = match &change {
+        CatalogChange::ObjectSet(object) => Some(object),
+        CatalogChange::ObjectPartitioned(partitioned) => Some(&partitioned.0),
+        CatalogChange::ObjectRemoved(id) => {
+            connectors.remove(id);
+            None
         }
-        CatalogChange::ObjectRemoved(id) => _ = connectors.remove(id),
-        CatalogChange::ObjectSet(_)
-        | CatalogChange::StatusSet(..)
+        CatalogChange::StatusSet(..)
         | CatalogChange::Relocated(..)
-        | CatalogChange::UsageSet(..) => {}
+        | CatalogChange::UsageSet(..) => None,
+    };
+    if let Some(object) = set.filter(|object| object.spec.connector().is_some()) {
+        let mut state = connectors.get(&object.id).cloned().unwrap_or_default();
+        if let Some(secrets) = command.secrets() {
+            state.secrets = secrets.clone();
+        }
+        connectors.insert(object.id, state);
     }
     tx.emit(Change::Catalog(Box::new(change)));
     Ok(Reply::Done)
@@ -41,6 +55,7 @@ pub(super) fn save_source_position(
         return Err(Rejection::Catalog(InvalidSpec::ConnectorSize.into()));
     }
     let connectors = &mut tx.core.rows.connectors;
+    let source = source.object();
     let Some(mut state) = connectors.get(&source).cloned() else {
         return Err(Rejection::Catalog(CatalogRejection::Deleted));
     };

@@ -2,7 +2,7 @@
 
 use crate::cluster::log_layout::{Adjustment, LogLayout, PlacementEvent};
 use crate::cluster::profile::Profile;
-use crate::cluster::shard_map::{ResizeRejection, ResizeStep};
+use crate::cluster::shard_map::{ResizeRejection, ResizeStep, ShardMap};
 use crate::limits::{CommandLimit, MAX_SHARDS};
 use crate::state::apply::transaction::{CommandResult, Transaction, check_size};
 use crate::state::change::Change;
@@ -12,7 +12,12 @@ use crate::state::reply::{Rejection, Reply};
 pub(super) fn create_log(tx: &mut Transaction<'_>, shards: u8, replication: u8) -> CommandResult {
     check_size(shards.into(), CommandLimit::Shards, MAX_SHARDS.into())?;
     if tx.view.log_layout().is_none() {
-        let layout = LogLayout::new(shards, replication, tx.origin.node);
+        let mut layout = LogLayout::new(shards, replication, tx.origin.node);
+        if shards > 1 && tx.view.cluster_version() >= 4 {
+            let map = ShardMap::spread(shards);
+            layout.extend_to(map.shard_count(), tx.origin.node);
+            tx.emit(Change::ShardMapSet(Box::new(map)));
+        }
         tx.emit(Change::LogLayoutSet(layout));
     }
     Ok(Reply::Done)

@@ -30,7 +30,9 @@ use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
-use crate::object::{ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Relocation};
+use crate::object::{
+    ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Partitioning, Relocation,
+};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::retained::replaced::RetainedId;
@@ -125,6 +127,7 @@ pub(in crate::state) enum Chunk {
     LogLimits(Box<LogLimits>),
     RetainedWrites(Vec<(u16, Timestamp)>),
     ShardMap(Box<ShardMap>),
+    Partitionings(Vec<(ObjectId, Partitioning)>),
 }
 
 /// The parts of the state that are not tables.

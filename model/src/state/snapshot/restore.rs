@@ -214,6 +214,7 @@ impl Restorer {
             Chunk::Objects(rows) => self.view.catalog.restore(rows),
             Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),
             Chunk::ObjectUsages(rows) => self.view.catalog.usages.extend(rows),
+            Chunk::Partitionings(rows) => self.view.catalog.restore_partitionings(rows),
             Chunk::Relocations(rows) => self.view.catalog.relocations.extend(rows),
             Chunk::LastObjectId(id) => self.view.catalog.last_id.set(Some(id)),
             Chunk::ApiKeys(rows) => self.view.api_keys.extend(rows),

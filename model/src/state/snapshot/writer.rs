@@ -143,6 +143,7 @@ fn chunks(
         boxed(row_batches(&view.catalog.objects).map(Chunk::Objects)),
         boxed(row_batches(&view.catalog.statuses).map(Chunk::ObjectStatuses)),
         boxed(row_batches(&view.catalog.usages).map(Chunk::ObjectUsages)),
+        boxed(row_batches(&view.catalog.partitionings).map(Chunk::Partitionings)),
         boxed(row_batches(&view.catalog.relocations).map(Chunk::Relocations)),
         boxed(view.catalog.last_id.get().copied().map(Chunk::LastObjectId)),
         boxed(clients.into_iter().flatten()),

@@ -4,6 +4,7 @@ use super::*;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::alarm_history::{AlarmId, AlarmPeriod, MAX_ALARM_PERIODS};
 use crate::cluster::log_limits::{CoreDisk, LogLimitsUpdate};
+use crate::ids::ObjectId;
 
 fn create_log(shards: u8) -> Command {
     Command::CreateLog {
@@ -20,7 +21,7 @@ fn log_is_created_once_and_within_the_shard_limit() {
     cluster.accepts(create_log(2));
     cluster.accepts(create_log(5));
     let restored = cluster.snapshot_round_trip();
-    assert_eq!(restored.view().object_shard().unwrap(), 2);
+    assert_eq!(restored.view().shard_of_object(ObjectId::DELAYED), Some(2));
 }
 
 #[test]

@@ -123,9 +123,9 @@ pub struct ConnectorInfo {
     pub editions: Vec<EditionInfo>,
     /// Whether an operator has paused it.
     pub paused: bool,
-    /// The node that runs it; null if no node serves clients.
+    /// The node that runs it, or its first open partition; null if no node serves clients.
     pub node: Option<String>,
-    /// What that node reports; null if it did not respond, or has yet to start the worker.
+    /// What its workers report, added up; null if none has started, or their nodes did not respond.
     pub worker: Option<WorkerInfo>,
     /// What is unsafe about its settings; null if nothing is.
     #[serde(default)]

@@ -62,6 +62,10 @@ pub struct ObjectSettings {
     /// Queues only: unacknowledged messages that each consumer gets, from 1 (the default) to 65535.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefetch: Option<u16>,
+    /// Queues and sinks: into how many parts the publishers are divided, from 1 (the default) to 32.
+    /// The parts are stored on different shards, and each has its own worker in a sink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u8>,
     /// Queues only: whether to keep each publisher's order (default false). Fixed after creation.
     pub ordered: Option<bool>,
     /// Queues only: time for a consumer to acknowledge a message (default `30s`).
@@ -131,8 +135,11 @@ pub struct ObjectInfo {
     pub delivery: Option<DeliverySettings>,
     /// Null unless it is a sink or source.
     pub connector: Option<ConnectorInfo>,
-    /// Any of `paused`, `failing`, `starting`, `filling`, `full`, `dropping`, `lagging` and
-    /// `dead_letters`; empty if it needs no attention.
+    /// Those that can hold messages, oldest first. Release 0.3 does not report them.
+    #[serde(default)]
+    pub partitions: Vec<PartitionInfo>,
+    /// Any of `paused`, `failing`, `starting`, `repartitioning`, `filling`, `full`, `dropping`,
+    /// `lagging` and `dead_letters`; empty if it needs no attention.
     pub status: Vec<String>,
     /// What it holds; null if the message log did not respond.
     pub stats: Option<ObjectStatistics>,
@@ -144,6 +151,44 @@ pub struct ObjectInfo {
     /// Up to three publishers of its dead letters, the largest first.
     #[serde(default)]
     pub dead_letter_publishers: Vec<PublisherShare>,
+}
+
+/// The part of an object that has the messages of some of its publishers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PartitionInfo {
+    /// Its number, which no other partition of the object ever gets.
+    pub number: u8,
+    /// The shard of the message log that stores it.
+    pub shard: u8,
+    /// Its state.
+    pub state: PartitionState,
+    /// Number of messages, apart from dead letters; null if its shard did not respond.
+    pub messages: Option<u64>,
+    /// The node that runs its worker; null unless it has one.
+    pub node: Option<String>,
+}
+
+/// `open` takes and delivers messages. After a change in the number of partitions, the former ones are
+/// `closing` until they have delivered theirs, and then `drained` while they have dead letters. New
+/// ones that keep an order are `held` meanwhile: they take messages, but deliver none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PartitionState {
+    Open,
+    Held,
+    Closing,
+    Drained,
+}
+
+impl fmt::Display for PartitionState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Open => "open",
+            Self::Held => "held",
+            Self::Closing => "closing",
+            Self::Drained => "drained",
+        })
+    }
 }
 
 /// The part of an object that one publisher holds. Names are cut to 256 bytes.
@@ -276,7 +321,7 @@ pub struct BulkResult {
 /// selected messages can be short, or even empty, before the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StoredMessagePage {
-    /// The messages, in the order in which they were stored.
+    /// The messages of each partition, in the order in which they were stored.
     pub messages: Vec<StoredMessageInfo>,
     /// Total number of messages, including those that are not selected.
     pub total: u64,

@@ -10,6 +10,9 @@ pub struct SessionShards {
     pub current: Vec<u8>,
     /// The numbers of those that a resize has replaced. They keep what is yet to be consumed.
     pub closed: Vec<u8>,
+    /// The shards that store streams, queues and sinks. A resize adds to them, up to 16.
+    #[serde(default)]
+    pub objects: Vec<u8>,
     /// How many more shards this cluster can create. A resize to N creates N.
     pub available: u8,
     /// Null unless a resize is in progress.

@@ -67,7 +67,7 @@ pub(super) fn limit_alarms(limits: &LogLimits) -> Vec<Alarm> {
              `sessions.max_log_bytes` or the limits of the largest streams, queues and sinks.",
         ));
     }
-    if limits.caps_objects {
+    if !limits.capping_shards.is_empty() {
         let megabytes = budget.objects >> 20;
         alarms.push(alarm(
             "objects_exceed_disk",

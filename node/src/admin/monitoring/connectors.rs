@@ -1,6 +1,7 @@
 //! The metrics and alarms of the sinks and sources that this node runs. A sink's lag and dead letters
 //! are in `objects`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::ConstCounter;
@@ -11,6 +12,7 @@ use quorate_model::object::Object;
 use quorate_model::state::view::ClusterView;
 
 use super::alarm::alarm;
+use super::objects;
 use super::scrape::Scrape;
 use crate::admin::local_node::LocalNode;
 
@@ -65,11 +67,12 @@ const SINK_GAUGES: [Metric; 3] = [
 /// The error itself is left out, because alarms can be read without a quorum's confirmation of the key.
 pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
     let mut alarms = Vec::new();
+    let mut named = BTreeSet::new();
     for (Object { name, spec, .. }, status) in node.worker_statuses() {
         let is_failing =
             matches!(status.state, State::Failing(since) if since.elapsed() >= ALARM_DELAY);
-        if is_failing && alarms.len() < MAX_ALARMS {
-            let kind = spec.kind();
+        let kind = spec.kind();
+        if is_failing && alarms.len() < MAX_ALARMS && named.insert((kind, name.clone())) {
             alarms.push(
                 alarm(
                     "connector_failing",
@@ -111,13 +114,10 @@ pub(super) fn unsupported_alarms(node: &LocalNode) -> Vec<Alarm> {
 }
 
 pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
     let mut rows = Vec::new();
     for (object, status) in node.worker_statuses() {
-        let labels = [
-            ("kind", object.spec.kind().to_string()),
-            ("name", object.name.to_string()),
-        ];
-        rows.push((labels, status));
+        rows.push((objects::labels(&catalog, &object), status));
     }
     let is_failing = |status: &Status| i64::from(matches!(status.state, State::Failing(_)));
     scrape.family(

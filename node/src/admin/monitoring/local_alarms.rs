@@ -84,13 +84,14 @@ pub(super) fn scans(broker: &BrokerAdmin) -> Vec<Alarm> {
 }
 
 pub(super) fn saturation(broker: &BrokerAdmin, cluster: &ClusterHandle) -> Vec<Alarm> {
-    let mut object_shard = None;
-    cluster.view(|view| object_shard = view.object_shard());
     let shards = broker.metrics().health.saturated_shards().into_iter();
     let alarms = shards.map(|shard| {
-        let action = if object_shard == Some(shard) {
-            "Look for a flooding client on the console's traffic page. Otherwise capture fewer \
-             topics in streams, queues and sinks, or give the cores faster disks and CPUs."
+        let mut stores_objects = false;
+        cluster.view(|view| stores_objects = view.is_object_shard(shard));
+        let action = if stores_objects {
+            "Look for a flooding client on the console's traffic page. Otherwise add cores, run \
+             `quorate cluster resize --shards N` with their number, and give the busiest queues \
+             and sinks as many `--partitions`."
         } else {
             "Look for a flooding client on the console's traffic page. Otherwise add cores, and \
              run `quorate cluster resize --shards N` with their number."

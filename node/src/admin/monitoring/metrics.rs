@@ -1,6 +1,7 @@
 //! The node's Prometheus metrics: `/metrics`. Each is declared once, with its name, help text and
 //! source. The values are read from memory on each scrape, so they are available without a quorum.
 
+use quorate_model::ids::ObjectId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -243,7 +244,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
          not (0).",
         u64::from(disk == Some(DiskState::Slow)),
     );
-    let objects = node.object_tables();
+    let objects = node.object_tables(ObjectId::DELAYED);
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
@@ -269,12 +270,16 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
         );
     });
     let mut shards = node.shards();
-    if let Some(shard) = shards.iter().find(|shard| shard.stores_objects) {
+    let object_shards = shards.iter().filter(|shard| shard.stores_objects);
+    if let Some(bytes) = object_shards
+        .map(|shard| shard.bytes)
+        .reduce(u64::saturating_add)
+    {
         scrape.gauge(
             "quorate_object_shard_size_bytes",
             "Approximate size of this core's log of streams, queues and delayed messages before \
              compression, in bytes.",
-            shard.bytes,
+            bytes,
         );
     }
     scrape.gauge(
@@ -464,7 +469,7 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
         "quorate_object_shard_full",
         "Whether streams, queues and delayed publishes refuse messages for lack of disk space (1) \
          or not (0).",
-        u64::from(view.has_alarm(&LogAlarm::NoDiskForObjects)),
+        u64::from(view.alarms().any(LogAlarm::is_about_objects)),
     );
     let alarms = |is_counted: fn(&&LogAlarm) -> bool| view.alarms().filter(is_counted).count();
     scrape.gauge(

@@ -1,18 +1,17 @@
 //! The metrics and alarms of streams, queues, sinks and delayed messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_admin::api::Severity::{Critical, Warning};
 use quorate_admin::api::{Alarm, PublisherShare, Severity};
 use quorate_broker::ReaderLag;
-use quorate_core::CoreNode;
 use quorate_model::ids::ObjectId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::message_log::objects::ObjectStats;
 use quorate_model::object::{
-    Catalog, Fill, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow,
+    Catalog, Fill, Object, ObjectKind, ObjectStatus, ObjectUsage, Overflow, Partition,
 };
 
 use super::alarm::alarm;
@@ -174,8 +173,8 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
     let mut is_capped = false;
     node.cluster.view(|view| {
         catalog = view.catalog().clone();
-        lacks_disk = view.has_alarm(&LogAlarm::NoDiskForObjects);
-        is_capped = view.log_limits().caps_objects;
+        lacks_disk = view.alarms().any(LogAlarm::is_about_objects);
+        is_capped = !view.log_limits().capping_shards.is_empty();
     });
     let mut alarms = Vec::new();
     if lacks_disk {
@@ -192,16 +191,22 @@ pub(super) fn alarms(node: &LocalNode, publishers: Publishers) -> Vec<Alarm> {
         catalog.usage(ObjectId::DELAYED),
         publishers,
     ));
-    let mut ids: BTreeSet<ObjectId> = catalog.statuses().map(|(id, _)| id).collect();
-    ids.extend(catalog.usages().map(|(id, _)| id));
+    let mut ids: BTreeSet<ObjectId> = catalog.statuses().map(|(id, _)| id.object()).collect();
+    ids.extend(catalog.usages().map(|(id, _)| id.object()));
     let objects = ids.into_iter().filter_map(|id| catalog.get(id));
-    let states: Vec<State<'_>> = objects
-        .map(|object| State {
+    let overall = Vec::from_iter(objects.map(|object| {
+        (
             object,
-            status: catalog.status(object.id),
-            usage: catalog.usage(object.id),
-        })
-        .collect();
+            catalog.overall_status(object.id),
+            catalog.overall_usage(object.id),
+        )
+    }));
+    let states = overall.iter().map(|(object, status, usage)| State {
+        object,
+        status,
+        usage,
+    });
+    let states = Vec::from_iter(states);
     for condition in &CONDITIONS {
         let states = states.iter().copied();
         let affected = states.filter(|state| (condition.holds)(*state));
@@ -298,9 +303,23 @@ fn delayed_alarm(
     Some(alarm("delayed_quota_full", severity, summary, action))
 }
 
-/// The source of one object's series.
+pub(super) type Labels = Vec<(&'static str, String)>;
+
+/// Only an object that has had several partitions has a series for each.
+pub(super) fn labels(catalog: &Catalog, partition: &Object) -> Labels {
+    let mut labels = vec![
+        ("kind", partition.spec.kind().to_string()),
+        ("name", partition.name.to_string()),
+    ];
+    if catalog.partitions_of(partition.id).nth(1).is_some() {
+        labels.push(("partition", partition.id.partition_number().to_string()));
+    }
+    labels
+}
+
+/// The source of one partition's series.
 struct Row<'a> {
-    labels: [(&'static str, String); 2],
+    labels: Labels,
     max_bytes: u64,
     age_ms: u64,
     stats: ObjectStats,
@@ -373,22 +392,29 @@ const COUNTERS: [Metric; 3] = [
     ),
 ];
 
-/// Only the cores with a replica of the object shard export these.
+/// Each core exports those of the partitions that it stores.
 pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
-    let Some(tables) = node.core().ok().and_then(CoreNode::object_tables) else {
+    let Ok(core) = node.core() else {
         return;
     };
     let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
     let now = node.cluster.clock().now();
+    let mut tables_by_shard = BTreeMap::new();
     let mut rows = Vec::new();
-    for object in catalog.iter() {
+    for Partition { object, shard, .. } in catalog
+        .iter()
+        .flat_map(|object| catalog.partitions_of(object.id))
+    {
+        let tables = tables_by_shard
+            .entry(*shard)
+            .or_insert_with(|| core.object_tables(object.id));
+        let Some(tables) = tables else {
+            continue;
+        };
         let stats = tables.stats(object.id);
         let limited = catalog.stream_of(&object.spec).unwrap_or(object);
         rows.push(Row {
-            labels: [
-                ("kind", object.spec.kind().to_string()),
-                ("name", object.name.to_string()),
-            ],
+            labels: labels(&catalog, object),
             max_bytes: limited.spec.max_bytes,
             age_ms: stats.oldest.map_or(0, |oldest| now.millis_since(oldest)),
             stats,
@@ -408,11 +434,13 @@ pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         scrape.family(name, help, series);
     }
     usage_metrics(scrape, &rows);
-    scrape.gauge(
-        "quorate_delayed_messages",
-        "Number of delayed messages that have not been published yet.",
-        tables.stats(ObjectId::DELAYED).held.messages,
-    );
+    if let Some(tables) = core.object_tables(ObjectId::DELAYED) {
+        scrape.gauge(
+            "quorate_delayed_messages",
+            "Number of delayed messages that have not been published yet.",
+            tables.stats(ObjectId::DELAYED).held.messages,
+        );
+    }
 }
 
 /// The publishers' names are not labels, because a scrape needs no credentials.

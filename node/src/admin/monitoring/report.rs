@@ -1,5 +1,6 @@
 //! A node's report on itself, from which the topology, the alarms and the statistics are derived.
 
+use quorate_model::limits::MAX_SHARDS;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -73,8 +74,10 @@ pub(super) struct Activity {
 pub(super) struct CoreReport {
     /// Indexed by shard number.
     pub(super) shards: BTreeMap<u8, ShardReplica>,
-    /// The number of the shard that stores streams and queues.
+    /// The first shard that stores streams and queues, and the only one that 0.3 knows.
     pub(super) object_shard: Option<u8>,
+    #[serde(default)]
+    pub(super) object_shards: Vec<u8>,
     /// The shards that a resize has closed.
     #[serde(default)]
     pub(super) closed_shards: Vec<u8>,
@@ -104,7 +107,11 @@ pub(super) struct Backlog {
 impl CoreReport {
     pub(super) fn session_shards(&self) -> impl Iterator<Item = (&u8, &ShardReplica)> {
         let shards = self.shards.iter();
-        shards.filter(|(shard, _)| Some(**shard) != self.object_shard)
+        shards.filter(|(shard, _)| !self.stores_objects(**shard))
+    }
+
+    pub(super) fn stores_objects(&self, shard: u8) -> bool {
+        self.object_shard == Some(shard) || self.object_shards.contains(&shard)
     }
 }
 
@@ -250,7 +257,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         backlogs.insert(measured.shard, Backlog { messages, bytes });
     }
     let led_groups = led_groups(core);
-    let objects = core.object_tables();
+    let objects = core.object_tables(ObjectId::DELAYED);
     let locked_users = local_policy(node).map_or(0, |policy| node.files.locked_users(&policy));
     let backup_alarm = backups::overdue_alarm(node);
     let report = core.core()?.read_stale(|state| {
@@ -263,7 +270,10 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         };
         CoreReport {
             shards,
-            object_shard: state.view().object_shard(),
+            object_shard: state.view().shard_of_object(ObjectId::DELAYED),
+            object_shards: (0..=MAX_SHARDS)
+                .filter(|shard| state.view().is_object_shard(*shard))
+                .collect(),
             closed_shards: state
                 .view()
                 .shard_map()

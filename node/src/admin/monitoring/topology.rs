@@ -238,10 +238,14 @@ fn assemble(
 
 fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
     let mut shards = BTreeMap::<u8, Vec<_>>::new();
-    let mut object_shard = None;
+    let mut object_shards = BTreeSet::<u8>::new();
     let mut closed = BTreeSet::<u8>::new();
     for core in reports.filter_map(|report| report.core.as_ref()) {
-        object_shard = object_shard.or(core.object_shard);
+        object_shards.extend(
+            core.shards
+                .keys()
+                .filter(|shard| core.stores_objects(**shard)),
+        );
         closed.extend(&core.closed_shards);
         for (shard, replica) in &core.shards {
             shards.entry(*shard).or_default().push(replica.clone());
@@ -256,7 +260,7 @@ fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
             .map(|replica| replica.node.clone());
         ShardInfo {
             shard,
-            stores_objects: object_shard == Some(shard),
+            stores_objects: object_shards.contains(&shard),
             is_closed: closed.contains(&shard),
             leader,
             replicas,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_admin::api::{BulkQuery, BulkResult, MessageSelector, Problem};
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{BulkAction, MessageFilter, Selection};
-use quorate_model::object::ObjectKind;
+use quorate_model::object::{ObjectKind, PartitionOffset};
 
 use super::catalog;
 use super::messages::Scan;
@@ -106,17 +106,15 @@ async fn run_on(
             .await;
         return Err(problem.with_hint("a part may have taken effect; repeat the command"));
     }
-    let Scan {
-        remaining, count, ..
-    } = scan;
+    let count = scan.count;
     if count > 0 {
         node.audit(caller, audit_action, format!("{target}, count: {count}"))
             .await;
     }
-    let next = format!("{}-{}", remaining.start.get(), remaining.end.get());
+    let next = format!("{}-{}", scan.remaining.start, scan.remaining.end);
     Ok(BulkResult {
         count,
-        next: (!remaining.is_empty()).then_some(next),
+        next: (!scan.is_done()).then_some(next),
     })
 }
 
@@ -148,7 +146,7 @@ async fn count(node: &LocalNode, place: &str, mut scan: Scan) -> Result<Loss, Pr
     let result = scan
         .run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
         .await;
-    let is_complete = result.is_ok() && scan.remaining.is_empty();
+    let is_complete = result.is_ok() && scan.is_done();
     if !is_complete && scan.count == 0 {
         return Err(uncounted());
     }
@@ -158,10 +156,17 @@ async fn count(node: &LocalNode, place: &str, mut scan: Scan) -> Result<Loss, Pr
     }))
 }
 
-fn parse_range(text: &str) -> Result<Range<Offset>, Problem> {
-    let parse = |number: &str| number.parse().ok().map(Offset::new);
+fn parse_range(text: &str) -> Result<Range<PartitionOffset>, Problem> {
+    let parse = |number: &str| {
+        number
+            .parse()
+            .ok()
+            .map(Offset::new)
+            .map(PartitionOffset::unpack)
+    };
     let bounds = text.split_once('-');
     let range = bounds.and_then(|(start, end)| Some(parse(start)?..parse(end)?));
+    let range = range.filter(|range| range.start.number == range.end.number);
     range.ok_or_else(|| Problem::usage(format!("{text:?} is not the `next` of a response")))
 }
 

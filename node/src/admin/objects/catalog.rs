@@ -3,18 +3,22 @@
 //! Reads use this node's view. A change returns only once the visibility watermark has passed it,
 //! so a new object captures every publish that is acknowledged afterwards.
 
+use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
     Code, ConnectorInfo, MessageCount, ObjectInfo, ObjectPage, ObjectSettings, ObjectStatistics,
-    Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
+    PartitionInfo, PartitionState, Problem, TestOptions, UpdateOptions, WorkerInfo, WorkerState,
 };
 use quorate_connectors::escaping;
+use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::message_log::objects::{ObjectStats, PendingAction};
 use quorate_model::object::{
     Catalog, CatalogCommand, CatalogRejection, Object, ObjectKind, ObjectStatus, ObjectUsage,
+    Partition, Phase,
 };
 use quorate_model::state::command::Command;
 use tokio::time::timeout;
@@ -100,16 +104,47 @@ pub(super) async fn show(
 }
 
 async fn describe(node: &LocalNode, catalog: &Catalog, objects: &[&Object]) -> Vec<ObjectInfo> {
-    let stats = available_stats(node, objects);
+    let stats = available_stats(node, catalog, objects);
     let (stats, mut workers) = tokio::join!(stats, workers::statuses(node, objects));
-    let mut stats = stats.into_iter();
+    let nodes = workers::nodes_of(node, objects);
     let mut infos = Vec::new();
     for object in objects {
-        let stats = stats.next();
-        let connector = connector_info(node, object, workers.remove(&object.id.get()));
-        infos.push(object_info(node, catalog, object, stats, connector));
+        let ids = Vec::from_iter(catalog.partitions_of(object.id).map(Partition::id));
+        let all_stats: Option<Vec<_>> = ids.iter().map(|id| stats.get(id).copied()).collect();
+        let worker = workers::combine(ids.iter().filter_map(|id| workers.remove(&id.get())));
+        let partitions = catalog.live_partitions_of(object.id);
+        let partitions = Vec::from_iter(partitions.map(|partition| {
+            let id = partition.id();
+            partition_info(node, partition, stats.get(&id), nodes.get(&id).copied())
+        }));
+        let connector = connector_info(node, object, worker, &partitions);
+        let stats = all_stats.map(messages::total);
+        infos.push(object_info(
+            node, catalog, object, stats, connector, partitions,
+        ));
     }
     infos
+}
+
+fn partition_info(
+    node: &LocalNode,
+    partition: &Partition,
+    stats: Option<&ObjectStats>,
+    worker: Option<NodeId>,
+) -> PartitionInfo {
+    let shard = node.view(|view| view.shard_of_object(partition.id()));
+    PartitionInfo {
+        number: partition.id().partition_number(),
+        shard: shard.ok().flatten().unwrap_or_default(),
+        state: match partition.phase {
+            Phase::Open if partition.is_held => PartitionState::Held,
+            Phase::Open => PartitionState::Open,
+            Phase::Closing => PartitionState::Closing,
+            Phase::Drained | Phase::Empty => PartitionState::Drained,
+        },
+        messages: stats.map(|stats| stats.held.messages - stats.dead_letters),
+        node: worker.map(node.node_names()),
+    }
 }
 
 pub(super) async fn create(
@@ -262,13 +297,27 @@ async fn commit(node: &LocalNode, caller: &Caller, change: Change) -> Result<(),
     confirm(node, revision).await.map(drop)
 }
 
-/// Empty if the object shard is unavailable.
-async fn available_stats(node: &LocalNode, objects: &[&Object]) -> Vec<ObjectStats> {
-    let ids = objects.iter().map(|object| object.id).collect();
-    match timeout(STATS_TIMEOUT, messages::stats(node, ids)).await {
-        Ok(Ok(stats)) => stats,
-        Ok(Err(_)) | Err(_) => Vec::new(),
+/// By partition. Lacks those whose shards are unavailable.
+async fn available_stats(
+    node: &LocalNode,
+    catalog: &Catalog,
+    objects: &[&Object],
+) -> BTreeMap<ObjectId, ObjectStats> {
+    let partitions = objects
+        .iter()
+        .flat_map(|object| catalog.partitions_of(object.id));
+    let ids = Vec::from_iter(partitions.map(Partition::id));
+    let mut requests = Vec::new();
+    for request in messages::stats_requests(node, ids) {
+        requests.push(timeout(STATS_TIMEOUT, request));
     }
+    let responses = join_all(requests).await;
+    responses
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flatten()
+        .collect()
 }
 
 fn object_info(
@@ -277,12 +326,13 @@ fn object_info(
     object: &Object,
     stats: Option<ObjectStats>,
     connector: Option<ConnectorInfo>,
+    partitions: Vec<PartitionInfo>,
 ) -> ObjectInfo {
     let spec = &object.spec;
     let now = node.cluster.clock().now();
     let is_stream = spec.kind() == ObjectKind::Stream;
-    let status = catalog.status(object.id);
-    let usage = catalog.usage(object.id);
+    let status = &catalog.overall_status(object.id);
+    let usage = &catalog.overall_usage(object.id);
     ObjectInfo {
         id: object.id.get(),
         kind: settings::kind_info(spec.kind()),
@@ -296,7 +346,8 @@ fn object_info(
         overflow: settings::overflow_info(spec.overflow),
         original_topics: spec.original_topics(),
         delivery: settings::delivery_info(spec),
-        status: status_info(status, usage, connector.as_ref()),
+        status: status_info(status, usage, connector.as_ref(), &partitions),
+        partitions,
         connector,
         stats: stats.map(|stats| ObjectStatistics {
             messages: stats.held.messages - stats.dead_letters,
@@ -327,7 +378,10 @@ fn connector_info(
     node: &LocalNode,
     object: &Object,
     worker: Option<WorkerInfo>,
+    partitions: &[PartitionInfo],
 ) -> Option<ConnectorInfo> {
+    let is_open =
+        |info: &&PartitionInfo| matches!(info.state, PartitionState::Open | PartitionState::Held);
     let connector = object.spec.connector()?;
     let options = escaping::explicit_options(connector);
     Some(ConnectorInfo {
@@ -341,7 +395,10 @@ fn connector_info(
         editions: edits::edition_infos(node, &object.spec),
         paused: connector.is_paused,
         stream: object.spec.input_stream().map(ToString::to_string),
-        node: workers::node_of(node, object).map(node.node_names()),
+        node: partitions
+            .iter()
+            .find(is_open)
+            .and_then(|info| info.node.clone()),
         worker,
         warning: escaping::warning(connector).map(str::to_owned),
     })
@@ -351,7 +408,9 @@ fn status_info(
     status: &ObjectStatus,
     usage: &ObjectUsage,
     connector: Option<&ConnectorInfo>,
+    partitions: &[PartitionInfo],
 ) -> Vec<String> {
+    let is_closing = |partition: &PartitionInfo| partition.state == PartitionState::Closing;
     let state = connector.map(|connector| match &connector.worker {
         _ if connector.paused => WorkerState::Paused,
         Some(worker) => worker.state,
@@ -361,6 +420,7 @@ fn status_info(
         ("paused", state == Some(WorkerState::Paused)),
         ("failing", state == Some(WorkerState::Failing)),
         ("starting", state == Some(WorkerState::Starting)),
+        ("repartitioning", partitions.iter().any(is_closing)),
         ("filling", publishers::full_in_secs(status, usage).is_some()),
         ("full", status.is_refusing()),
         ("dropping", status.is_dropping),

@@ -4,7 +4,7 @@ use quorate_admin::api::{EditPreview, EditionInfo, MessagePreview, ObjectSetting
 use quorate_connectors::edit::{self, Preview};
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::objects::{ListRequest, ObjectRequest, ObjectResponse, Selection};
-use quorate_model::object::{CatalogCommand, ObjectKind, ObjectSpec, StreamStart};
+use quorate_model::object::{CatalogCommand, ObjectKind, ObjectSpec, PartitionOffset};
 
 use super::declarations::Change;
 use super::messages::{self, malformed_response};
@@ -66,7 +66,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Ends the new editions at the end of the object shard. This is the last step before the commit,
+/// Ends the new editions at the end of each partition. This is the last step before the commit,
 /// because the messages in between already get the new rule.
 pub(super) async fn set_boundaries(
     node: &LocalNode,
@@ -77,11 +77,11 @@ pub(super) async fn set_boundaries(
             && let CatalogCommand::Update { id, spec, .. } = &mut change.command
             && let Some(edition) = spec.sink_mut().and_then(|sink| sink.earlier.last_mut())
         {
-            let request = ObjectRequest::Seek(*id, StreamStart::Latest);
-            let ObjectResponse::Seek(Ok(end)) = messages::read(node, request).await? else {
-                return Err(malformed_response());
-            };
-            edition.end = end.shard_offset;
+            edition.ends.clear();
+            for partition in messages::partitions(node, *id)? {
+                let end = messages::end_offset(node, partition).await?;
+                edition.ends.push(PartitionOffset::new(partition, end));
+            }
             edition.replaced = node.cluster.clock().now();
         }
     }
@@ -121,8 +121,15 @@ pub(super) async fn preview(
     };
     edit::reprocess_waiting(&sink.spec, &mut spec);
 
+    let stats = messages::partition_stats(node, sink.id).await?;
+    let oldest = stats
+        .iter()
+        .filter_map(|(id, stats)| Some((stats.oldest?, *id)))
+        .min();
+    let partition = oldest.map_or(stats[0].0, |(_, id)| id);
+    let stats = messages::total(stats.into_iter().map(|(_, stats)| stats));
     let request = ObjectRequest::List(ListRequest {
-        object: sink.id,
+        object: partition,
         selection: Selection::Waiting,
         from: Offset::default(),
         limit: PREVIEWED_MESSAGES,
@@ -130,20 +137,19 @@ pub(super) async fn preview(
     let ObjectResponse::List(listing) = messages::read(node, request).await? else {
         return Err(malformed_response());
     };
-    let mut stats = messages::stats(node, vec![sink.id]).await?;
-    let stats = stats.pop().ok_or_else(malformed_response)?;
-
     let node_name = node.config.node.name.as_str().to_owned();
     let clock = node.cluster.clock_offset();
     let now = node.cluster.clock().now();
     let messages = blocking(move || {
-        let old = Preview::new(&sink.spec, &node_name, clock, now).map_err(Problem::usage)?;
-        let new = Preview::new(&spec, &node_name, clock, now).map_err(Problem::usage)?;
+        let number = partition.partition_number();
+        let old =
+            Preview::new(&sink.spec, number, &node_name, clock, now).map_err(Problem::usage)?;
+        let new = Preview::new(&spec, number, &node_name, clock, now).map_err(Problem::usage)?;
         let mut messages = Vec::new();
         for (message, row) in listing.batch.messages().zip(&listing.pending) {
             let is_retry = row.is_some();
             messages.push(MessagePreview {
-                id: message.offset.to_string(),
+                id: PartitionOffset::new(partition, message.offset).to_string(),
                 topic: message.topic.to_owned(),
                 old: rules::result_info(old.outcome(&message, is_retry)),
                 new: rules::result_info(new.outcome(&message, is_retry)),

@@ -9,7 +9,7 @@ use quorate_model::message_log::objects::{
 };
 use quorate_model::object::{
     Catalog, CatalogCommand, DeliveryTopic, Object, ObjectFilter, ObjectKind, ObjectSpec, Overflow,
-    StreamStart, stored_filter,
+    PartitionOffset, StreamStart, stored_filter,
 };
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
@@ -36,6 +36,7 @@ pub(super) async fn of_changes(
             | CatalogCommand::PruneEditions { .. }
             | CatalogCommand::SetStatus { .. }
             | CatalogCommand::Relocate { .. }
+            | CatalogCommand::SetPhase { .. }
             | CatalogCommand::SetUsage { .. } => continue,
         };
         if let Some(object) = catalog.get(id) {
@@ -100,9 +101,12 @@ async fn of_update(
         };
     }
     if let Some(age_ms) = lower_age_ms {
-        removed = older_than(node, object.id, &stats, age_ms)
-            .await?
-            .max(removed);
+        let mut too_old = 0;
+        let partitions = messages::partition_stats(node, object.id).await;
+        for (id, stats) in partitions.map_err(|_| uncounted())? {
+            too_old += older_than(node, id, &stats, age_ms).await?;
+        }
+        removed = removed.max(too_old);
     }
     let label = label(object);
     let mut loss = Loss::new(removed, |messages| {
@@ -117,11 +121,14 @@ async fn of_update(
     Ok(loss)
 }
 
-/// The statistics do not tell the size of the dead letters, but a replica of the object shard does.
-/// `None` if this node has none, or if it disagrees with `stats`.
+/// The statistics do not tell the size of the dead letters, but the replicas of its shards do.
+/// `None` if this node lacks any, or if it disagrees with `stats`.
 fn local_dead_letters(node: &LocalNode, id: ObjectId, stats: &ObjectStats) -> Option<Amount> {
-    let tables = node.core().ok()?.object_tables()?;
-    let dead_letters = tables.dead_letters(id);
+    let mut dead_letters = Amount::default();
+    for partition in messages::partitions(node, id).ok()? {
+        let tables = node.core().ok()?.object_tables(partition)?;
+        dead_letters = dead_letters + tables.dead_letters(partition);
+    }
     let agrees =
         dead_letters.messages == stats.dead_letters && dead_letters.bytes <= stats.held.bytes;
     agrees.then_some(dead_letters)
@@ -239,8 +246,12 @@ pub(super) async fn of_pending(
     };
     let offset = id.map(messages::parse_id).transpose()?;
     let count = match offset {
-        Some(offset) => {
-            let found = first(node, object, selection, offset).await?;
+        Some(PartitionOffset { number, offset }) => {
+            let partition = object.partition(number);
+            if !messages::partitions(node, object)?.contains(&partition) {
+                return Ok(Loss::default());
+            }
+            let found = first(node, partition, selection, offset).await?;
             u64::from(found.is_some_and(|(found, _)| found == offset))
         }
         None if selection == Selection::DeadLetters => stats(node, object).await?.dead_letters,
@@ -272,10 +283,7 @@ async fn first(
 }
 
 async fn stats(node: &LocalNode, id: ObjectId) -> Result<ObjectStats, Problem> {
-    let mut stats = messages::stats(node, vec![id])
-        .await
-        .map_err(|_| uncounted())?;
-    stats.pop().ok_or_else(malformed_response)
+    messages::stats(node, id).await.map_err(|_| uncounted())
 }
 
 async fn read(node: &LocalNode, request: ObjectRequest) -> Result<ObjectResponse, Problem> {

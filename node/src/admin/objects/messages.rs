@@ -1,8 +1,11 @@
-//! Reads the messages of the object shard, and retries, purges or cancels pending ones.
+//! Reads the messages of objects, and retries, purges or cancels pending ones. To operators, an
+//! object's partitions form one list, in the order of their numbers.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
     Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo, StoredMessagePage,
@@ -14,7 +17,7 @@ use quorate_model::message_log::objects::{
     ObjectTables, Pending, PendingAction, Search, Selection,
 };
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::object::{ObjectKind, StreamStart};
+use quorate_model::object::{ObjectKind, Partition, PartitionOffset, StreamStart};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::access::try_again;
@@ -62,18 +65,83 @@ pub(super) fn malformed_response() -> Problem {
     Problem::new(Code::Internal, "the message log sent a malformed response")
 }
 
-/// In the order of `ids`.
-pub(super) async fn stats(
+/// Those that can hold messages, in ascending order.
+pub(super) fn partitions(node: &LocalNode, object: ObjectId) -> Result<Vec<ObjectId>, Problem> {
+    let live = node.view(|view| {
+        Vec::from_iter(view.catalog().live_partitions_of(object).map(Partition::id))
+    })?;
+    // The delayed messages have no entry in the catalog.
+    Ok(if live.is_empty() { vec![object] } else { live })
+}
+
+/// The first place at or after `from` in any of `partitions`.
+fn locate(partitions: &[ObjectId], from: PartitionOffset) -> Option<(ObjectId, Offset)> {
+    let id = *partitions
+        .iter()
+        .find(|id| id.partition_number() >= from.number)?;
+    let is_within = id.partition_number() == from.number;
+    Some((
+        id,
+        if is_within {
+            from.offset
+        } else {
+            Offset::default()
+        },
+    ))
+}
+
+/// Where a pass continues that has got to `next` in a partition. `None` stands for its end.
+const fn continuation(partition: ObjectId, next: Option<Offset>) -> PartitionOffset {
+    match next {
+        Some(offset) => PartitionOffset::new(partition, offset),
+        None => PartitionOffset {
+            number: partition.partition_number().saturating_add(1),
+            offset: Offset::new(0),
+        },
+    }
+}
+
+/// One request for each shard that has any of the partitions.
+pub(super) fn stats_requests(
     node: &LocalNode,
-    ids: Vec<ObjectId>,
-) -> Result<Vec<ObjectStats>, Problem> {
-    if ids.is_empty() {
-        return Ok(Vec::new());
+    partitions: impl IntoIterator<Item = ObjectId>,
+) -> Vec<impl Future<Output = Result<Vec<(ObjectId, ObjectStats)>, Problem>>> {
+    let catalog = node.view(|view| view.catalog().clone()).unwrap_or_default();
+    let mut by_shard = BTreeMap::<_, Vec<ObjectId>>::new();
+    for id in partitions {
+        by_shard.entry(catalog.shard_of(id)).or_default().push(id);
     }
-    match read(node, ObjectRequest::Stats(ids)).await? {
-        ObjectResponse::Stats(stats) => Ok(stats),
-        _ => Err(malformed_response()),
-    }
+    let request = |ids: Vec<ObjectId>| async move {
+        match read(node, ObjectRequest::Stats(ids.clone())).await? {
+            ObjectResponse::Stats(stats) if stats.len() == ids.len() => {
+                Ok(ids.into_iter().zip(stats).collect())
+            }
+            _ => Err(malformed_response()),
+        }
+    };
+    by_shard.into_values().map(request).collect()
+}
+
+pub(super) async fn partition_stats(
+    node: &LocalNode,
+    object: ObjectId,
+) -> Result<Vec<(ObjectId, ObjectStats)>, Problem> {
+    let requests = stats_requests(node, partitions(node, object)?);
+    Ok(try_join_all(requests).await?.concat())
+}
+
+/// What the object holds. The counters lack the partitions that are empty for good.
+pub(super) async fn stats(node: &LocalNode, object: ObjectId) -> Result<ObjectStats, Problem> {
+    let all = partition_stats(node, object).await?;
+    Ok(total(all.iter().map(|(_, stats)| *stats)))
+}
+
+pub(super) fn total(partitions: impl IntoIterator<Item = ObjectStats>) -> ObjectStats {
+    let total = partitions.into_iter().reduce(|mut total, stats| {
+        total.include(&stats);
+        total
+    });
+    total.unwrap_or_default()
 }
 
 /// Repeats the core's bounded searches, because `selector` may match few of the messages.
@@ -89,27 +157,29 @@ pub(super) async fn find(
     let deadline = Instant::now() + SEARCH_TIME_LIMIT;
     let clock = node.cluster.clock_offset();
     let mut messages = Vec::new();
-    let mut next = Some(from.unwrap_or_default());
+    let partitions = partitions(node, object)?;
+    let mut next = from.unwrap_or_default();
     let mut bytes = 0;
-    while let Some(from) = next {
+    while let Some((partition, from)) = locate(&partitions, next) {
         let request = ListRequest {
-            object,
+            object: partition,
             selection,
             from,
             limit: page.limit - messages.len() as u32,
         };
         let listing = read_listing(node, request, &filter).await?;
-        next = listing.next;
+        next = continuation(partition, listing.next);
         let is_full = |count: usize, bytes: usize| {
             count >= page.limit as usize || bytes >= PAGE_BYTES as usize
         };
         for (message, pending) in listing.batch.messages().zip(&listing.pending) {
+            let id = PartitionOffset::new(partition, message.offset);
             if is_full(messages.len(), bytes) {
-                next = Some(message.offset);
+                next = id;
                 break;
             }
             bytes += message.topic.len() + message.body.len();
-            let mut info = pending_info(&message, pending.as_ref(), clock)?;
+            let mut info = pending_info(id, &message, pending.as_ref(), clock)?;
             add_hold_reason(node, &message, &mut info)?;
             messages.push(info);
         }
@@ -117,7 +187,7 @@ pub(super) async fn find(
             break;
         }
     }
-    let stats = stats(node, vec![object]).await?.pop().unwrap_or_default();
+    let stats = stats(node, object).await?;
     Ok(StoredMessagePage {
         messages,
         total: match selection {
@@ -125,7 +195,7 @@ pub(super) async fn find(
             Selection::DeadLetters => stats.dead_letters,
         },
         bytes: stats.held.bytes,
-        next: next.map(|offset| offset.get().to_string()),
+        next: locate(&partitions, next).map(|_| next.to_string()),
     })
 }
 
@@ -178,44 +248,71 @@ pub(crate) async fn resolve_matching(
     filter: &MessageFilter,
 ) -> Result<u64, Problem> {
     let mut scan = Scan::new(node, object, selection, filter.clone(), None).await?;
-    while !scan.remaining.is_empty() {
+    while !scan.is_done() {
         scan.step(node, action).await?;
     }
     Ok(scan.count)
 }
 
-/// One pass over the messages of an object. Its end is fixed, so a flood cannot prolong it.
+/// One pass over the messages of an object. The end of each partition is fixed when it gets there, so
+/// a flood cannot prolong it.
 #[derive(Clone)]
 pub(super) struct Scan {
-    object: ObjectId,
+    /// Empty at the end.
+    partitions: Vec<ObjectId>,
     selection: Selection,
     filter: MessageFilter,
-    pub(super) remaining: Range<Offset>,
+    /// Within one partition. The later ones remain too.
+    pub(super) remaining: Range<PartitionOffset>,
     /// The messages that have matched so far.
     pub(super) count: u64,
 }
 
 impl Scan {
-    /// Covers `range`, or else all messages that have been acknowledged.
+    /// Starts with `range`, or else covers all messages that have been acknowledged.
     pub(super) async fn new(
         node: &LocalNode,
         object: ObjectId,
         selection: Selection,
         filter: MessageFilter,
-        range: Option<Range<Offset>>,
+        range: Option<Range<PartitionOffset>>,
     ) -> Result<Self, Problem> {
         check_can_search(node)?;
-        let remaining = match range {
-            Some(range) => range,
-            None => Offset::default()..end_offset(node, object).await?,
-        };
-        Ok(Self {
-            object,
+        let mut scan = Self {
+            partitions: partitions(node, object)?,
             selection,
             filter,
-            remaining,
+            remaining: PartitionOffset::default()..PartitionOffset::default(),
             count: 0,
-        })
+        };
+        match range {
+            Some(range) if !range.is_empty() => scan.remaining = range,
+            Some(range) => {
+                scan.enter(
+                    node,
+                    continuation(object.partition(range.start.number), None),
+                )
+                .await?
+            }
+            None => scan.enter(node, PartitionOffset::default()).await?,
+        }
+        Ok(scan)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.partitions.is_empty()
+    }
+
+    /// Goes on with the first partition from `start` on.
+    async fn enter(&mut self, node: &LocalNode, start: PartitionOffset) -> Result<(), Problem> {
+        match locate(&self.partitions, start) {
+            Some((id, from)) => {
+                let end = end_offset(node, id).await?.max(from.next());
+                self.remaining = PartitionOffset::new(id, from)..PartitionOffset::new(id, end);
+            }
+            None => self.partitions.clear(),
+        }
+        Ok(())
     }
 
     /// Starts no further step after `limit`.
@@ -226,40 +323,42 @@ impl Scan {
         limit: Duration,
     ) -> Result<(), Problem> {
         let deadline = Instant::now() + limit;
-        while !self.remaining.is_empty() && Instant::now() < deadline {
+        while !self.is_done() && Instant::now() < deadline {
             self.step(node, action).await?;
         }
         Ok(())
     }
 
     async fn step(&mut self, node: &LocalNode, action: BulkAction) -> Result<(), Problem> {
+        let Range { start, end } = self.remaining;
+        let partition = self.partitions[0].partition(start.number);
         let search = Search {
             page: ListRequest {
-                object: self.object,
+                object: partition,
                 selection: self.selection,
-                from: self.remaining.start,
+                from: start.offset,
                 limit: ObjectTables::ROWS_PER_COMMAND as u32,
             },
-            end: self.remaining.end,
+            end: end.offset,
             filter: self.filter.clone(),
         };
         let request = ObjectRequest::Resolve(action, Box::new(search));
         let ObjectResponse::Resolve(resolution) = read(node, request).await? else {
             return Err(malformed_response());
         };
-        let next = resolution.next.unwrap_or(self.remaining.end);
-        if next <= self.remaining.start {
-            return Err(malformed_response());
-        }
         self.count += resolution.count;
-        self.remaining.start = next;
+        match resolution.next.filter(|next| *next < end.offset) {
+            Some(next) if next <= start.offset => return Err(malformed_response()),
+            Some(next) => self.remaining.start.offset = next,
+            None => self.enter(node, continuation(partition, None)).await?,
+        }
         Ok(())
     }
 }
 
-/// An offset after that of every message that `object` has.
-async fn end_offset(node: &LocalNode, object: ObjectId) -> Result<Offset, Problem> {
-    match read(node, ObjectRequest::Seek(object, StreamStart::Latest)).await? {
+/// An offset after that of every message that the partition has.
+pub(super) async fn end_offset(node: &LocalNode, partition: ObjectId) -> Result<Offset, Problem> {
+    match read(node, ObjectRequest::Seek(partition, StreamStart::Latest)).await? {
         ObjectResponse::Seek(Ok(position)) => Ok(position.shard_offset),
         _ => Err(malformed_response()),
     }
@@ -274,10 +373,12 @@ pub(super) async fn resolve(
     action: PendingAction,
     id: Option<&str>,
 ) -> Result<MessageCount, Problem> {
-    let range = match id.map(parse_id).transpose()? {
-        Some(offset) => offset..offset.next(),
-        None => Offset::default()..Offset::MAX,
-    };
+    let mut partitions = partitions(node, object)?;
+    let mut range = Offset::default()..Offset::MAX;
+    if let Some(PartitionOffset { number, offset }) = id.map(parse_id).transpose()? {
+        partitions.retain(|partition| partition.partition_number() == number);
+        range = offset..offset.next();
+    }
     let kind = node.view(|view| Some(view.catalog().get(object)?.spec.kind()))?;
     let is_sink = kind == Some(ObjectKind::Sink);
     let is_source = kind == Some(ObjectKind::Source);
@@ -294,14 +395,17 @@ pub(super) async fn resolve(
         Some(id) => format!("{name}: message {id}"),
         None => format!("{name}: all"),
     };
-    let resolution = node.core()?.resolve_pending(object, action, range);
-    let Ok(Ok(count)) = timeout(RESOLVE_TIMEOUT, resolution).await else {
+    let core = node.core()?;
+    let resolve = |partition| core.resolve_pending(partition, action, range.clone());
+    let resolutions = try_join_all(partitions.into_iter().map(resolve));
+    let Ok(Ok(counts)) = timeout(RESOLVE_TIMEOUT, resolutions).await else {
         node.audit(caller, audit_action, format!("{target}, unconfirmed"))
             .await;
         return Err(try_again(
             "the request was not confirmed; it may still take effect",
         ));
     };
+    let count = counts.into_iter().sum();
     if count > 0 {
         node.audit(caller, audit_action, format!("{target}, count: {count}"))
             .await;
@@ -309,9 +413,9 @@ pub(super) async fn resolve(
     Ok(MessageCount { count })
 }
 
-pub(super) fn parse_id(text: &str) -> Result<Offset, Problem> {
+pub(super) fn parse_id(text: &str) -> Result<PartitionOffset, Problem> {
     match text.parse().map(Offset::new) {
-        Ok(offset) if offset < Offset::MAX => Ok(offset),
+        Ok(packed) if packed < Offset::MAX => Ok(PartitionOffset::unpack(packed)),
         _ => Err(Problem::usage(format!("{text:?} is not a message ID"))),
     }
 }
@@ -336,12 +440,13 @@ fn add_hold_reason(
 }
 
 fn pending_info(
+    id: PartitionOffset,
     message: &FetchedMessage<'_>,
     pending: Option<&Pending>,
     clock: ClockOffset,
 ) -> Result<StoredMessageInfo, Problem> {
     let mut info = message_info(message, clock)?;
-    info.id = Some(message.offset.get().to_string());
+    info.id = Some(id.to_string());
     info.attempts = Some(pending.map_or(0, |pending| pending.failed_attempts));
     if let Some(pending) = pending {
         info.reason = pending.last_failure.as_ref().map(ToString::to_string);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_admin::api::{Code, Problem, WorkerInfo, WorkerState};
-use quorate_model::ids::{NodeId, ObjectId};
+use quorate_model::ids::{NodeId, ObjectId, Timestamp};
 use quorate_model::object::{CatalogCommand, Object, ObjectKind, ObjectName, ObjectSpec, Options};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -117,12 +117,13 @@ async fn waiting_workers(node: &LocalNode) -> BTreeMap<ObjectId, u64> {
     };
     let catalog = placement.catalog();
     let now = node.cluster.clock().now();
-    let mut movable: Vec<&Object> = catalog.connectors().collect();
+    let partitions = catalog.connector_partitions();
+    let mut movable = Vec::from_iter(partitions.map(|partition| &partition.object));
     movable.retain(|object| {
         let has_just_moved = catalog
             .relocation(object.id)
             .is_some_and(|last| last.is_recent(now));
-        !has_just_moved && placement.candidates(&object.name, &object.spec).len() > 1
+        !has_just_moved && placement.candidates(object).len() > 1
     });
     let statuses = workers::statuses(node, &movable).await;
     for object in movable {
@@ -144,13 +145,13 @@ async fn probe(node: Arc<LocalNode>, id: ObjectId, round: u32) -> ObjectId {
 
 async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object, Move)> {
     let read = node.read(|state| {
-        let secrets = state.connector_state(id)?.secrets.clone();
+        let secrets = state.connector_state(id.object())?.secrets.clone();
         Some((state.view().connector_placement(), secrets))
     });
     let (placement, secrets) = read.await.ok()??;
-    let object = placement.catalog().get(id)?;
+    let object = &placement.catalog().partition(id)?.object;
     let test = test_query(&object.spec, &secrets)?;
-    let candidates = placement.candidates(&object.name, &object.spec);
+    let candidates = placement.candidates(object);
     let (&from, others) = candidates.split_first()?;
     let others = others.chunks(ALTERNATIVES).cycle().nth(round as usize)?;
     if connects(node, from, &test).await {
@@ -162,8 +163,8 @@ async fn find_move(node: &LocalNode, id: ObjectId, round: u32) -> Option<(Object
         return None;
     }
     let current = node.view(ClusterView::connector_placement).ok()?;
-    let is_unchanged =
-        current.catalog().get(id) == Some(object) && current.node_of(object) == Some(from);
+    let partition = current.catalog().partition(id)?;
+    let is_unchanged = partition.object == *object && current.node_of(object) == Some(from);
     is_unchanged.then(|| (object.clone(), Move { from, to }))
 }
 
@@ -225,7 +226,14 @@ pub(super) async fn test_connection(
         let hint = "use a released package or image, or build with `--features kafka`";
         return Err(Problem::new(Code::Configuration, error).with_hint(hint));
     }
-    let mut candidates = placement.candidates(name, spec);
+    let existing = placement.catalog().find(spec.kind(), name);
+    let draft = Object {
+        id: existing.map_or(ObjectId::DELAYED, |object| object.id),
+        name: name.clone(),
+        created: Timestamp::default(),
+        spec: spec.clone(),
+    };
+    let mut candidates = placement.candidates(&draft);
     candidates.truncate(1 + ALTERNATIVES);
     let Some((&from, others)) = candidates.split_first() else {
         return Err(test_failure(Code::Unavailable, "no node serves clients"));

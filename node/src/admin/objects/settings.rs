@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU8, NonZeroU16};
 use std::time::Duration;
 
 use quorate_admin::api::{
@@ -12,8 +12,8 @@ use quorate_admin::api::{
 use quorate_conf::{ByteSize, HumanDuration, HumanDurationError};
 use quorate_connectors::{captured_filters, definition, escaping};
 use quorate_model::object::{
-    ConnectorSpec, ConsumerSettings, DeliveryPolicy, ObjectKind, ObjectName, ObjectSpec, Options,
-    Overflow, StreamInput, StreamStart,
+    ConnectorSpec, ConsumerSettings, DeliveryPolicy, InvalidSpec, ObjectKind, ObjectName,
+    ObjectSpec, Options, Overflow, StreamInput, StreamStart,
 };
 use quorate_model::topic::filter::TopicFilter;
 use toml::Value;
@@ -138,6 +138,10 @@ pub(super) fn merge(
         };
     }
     spec = spec.with_consumer_settings(consumer_settings(settings)?);
+    if let Some(count) = settings.partitions {
+        let count = NonZeroU8::new(count).ok_or_else(|| Problem::usage(InvalidSpec::Partitions))?;
+        spec.set_partitions(count);
+    }
     if let Some(policy) = spec.policy_mut() {
         merge_policy(policy, settings)?;
     }
@@ -287,6 +291,7 @@ fn reject_foreign_settings(kind: ObjectKind, settings: &ObjectSettings) -> Resul
         ("backoff", settings.backoff.is_some(), queues),
         ("max_backoff", settings.max_backoff.is_some(), queues),
         ("alarm_age", settings.alarm_age.is_some(), consumed),
+        ("partitions", settings.partitions.is_some(), consumed),
         ("url", settings.url.is_some(), connectors),
         ("options", settings.options.is_some(), connectors),
         ("sql", settings.sql.is_some(), sinks),
@@ -423,6 +428,9 @@ fn toml_values(spec: &ObjectSpec) -> Vec<(&'static str, Value)> {
     }
     if let Some(prefetch) = spec.prefetch() {
         values.push(("prefetch", u32::from(prefetch.get()).into()));
+    }
+    if matches!(spec.kind(), ObjectKind::Queue | ObjectKind::Sink) {
+        values.push(("partitions", u32::from(spec.partitions().get()).into()));
     }
     if let Some(delivery) = delivery_info(spec) {
         values.extend([

@@ -11,7 +11,9 @@ use quorate_model::message_log::objects::{
     BulkAction, MessageFilter, ObjectRequest, Selection, StreamPosition,
 };
 use quorate_model::object::ObjectKind::{Sink, Stream};
-use quorate_model::object::{Catalog, CatalogCommand, Object, StreamInput, StreamStart};
+use quorate_model::object::{
+    Catalog, CatalogCommand, Object, PartitionOffset, StreamInput, StreamStart,
+};
 use quorate_model::state::command::Command;
 
 use super::declarations::Change;
@@ -140,21 +142,20 @@ async fn loss(node: &LocalNode, sink: &Object, start: Offset) -> Result<Loss, Pr
         .await?
         .shard_offset;
     let last_edition = sink.spec.earlier_editions().last();
-    let edited = last_edition.map_or(start, |edition| edition.end);
+    let edited = last_edition.and_then(|edition| edition.end_in(0));
+    let edited = edited.unwrap_or(start);
     let mut loss = Loss::default();
     for (offsets, effect) in [
         (cursor..start, "skips"),
         (start..edited, "applies the current rule to"),
     ] {
         let all = MessageFilter::default();
-        let mut scan = Scan::new(node, sink.id, Selection::Waiting, all, Some(offsets)).await?;
+        let [start, end] =
+            [offsets.start, offsets.end].map(|offset| PartitionOffset::new(sink.id, offset));
+        let mut scan = Scan::new(node, sink.id, Selection::Waiting, all, Some(start..end)).await?;
         scan.run_for(node, BulkAction::Count, COUNT_TIME_LIMIT)
             .await?;
-        let bound = if scan.remaining.is_empty() {
-            ""
-        } else {
-            "more than "
-        };
+        let bound = if scan.is_done() { "" } else { "more than " };
         let name = &sink.name;
         loss.include(Loss::new(scan.count, |messages| {
             format!("this {effect} {bound}{messages} that sink `{name}` has yet to deliver")

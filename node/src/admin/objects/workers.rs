@@ -1,10 +1,11 @@
 //! Starts the workers of sinks and sources on this node, and asks other nodes about theirs.
 
+use std::cmp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
 use quorate_connectors::{ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers};
 use quorate_model::ids::{NodeId, ObjectId};
@@ -91,21 +92,55 @@ pub(in crate::admin) async fn stored_state(
         .ok_or_else(|| try_again("it has been changed, or has moved to another node"))
 }
 
-/// `None` if no serving node can run the connector.
-pub(super) fn node_of(node: &LocalNode, connector: &Object) -> Option<NodeId> {
-    node.view(ClusterView::connector_placement)
-        .ok()?
-        .node_of(connector)
+/// The nodes that run the partitions of these connectors.
+pub(super) fn nodes_of(node: &LocalNode, objects: &[&Object]) -> BTreeMap<ObjectId, NodeId> {
+    let mut nodes = BTreeMap::new();
+    let Ok(placement) = node.view(ClusterView::connector_placement) else {
+        return nodes;
+    };
+    for object in objects
+        .iter()
+        .filter(|object| object.spec.connector().is_some())
+    {
+        for partition in placement.catalog().live_partitions_of(object.id) {
+            nodes.extend(
+                placement
+                    .node_of(&partition.object)
+                    .map(|node| (partition.id(), node)),
+            );
+        }
+    }
+    nodes
 }
 
-/// Leaves out the connectors whose nodes do not respond.
+/// What the workers of one connector amount to.
+pub(super) fn combine(workers: impl Iterator<Item = WorkerInfo>) -> Option<WorkerInfo> {
+    let severity = |state: &WorkerState| match state {
+        WorkerState::Running => 0,
+        WorkerState::Paused => 1,
+        WorkerState::Starting => 2,
+        WorkerState::Failing => 3,
+    };
+    workers.reduce(|one, other| {
+        let latest = cmp::max_by_key(&one, &other, |worker| worker.last_error_at.clone());
+        WorkerInfo {
+            state: cmp::max_by_key(one.state, other.state, severity),
+            last_error: latest.last_error.clone(),
+            last_error_at: latest.last_error_at.clone(),
+            delivered: one.delivered + other.delivered,
+            skipped: one.skipped + other.skipped,
+            rejected: one.rejected + other.rejected,
+            failures: one.failures + other.failures,
+            in_flight: one.in_flight + other.in_flight,
+            concurrency: one.concurrency + other.concurrency,
+            retrying: one.retrying + other.retrying,
+        }
+    })
+}
+
+/// By the ID of the partition. Leaves out those whose nodes do not respond.
 pub(super) async fn statuses(node: &LocalNode, objects: &[&Object]) -> BTreeMap<u64, WorkerInfo> {
-    let connectors = objects
-        .iter()
-        .filter(|object| object.spec.connector().is_some());
-    let nodes: BTreeSet<NodeId> = connectors
-        .filter_map(|object| node_of(node, object))
-        .collect();
+    let nodes = BTreeSet::from_iter(nodes_of(node, objects).into_values());
     let members = node.members.select(|member| nodes.contains(&member.id));
     let responses = node
         .members
@@ -152,18 +187,20 @@ fn worker_info(node: &LocalNode, status: Status) -> WorkerInfo {
 /// Waits briefly until a visible change of a connector is in effect. A new source has then subscribed,
 /// and a paused sink sends nothing more.
 pub(super) async fn reconcile(node: &LocalNode, object: &Object) {
-    if object.spec.connector().is_some()
-        && let Some(assigned) = node_of(node, object)
+    let mut nodes = BTreeSet::from_iter(nodes_of(node, &[object]).into_values());
+    if let Ok(placement) = node.view(ClusterView::connector_placement)
+        && object.spec.connector().is_some()
+        && placement.catalog().is_deleted(object.id)
     {
-        let query = Query::ReconcileWorker {
-            id: object.id.get(),
-        };
-        // The status shows whether the worker's node has responded.
-        let _ = node
-            .members
-            .ask_once::<()>(assigned, &query, QUERY_TIMEOUT)
-            .await;
+        let count = object.spec.partitions().get().into();
+        nodes.extend(placement.candidates(object).into_iter().take(count));
     }
+    let query = Query::ReconcileWorker {
+        id: object.id.get(),
+    };
+    let ask = |assigned| node.members.ask_once::<()>(assigned, &query, QUERY_TIMEOUT);
+    // The status shows whether the workers' nodes have responded.
+    join_all(nodes.into_iter().map(ask)).await;
 }
 
 /// Serves `Query::ReconcileWorker`.

@@ -1,19 +1,26 @@
 //! What the commands for all kinds of object share: creating, listing, updating and deleting.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use quorate_admin::api::{
     ConnectorInfo, EditionInfo, ObjectInfo, ObjectSettings, ObjectStatistics, ObjectType,
-    OverflowPolicy, PublisherShare, RewindRequest, SizeSetting, SubscriberQuery, TestOptions,
-    UpdateOptions, WorkerState,
+    OverflowPolicy, PartitionState, PublisherShare, RewindRequest, SizeSetting, SubscriberQuery,
+    TestOptions, UpdateOptions, WorkerState,
 };
 use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::topic::reserved::QUEUE_PREFIX;
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::page::{PageArgs, warn_unreachable};
 use crate::cli::prompt::Consent;
 use crate::terminal::{Cell, Failure, Output, Table, Tone, rough_duration};
+
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const HANDOVER_PATIENCE: Duration = Duration::from_secs(5);
 
 const NO_STATISTICS: &str = "statistics are missing, because the message log did not respond";
 const ORIGINAL_TOPICS: &str = "messages arrive on their original topics, so a library that routes \
@@ -163,7 +170,10 @@ impl Catalog<'_> {
         }
         let send =
             async |client: &AdminClient| client.update_object(kind, name, &settings, options).await;
-        let info = consent.request(self.client, self.output, send).await?;
+        let mut info = consent.request(self.client, self.output, send).await?;
+        if settings.partitions.is_some() {
+            info = self.await_handover(info).await?;
+        }
         self.warn_if_failing(&info);
         if settings.original_topics == Some(true) {
             self.output.warning(ORIGINAL_TOPICS);
@@ -174,7 +184,32 @@ impl Catalog<'_> {
         if may_reshape && has_backlog_with_editions(&info) {
             text.push_str("; waiting messages keep their rule, unless you pass --reprocess");
         }
+        if let Some(count) = closing_messages(&info) {
+            text.push_str(&format!(
+                "; its former partitions have {count} messages left to deliver, which `quorate {kind} show {name}` follows"
+            ));
+        }
         self.output.outcome(args.json, &info, &text)
+    }
+
+    /// Waits for as long as the former partitions make progress. The cluster needs no help with that.
+    async fn await_handover(&self, mut info: ObjectInfo) -> Result<ObjectInfo, Failure> {
+        let mut lowest = u64::MAX;
+        let mut progressed_at = Instant::now();
+        while let Some(count) = closing_messages(&info) {
+            if count < lowest {
+                lowest = count;
+                progressed_at = Instant::now();
+                self.output.note(&format!(
+                    "waiting for the former partitions: {count} messages left"
+                ));
+            } else if progressed_at.elapsed() >= HANDOVER_PATIENCE {
+                break;
+            }
+            sleep(HANDOVER_POLL_INTERVAL).await;
+            info = self.client.show_object(self.kind, &info.name).await?;
+        }
+        Ok(info)
     }
 
     pub(super) async fn rewind(
@@ -254,8 +289,12 @@ impl Catalog<'_> {
             Some(stats) => lines.extend(statistics_lines(stats)),
             None => self.output.warning(NO_STATISTICS),
         }
+        lines.extend(partition_lines(&info));
         lines.extend(usage_lines(&info));
-        lines.extend(info.connector.iter().flat_map(worker_lines));
+        if let Some(connector) = &info.connector {
+            lines.push(("node", nodes(&info).unwrap_or_else(|| "none".into())));
+            lines.extend(worker_lines(connector));
+        }
         if self.kind == ObjectType::Queue && !args.json {
             lines.push(("consumers", self.consumers(&args.name).await));
         }
@@ -325,18 +364,21 @@ fn table(kind: ObjectType, items: &[ObjectInfo]) -> Table<'_, ObjectInfo> {
     });
     if matches!(kind, ObjectType::Sink | ObjectType::Source) {
         table = table
-            .left("NODE", |info| {
-                Cell::optional(
-                    info.connector
-                        .as_ref()
-                        .and_then(|connector| connector.node.as_ref()),
-                )
-            })
+            .left("NODE", |info| Cell::optional(nodes(info)))
             .left("URL", |info| {
                 Cell::optional(info.connector.as_ref().map(|connector| &connector.url))
             });
     }
     table.left("TOPICS", topics)
+}
+
+/// Those that run the workers of a sink or source.
+fn nodes(info: &ObjectInfo) -> Option<String> {
+    let partitions = info.partitions.iter();
+    let mut nodes =
+        BTreeSet::from_iter(partitions.filter_map(|partition| partition.node.as_deref()));
+    nodes.extend(info.connector.as_ref()?.node.as_deref());
+    (!nodes.is_empty()).then(|| Vec::from_iter(nodes).join(", "))
 }
 
 fn stream_of(info: &ObjectInfo) -> Option<&str> {
@@ -465,6 +507,35 @@ fn source_lines(stats: &ObjectStatistics) -> [(&'static str, String); 5] {
     ]
 }
 
+/// `None` unless a change in the number of partitions is in progress.
+fn closing_messages(info: &ObjectInfo) -> Option<u64> {
+    let partitions = info.partitions.iter();
+    let closing = partitions.filter(|partition| partition.state == PartitionState::Closing);
+    let counts = closing.map(|partition| partition.messages.unwrap_or(0));
+    counts.reduce(u64::saturating_add)
+}
+
+fn partition_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
+    if let [only] = &info.partitions[..] {
+        return vec![("shard", only.shard.to_string())];
+    }
+    let mut lines = Vec::new();
+    for partition in &info.partitions {
+        let mut text = format!(
+            "{}: {}, shard {}",
+            partition.number, partition.state, partition.shard
+        );
+        if let Some(node) = &partition.node {
+            text.push_str(&format!(", node {node}"));
+        }
+        if let Some(messages) = partition.messages {
+            text.push_str(&format!(", {messages} messages"));
+        }
+        lines.push(("partition", text));
+    }
+    lines
+}
+
 fn usage_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     if let Some(seconds) = info.full_in_secs {
@@ -528,10 +599,7 @@ fn describe_edition(edition: &EditionInfo) -> String {
 }
 
 fn worker_lines(connector: &ConnectorInfo) -> Vec<(&str, String)> {
-    let mut lines = vec![(
-        "node",
-        connector.node.clone().unwrap_or_else(|| "none".into()),
-    )];
+    let mut lines = Vec::new();
     let Some(worker) = &connector.worker else {
         return lines;
     };

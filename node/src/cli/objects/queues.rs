@@ -52,6 +52,9 @@ pub(in crate::cli) struct QueueSettingArgs {
     /// Unacknowledged messages that each consumer gets [initially: 1]
     #[arg(long, value_name = "N")]
     prefetch: Option<u16>,
+    /// Parts into which the publishers are divided, each on another shard [initially: 1]
+    #[arg(long, value_name = "N")]
+    partitions: Option<u8>,
     /// Time for a consumer to acknowledge a message [initially: 30s]
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<String>,
@@ -73,6 +76,7 @@ impl QueueSettingArgs {
     fn into_settings(self) -> ObjectSettings {
         ObjectSettings {
             prefetch: self.prefetch,
+            partitions: self.partitions,
             ack_timeout: self.ack_timeout,
             max_attempts: self.max_attempts,
             backoff: self.backoff,

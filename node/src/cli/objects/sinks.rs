@@ -88,6 +88,9 @@ pub(in crate::cli) struct SinkArgs {
     sql: Option<String>,
     #[command(flatten)]
     common: SettingArgs,
+    /// Parts into which the publishers are divided, each with a worker on another node [initially: 1]
+    #[arg(long, value_name = "N")]
+    partitions: Option<u8>,
     /// Age of an undelivered message that raises an alarm, or off [initially: 15m]
     #[arg(long, value_name = "DURATION")]
     alarm_age: Option<String>,
@@ -128,6 +131,7 @@ impl SinkArgs {
         let settings = ObjectSettings {
             url: self.to.map(Secret::new),
             sql: self.sql,
+            partitions: self.partitions,
             alarm_age: self.alarm_age,
             options: self.options.into_options()?,
             ..self.common.into_settings()

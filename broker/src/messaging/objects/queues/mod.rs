@@ -1,15 +1,17 @@
 //! Consumes queues for their subscribers, the *members*, and the delayed messages for this node.
 //!
-//! The object shard's leader assigns their messages to this reactor's `GroupConsumer`, as it does
+//! An object shard's leader assigns their messages to a `GroupConsumer` of this reactor, as it does
 //! those of a logged group. Unlike a group's message, a queue's is given only to a member that can
 //! be sent it soon, and is timed from its sending, so that no job waits or fails behind others.
 
+mod consumers;
 mod deliveries;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::{Arc, Weak};
 
+use consumers::{Consumers, Partitions};
 use deliveries::{Deliveries, Ended};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset, Revision};
@@ -19,7 +21,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::object::{
     ATTEMPT_PROPERTY, DeliveryPolicy, DeliveryTopic, ID_PROPERTY, ORIGINAL_TOPIC_PROPERTY,
-    TIME_PROPERTY,
+    ObjectShard, PartitionOffset, TIME_PROPERTY,
 };
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::{TopicFilter, pattern_matches};
@@ -33,7 +35,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::access::ResolvedQueue;
 use super::outlet::{self, Outlet, OutletId};
-use crate::internode::message_log::{ConsumerConfig, GroupConsumer, MemberStatus, Settlement};
+use crate::internode::message_log::{GroupConsumer, MemberStatus, Settlement};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -47,10 +49,6 @@ use crate::util::ids::SessionHandle;
 const REVIEW_INTERVAL_MS: u64 = 64;
 /// The members that one turn reviews, in about a millisecond.
 const REVIEWED_PER_TURN: usize = 2_048;
-const CONSUMER_CONFIG: ConsumerConfig = ConsumerConfig {
-    max_window: 1024 * 1024,
-    stuck_after_ms: 256,
-};
 /// Members that acknowledge at least this many messages between two reviews get as many fetched in
 /// advance. Slower ones get none, which could wait here while a member elsewhere is idle.
 const MIN_READ_AHEAD: usize = 16;
@@ -70,7 +68,7 @@ type LongOverdue = BTreeMap<SessionNumber, (SessionHandle, usize)>;
 
 #[derive(Debug)]
 pub(crate) struct Queues {
-    consumer: GroupConsumer,
+    consumers: Consumers,
     /// A revision at which all consumed queues existed.
     min_revision: Revision,
     queues: BTreeMap<ObjectId, Queue>,
@@ -115,7 +113,7 @@ struct Tally {
 
 #[derive(Debug)]
 struct Queue {
-    key: TopicFilter,
+    partitions: Partitions,
     policy: DeliveryPolicy,
     /// Includes those that have unsubscribed, until their deliveries have ended.
     members: BTreeSet<OutletId>,
@@ -155,6 +153,7 @@ struct WaitingJob {
 #[derive(Debug)]
 struct Buffered {
     message: Arc<Message>,
+    /// Its offset is a packed `PartitionOffset`, like those of the members' deliveries.
     delivery: GroupDelivery,
     since: MonotonicTime,
 }
@@ -208,7 +207,7 @@ impl Queues {
         let ledger = AckLedger::new(|| {});
         let node_bytes = shared.log.leased_object_bytes();
         Self {
-            consumer: GroupConsumer::new(CONSUMER_CONFIG, Arc::clone(&ledger), node_bytes),
+            consumers: Consumers::new(Arc::clone(&ledger), node_bytes),
             min_revision: Revision::default(),
             queues: BTreeMap::new(),
             members: BTreeMap::new(),
@@ -244,7 +243,7 @@ impl Queues {
 
     /// Whether the leader has yet to hear of an ack.
     pub(crate) fn has_unreported(&self) -> bool {
-        self.consumer.has_unreported()
+        self.consumers.any(GroupConsumer::has_unreported)
     }
 
     pub(super) fn excuse(&mut self, id: OutletId) {
@@ -272,10 +271,12 @@ impl Queues {
             return;
         };
         queue.acks_since_review += usize::from(settlement == Settlement::Acked);
-        self.consumer.settle(&queue.key, offset, settlement, now);
+        queue
+            .partitions
+            .settle(offset, settlement, now, &mut self.consumers);
         // The publisher's next message waits for this ack.
         if queue.policy.is_ordered {
-            self.consumer.flush();
+            queue.partitions.flush(&mut self.consumers);
         }
         self.active.insert(id);
     }
@@ -302,7 +303,7 @@ impl Queues {
 }
 
 fn member_status(queues: &BTreeMap<ObjectId, Queue>, key: &TopicFilter) -> MemberStatus {
-    let queue = ObjectId::from_key(key.as_str()).and_then(|id| queues.get(&id));
+    let queue = ObjectId::from_key(key.as_str()).and_then(|id| queues.get(&id.object()));
     if queue.is_some_and(|queue| !queue.buffer.is_empty()) {
         MemberStatus::Busy
     } else {
@@ -335,9 +336,14 @@ impl QueueHandler<'_> {
         let queue_id = resolved.id;
         let policy = resolved.policy;
         let prefetch = usize::from(resolved.prefetch.get());
+        let log = &self.shared.log;
+        let partitions = resolved.partitions.iter();
+        let served = partitions.filter_map(|(id, shard)| Some((*id, log.number_of(*shard)?)));
+        let served = Vec::from_iter(served);
         let state = &mut *self.queues;
+        state.min_revision = resolved.revision;
         let queue = state.queues.entry(queue_id).or_insert_with(|| Queue {
-            key: queue_id.key(),
+            partitions: Partitions::default(),
             policy,
             members: BTreeSet::new(),
             subscribed_count: 0,
@@ -351,6 +357,13 @@ impl QueueHandler<'_> {
         if let Some(member) = state.members.get_mut(&id) {
             member.outlet = outlet;
             member.prefetch = prefetch;
+            if !queue.partitions.are(&served) {
+                // The next review finds the capacity.
+                queue
+                    .partitions
+                    .consume(&served, queue.subscribed_count, &mut state.consumers);
+                queue.partitions.set_capacity(0, 1, &mut state.consumers);
+            }
             state.active.insert(queue_id);
             return;
         }
@@ -368,11 +381,13 @@ impl QueueHandler<'_> {
         queue.members.insert(id);
         queue.ready.push_back(id);
         queue.subscribed_count += 1;
-        state.min_revision = resolved.revision;
-        state.consumer.activate(&queue.key, queue.subscribed_count);
-        if queue.subscribed_count == 1 {
-            let room = member.room(self.sessions) as u32;
-            state.consumer.set_capacity(&queue.key, room, 1);
+        if queue
+            .partitions
+            .consume(&served, queue.subscribed_count, &mut state.consumers)
+        {
+            queue
+                .partitions
+                .set_capacity(member.room(self.sessions), 1, &mut state.consumers);
         }
         state.members.insert(id, member);
         state.dispatchable.insert((queue.served_at, queue_id));
@@ -395,11 +410,14 @@ impl QueueHandler<'_> {
         if queue.subscribed_count == 0 {
             let now = self.turn.now();
             for Buffered { delivery, .. } in queue.buffer.drain(..) {
-                state
-                    .consumer
-                    .settle(&queue.key, delivery.offset, Settlement::Returned, now);
+                queue.partitions.settle(
+                    delivery.offset,
+                    Settlement::Returned,
+                    now,
+                    &mut state.consumers,
+                );
             }
-            state.consumer.retire(&queue.key);
+            queue.partitions.consume(&[], 0, &mut state.consumers);
         }
     }
 
@@ -414,21 +432,30 @@ impl QueueHandler<'_> {
                     && first.map(|member| member.id) == view.local_node();
             });
         }
-        if mem::replace(&mut self.queues.publishes_delayed, is_chosen) == is_chosen {
+        if self.queues.publishes_delayed == is_chosen {
             return;
         }
+        let Some(consumer) = self.delayed_consumer() else {
+            return;
+        };
         let key = ObjectId::DELAYED.key();
         if is_chosen {
-            self.queues.consumer.activate(&key, 1);
-            self.queues.consumer.set_capacity(&key, DELAYED_WINDOW, 1);
+            consumer.activate(&key, 1);
+            consumer.set_capacity(&key, DELAYED_WINDOW, 1);
         } else {
-            self.queues.consumer.retire(&key);
+            consumer.retire(&key);
         }
+        self.queues.publishes_delayed = is_chosen;
+    }
+
+    fn delayed_consumer(&mut self) -> Option<&mut GroupConsumer> {
+        let shard = self.shared.log.number_of(ObjectShard::FIRST)?;
+        Some(self.queues.consumers.of(shard))
     }
 
     /// Handles a response, and returns the assignments whose messages go to [`Self::accept`].
     pub(crate) fn on_response(&mut self, response: GroupResponse) -> Vec<Assignment> {
-        let consumer = &mut self.queues.consumer;
+        let consumer = self.queues.consumers.of(response.shard);
         if response.session != consumer.session() {
             return Vec::new();
         }
@@ -439,8 +466,8 @@ impl QueueHandler<'_> {
     }
 
     /// Handles all of the assignment but its messages.
-    pub(crate) fn start_assignment(&mut self, assignment: &Assignment) {
-        let consumer = &mut self.queues.consumer;
+    pub(crate) fn start_assignment(&mut self, shard: u8, assignment: &Assignment) {
+        let consumer = self.queues.consumers.of(shard);
         consumer.start_assignment(assignment.applied_report);
         for (key, cursor) in &assignment.cursors {
             consumer.on_cursor(key, *cursor);
@@ -450,21 +477,20 @@ impl QueueHandler<'_> {
         }
     }
 
-    /// Takes a message for the object with `key`. `fetched` is `None` if a limit has removed it.
+    /// Takes a message for the partition with `key`. `fetched` is `None` if a limit has removed it.
     pub(crate) fn accept(
         &mut self,
+        shard: u8,
         key: &TopicFilter,
-        delivery: GroupDelivery,
+        mut delivery: GroupDelivery,
         fetched: Option<&FetchedMessage<'_>>,
     ) {
         let state = &mut *self.queues;
         let now = self.turn.now();
         let offset = delivery.offset;
         let cost = fetched.map_or(0, delivery_cost);
-        if !state
-            .consumer
-            .hold(key, offset, cost, delivery.failed_attempts)
-        {
+        let consumer = state.consumers.of(shard);
+        if !consumer.hold(key, offset, cost, delivery.failed_attempts) {
             return;
         }
         let decode = || {
@@ -474,7 +500,7 @@ impl QueueHandler<'_> {
             Some((id, fetched, record))
         };
         let Some((id, fetched, record)) = decode() else {
-            return state.consumer.settle(key, offset, Settlement::Acked, now);
+            return consumer.settle(key, offset, Settlement::Acked, now);
         };
         if id == ObjectId::DELAYED {
             let due = DueMessage {
@@ -491,13 +517,13 @@ impl QueueHandler<'_> {
             };
             return self.turn.emit(Effect::PublishDelayed(Box::new(due)));
         }
+        delivery.offset = PartitionOffset::new(id, offset).pack();
+        let id = id.object();
         let Some(queue) = state.queues.get_mut(&id) else {
-            return state
-                .consumer
-                .settle(key, offset, Settlement::Returned, now);
+            return consumer.settle(key, offset, Settlement::Returned, now);
         };
         let added = [
-            (ID_PROPERTY, offset.get()),
+            (ID_PROPERTY, delivery.offset.get()),
             (ATTEMPT_PROPERTY, u64::from(delivery.failed_attempts) + 1),
             (
                 TIME_PROPERTY,
@@ -526,7 +552,7 @@ impl QueueHandler<'_> {
     /// Call it once in each turn.
     #[inline]
     pub(crate) fn advance(&mut self) {
-        if !self.queues.consumer.has_groups()
+        if !self.queues.consumers.any(GroupConsumer::has_groups)
             && !self.queues.has_work()
             && self.queues.active.is_empty()
         {
@@ -542,24 +568,26 @@ impl QueueHandler<'_> {
         }
         self.send_requests();
         let state = &mut *self.queues;
-        let needs_review = !state.active.is_empty() || state.consumer.needs_review();
+        let needs_review =
+            !state.active.is_empty() || state.consumers.any(GroupConsumer::needs_review);
         if needs_review && !mem::replace(&mut state.is_timer_armed, true) {
             self.turn.set_timer_in(REVIEW_INTERVAL_MS, Timer::Queues);
         }
     }
 
     fn on_outcome(&mut self, outcome: &LeaseOutcome) {
-        let state = &mut *self.queues;
         let now = self.turn.now();
         let settlement = settlement(outcome);
         let id = OutletId(outcome.holder);
         if id == THIS_NODE {
-            state
-                .consumer
-                .settle(&outcome.group, outcome.offset, settlement, now);
-            // A delayed message is published again if this node fails before the leader knows.
-            return state.consumer.flush();
+            if let Some(consumer) = self.delayed_consumer() {
+                consumer.settle(&outcome.group, outcome.offset, settlement, now);
+                // A delayed message is published again if this node fails before the leader knows.
+                consumer.flush();
+            }
+            return;
         }
+        let state = &mut *self.queues;
         let Some(member) = state.members.get_mut(&id) else {
             return;
         };
@@ -580,9 +608,11 @@ impl QueueHandler<'_> {
             state.settle(queue, outcome.offset, settlement, now);
         }
         // The member would otherwise be idle until the next review.
-        let is_drained = |queue: &Queue| queue.buffer.is_empty();
-        if was_full && state.queues.get(&queue).is_some_and(is_drained) {
-            state.consumer.flush();
+        if was_full
+            && let Some(queue) = state.queues.get(&queue)
+            && queue.buffer.is_empty()
+        {
+            queue.partitions.flush(&mut state.consumers);
         }
         state.active.insert(queue);
         state.wake(session);
@@ -673,22 +703,23 @@ impl QueueHandler<'_> {
 
     fn send_requests(&mut self) {
         let state = &mut *self.queues;
-        let shard = self.shared.log.object_shard();
-        let Some(shard) = shard.filter(|_| !self.turn.is_fenced()) else {
+        if self.turn.is_fenced() {
             return;
-        };
-        if self.turn.is_draining() {
-            // The reactor may exit before its next review.
-            state.consumer.flush();
         }
-        let requests = state.consumer.next_requests(
-            (shard, self.turn.reactor()),
-            state.min_revision,
-            Placement::RoundRobin,
-            |key| member_status(&state.queues, key),
-        );
-        for request in requests {
-            self.shared.log.send_group_fetch(request);
+        for (shard, consumer) in state.consumers.iter_mut() {
+            if self.turn.is_draining() {
+                // The reactor may exit before its next review.
+                consumer.flush();
+            }
+            let requests = consumer.next_requests(
+                (shard, self.turn.reactor()),
+                state.min_revision,
+                Placement::RoundRobin,
+                |key| member_status(&state.queues, key),
+            );
+            for request in requests {
+                self.shared.log.send_group_fetch(request);
+            }
         }
     }
 
@@ -723,9 +754,9 @@ impl QueueHandler<'_> {
     fn finish_review(&mut self, overdue: LongOverdue) -> Vec<SessionHandle> {
         let state = &mut *self.queues;
         state.is_timer_armed = false;
-        state
-            .consumer
-            .review(self.turn.now(), |key| member_status(&state.queues, key));
+        for (_, consumer) in state.consumers.iter_mut() {
+            consumer.review(self.turn.now(), |key| member_status(&state.queues, key));
+        }
         let is_stalled = |(session, count): &(SessionHandle, usize)| {
             let entry = self.sessions.resolve(*session);
             entry.is_some_and(|entry| entry.session.inflight_messages() <= *count)
@@ -744,8 +775,6 @@ impl QueueHandler<'_> {
             return;
         };
         let now = self.turn.now();
-        let mut settle =
-            |offset, settlement| state.consumer.settle(&queue.key, offset, settlement, now);
         // A fenced node's messages would be stale by the time that it may send them.
         let max_wait_ms = if self.turn.is_fenced() {
             0
@@ -755,7 +784,10 @@ impl QueueHandler<'_> {
         while let Some(oldest) = queue.buffer.front()
             && oldest.since.plus_millis(max_wait_ms) <= now
         {
-            settle(oldest.delivery.offset, Settlement::Returned);
+            let offset = oldest.delivery.offset;
+            queue
+                .partitions
+                .settle(offset, Settlement::Returned, now, &mut state.consumers);
             queue.buffer.pop_front();
         }
         if queue.members.is_empty() {
@@ -787,7 +819,9 @@ impl QueueHandler<'_> {
         while let Some(offset) = member.deliveries.next_timed_out(timeout_ms, now) {
             member.is_failing = true;
             let settlement = Settlement::Failed(Failure::TimedOut);
-            state.consumer.settle(&queue.key, offset, settlement, now);
+            queue
+                .partitions
+                .settle(offset, settlement, now, &mut state.consumers);
         }
         if !member.is_subscribed && member.deliveries.timed_count() == 0 {
             state.members.remove(&id);
@@ -832,10 +866,10 @@ impl QueueHandler<'_> {
         };
         let acks = mem::take(&mut queue.acks_since_review);
         let read_ahead = if acks >= MIN_READ_AHEAD { acks } else { 0 };
-        let capacity = u32::try_from(tally.capacity + read_ahead).unwrap_or(u32::MAX);
-        state
-            .consumer
-            .set_capacity(&queue.key, capacity, tally.succeeding);
+        let capacity = tally.capacity + read_ahead;
+        queue
+            .partitions
+            .set_capacity(capacity, tally.succeeding, &mut state.consumers);
         state.dispatchable.insert((queue.served_at, id));
         if tally.is_active || acks > 0 || !queue.buffer.is_empty() {
             state.active.insert(id);
@@ -879,6 +913,7 @@ mod tests {
                 subscription_id: None,
             };
             let queue = ResolvedQueue {
+                partitions: Vec::new(),
                 id: ObjectId::new(1),
                 policy: DeliveryPolicy::DEFAULT,
                 prefetch: NonZeroU16::MIN,

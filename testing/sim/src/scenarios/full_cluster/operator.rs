@@ -1,12 +1,13 @@
 //! What an operator does in a run with streams, queues or connectors: it creates them, backs the
 //! cluster up and restores it, and lists what the queues and sinks hold at the end. In any run, it
-//! may resize the message log.
+//! may resize the message log, and change the number of partitions.
 //!
 //! Requests need a node's runtime, so the run passes each as a *job* to the process of the first
 //! core, and steps the cluster until the job is done. No fault is active meanwhile.
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::num::NonZeroU8;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use quorate_checkers::objects::{
     self, ACK_TIMEOUT_MS, BACKOFF_MS, FLOODED_MAX_BYTES, Kind, MAX_ATTEMPTS, Object, PREFETCH,
     QueueDump,
 };
+use quorate_checkers::rng::Rng;
 use quorate_core::CoreNode;
 use quorate_model::cluster::shard_map::ResizeStep;
 use quorate_model::ids::{ObjectId, Offset};
@@ -78,6 +80,9 @@ pub(super) fn serve_jobs(node: CoreNode, process: &Arc<Process>) {
     if process.machine.id != MACHINE || process.world.plan.objects.is_empty() {
         return;
     }
+    if process.world.plan.changes_partitions {
+        quorate_core::spawn(change_partitions(node.clone(), Arc::clone(process)));
+    }
     if process.world.plan.has_connectors() {
         quorate_core::spawn(connectors::edit_sinks(node.clone(), Arc::clone(process)));
     }
@@ -119,6 +124,44 @@ pub(super) async fn resize_log(node: CoreNode, process: Arc<Process>) {
                 .coverage
                 .add("resizes", is_started.into());
         }
+    }
+}
+
+/// Keeps giving the queues and sinks other numbers of partitions, whatever faults are active.
+async fn change_partitions(node: CoreNode, process: Arc<Process>) {
+    let world = &process.world;
+    let mut rng = process.context.with_rng(Rng::fork);
+    loop {
+        sleep(Duration::from_millis(rng.between(100, 3_000))).await;
+        if !world.is_load_running() {
+            return;
+        }
+        let Some(core) = node.core() else {
+            continue;
+        };
+        let catalog = core
+            .read_stale(|state| state.view().catalog().clone())
+            .value;
+        let mut objects = Vec::from_iter(catalog.iter());
+        objects.retain(|object| matches!(object.spec.kind(), ObjectKind::Queue | ObjectKind::Sink));
+        if objects.is_empty() {
+            continue;
+        }
+        let object = *rng.pick(&objects);
+        let mut spec = object.spec.clone();
+        spec.set_partitions(NonZeroU8::MIN.saturating_add(*rng.pick(&[0, 1, 2, 4])));
+        let is_new = spec != object.spec;
+        let update = CatalogCommand::Update {
+            id: object.id,
+            expected: object.spec.clone(),
+            spec,
+            secrets: Options::default(),
+        };
+        let committed = core.propose(Command::Catalog(Box::new(update))).await;
+        let is_changed = committed.is_ok_and(|committed| committed.reply.into_result().is_ok());
+        lock(&world.oracle)
+            .coverage
+            .add("changes of partitions", (is_new && is_changed).into());
     }
 }
 
@@ -332,6 +375,22 @@ async fn dump(node: CoreNode, kind: ObjectKind, queue: String) -> Option<QueueDu
 
 /// Returns the message IDs in the payloads.
 async fn list(node: &CoreNode, object: ObjectId, selection: Selection) -> Option<Vec<String>> {
+    let catalog = node
+        .core()?
+        .read_stale(|state| state.view().catalog().clone())
+        .value;
+    let mut ids = list_partition(node, object, selection).await?;
+    for number in 1..catalog.partitions_of(object).count() as u8 {
+        ids.extend(list_partition(node, object.partition(number), selection).await?);
+    }
+    Some(ids)
+}
+
+async fn list_partition(
+    node: &CoreNode,
+    object: ObjectId,
+    selection: Selection,
+) -> Option<Vec<String>> {
     let mut ids = Vec::new();
     let mut next = Some(Offset::default());
     while let Some(from) = next {

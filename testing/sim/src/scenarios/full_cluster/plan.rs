@@ -71,6 +71,8 @@ pub struct FullClusterPlan {
     pub shards: u8,
     /// In the order of their times.
     pub resizes: Vec<Resize>,
+    /// Whether an operator keeps changing the number of partitions of the queues and sinks.
+    pub changes_partitions: bool,
     /// The value of `sessions.log_replicas`.
     pub shard_replicas: Option<u8>,
     /// Whether the machines are in three zones, in turn. Each fault must then hit only one zone.
@@ -237,22 +239,38 @@ impl FullClusterPlan {
         } else {
             Self::new(seed)
         };
-        let rng = &mut Rng::derive(seed, &[250]);
-        for _ in 0..rng.between(1, 3) {
-            let at_ms = if !plan.faults.is_empty() && rng.percent(70) {
-                let fault_ms = rng.pick(&plan.faults).from_ms;
+        plan.plan_resizes(3);
+        plan
+    }
+
+    /// The seed's plan for queues or connectors, whose partitions keep changing, and one resize.
+    pub fn partitions(seed: u64) -> Self {
+        let mut plan = if seed.is_multiple_of(2) {
+            Self::queue(seed / 2)
+        } else {
+            Self::connectors(seed / 2)
+        };
+        plan.changes_partitions = true;
+        plan.plan_resizes(1);
+        plan
+    }
+
+    fn plan_resizes(&mut self, max_count: u64) {
+        let rng = &mut Rng::derive(self.seed, &[250]);
+        for _ in 0..rng.between(1, max_count) {
+            let at_ms = if !self.faults.is_empty() && rng.percent(70) {
+                let fault_ms = rng.pick(&self.faults).from_ms;
                 fault_ms.saturating_sub(rng.below(RESIZE_MS))
             } else {
-                rng.below(plan.load_ms)
+                rng.below(self.load_ms)
             };
-            plan.resizes.push(Resize {
+            self.resizes.push(Resize {
                 at_ms,
                 core: rng.between(1, 3),
                 shards: *rng.pick(&[1, 2, 3, 5]),
             });
         }
-        plan.resizes.sort_by_key(|resize| resize.at_ms);
-        plan
+        self.resizes.sort_by_key(|resize| resize.at_ms);
     }
 
     pub fn stream(seed: u64) -> Self {
@@ -479,6 +497,7 @@ impl FullClusterPlan {
             replicants,
             shards: 1,
             resizes: Vec::new(),
+            changes_partitions: false,
             shard_replicas: Some(3),
             has_zones: false,
             has_bit_rot: false,

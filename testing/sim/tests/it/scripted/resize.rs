@@ -10,7 +10,7 @@ use quorate_test_support::client::{Client, message, to_packet_id};
 use super::{PUBCOMP, PUBREC, PUBREL, qos1};
 use crate::script::{Script, cluster, run};
 
-fn resize(sim: &Script, shards: u8) {
+pub(super) fn resize(sim: &Script, shards: u8) {
     let core = sim.machine(1).core_node().unwrap().core().unwrap();
     let command = Command::ResizeLog(Box::new(ResizeStep::Prepare { shards }));
     let proposer = core.clone();

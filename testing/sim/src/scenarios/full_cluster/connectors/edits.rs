@@ -11,9 +11,11 @@ use quorate_checkers::rng::Rng;
 use quorate_connectors::Delivery;
 use quorate_connectors::edit::keep_waiting;
 use quorate_core::CoreNode;
+use quorate_model::ids::Offset;
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::{
-    CatalogCommand, ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, StreamStart,
+    CatalogCommand, ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, Partition,
+    PartitionOffset, StreamStart,
 };
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -83,13 +85,23 @@ async fn edit(node: &CoreNode, process: &Process, sink: &Object, filter: String)
     spec.topics = vec![TopicFilter::new(filter).ok()?];
     set_rule(&mut spec, rule)?;
     process.observe(Observation::Rule(RuleEvent::Requested { rule }));
-    let seek = ObjectRequest::Seek(sink.id, StreamStart::Latest);
-    let Ok(ObjectResponse::Seek(Ok(end))) = node.message_log().request_objects(seek).await else {
-        return None;
-    };
+    let catalog = node
+        .core()?
+        .read_stale(|state| state.view().catalog().clone())
+        .value;
+    let mut ends = Vec::new();
+    for id in Vec::from_iter(catalog.live_partitions_of(sink.id).map(Partition::id)) {
+        let seek = ObjectRequest::Seek(id, StreamStart::Latest);
+        let Ok(ObjectResponse::Seek(Ok(end))) = node.message_log().request_objects(seek).await
+        else {
+            return None;
+        };
+        ends.push(PartitionOffset::new(id, end.shard_offset));
+    }
     let secrets = Options::default();
     let now = node.cluster_clock().now();
-    keep_waiting(&sink.spec, &mut spec, &secrets, end.shard_offset, now).ok()?;
+    keep_waiting(&sink.spec, &mut spec, &secrets, Offset::MAX, now).ok()?;
+    spec.sink_mut()?.earlier.last_mut()?.ends = ends;
     let update = CatalogCommand::Update {
         id: sink.id,
         expected: sink.spec.clone(),
@@ -103,9 +115,10 @@ async fn edit(node: &CoreNode, process: &Process, sink: &Object, filter: String)
 }
 
 async fn relocate(node: &CoreNode, sink: &Object, placement: &ConnectorPlacement) -> Option<()> {
-    let candidates = placement.candidates(&sink.name, &sink.spec);
+    let partition = placement.catalog().live_partitions_of(sink.id).last()?;
+    let candidates = placement.candidates(&partition.object);
     let command = CatalogCommand::Relocate {
-        id: sink.id,
+        id: partition.id(),
         from: *candidates.first()?,
         to: *candidates.get(1)?,
     };

@@ -5,6 +5,7 @@ mod consumers;
 mod damage;
 mod delayed;
 mod floods;
+mod partitions;
 mod queues;
 mod retransmissions;
 mod sinks;
@@ -89,7 +90,7 @@ pub(super) fn add_rule(sim: &Script, permission: Permission, action: Action, fil
 fn stats(sim: &Script, id: ObjectId) -> ObjectStats {
     sim.sleep(SETTLE_MS);
     let core = sim.machine(1).core_node().unwrap();
-    core.object_tables().unwrap().stats(id)
+    core.object_tables(id).unwrap().stats(id)
 }
 
 fn status(sim: &Script, id: ObjectId) -> ObjectStatus {

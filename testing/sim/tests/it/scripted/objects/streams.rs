@@ -353,7 +353,7 @@ fn qos_2_publisher_moves_while_its_shard_has_no_majority() {
         let mut first = sim.connect_persistent(6, "publisher");
         let is_replica = |machine: &u64| {
             let core = sim.machine(*machine).core_node().unwrap();
-            core.object_tables().is_some()
+            core.object_tables(ObjectId::DELAYED).is_some()
         };
         let replicas: Vec<u64> = (1..=5).filter(is_replica).collect();
         assert_eq!(replicas.len(), 3);
@@ -376,7 +376,14 @@ fn qos_2_publisher_moves_while_its_shard_has_no_majority() {
         sim.wait_healthy();
         sim.sleep(3_000);
         let replica = sim.machine(replicas[0]).core_node().unwrap();
-        assert_eq!(replica.object_tables().unwrap().stats(stream).appended, 1);
+        assert_eq!(
+            replica
+                .object_tables(stream)
+                .unwrap()
+                .stats(stream)
+                .appended,
+            1
+        );
     });
 }
 
@@ -405,7 +412,7 @@ fn late_copy_from_an_ended_session_is_discarded_for_a_minute() {
         };
         let mut shard = 0;
         sim.node(1)
-            .view(|view| shard = view.object_shard().unwrap());
+            .view(|view| shard = view.shard_of_object(ObjectId::DELAYED).unwrap());
         for (delay_ms, stored) in [(0, 1), (50_000, 1), (15_000, 2)] {
             sim.sleep(delay_ms);
             let node = sim.node(1);
