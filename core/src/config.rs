@@ -55,8 +55,8 @@ pub struct CoreConfig {
     /// Called after a large part of the state was dropped. The allocator may otherwise keep that
     /// memory for the threads that allocated it.
     pub release_free_memory: fn(),
-    /// The threads that load a snapshot of the cluster state.
-    pub load_threads: Threads,
+    /// The threads that load a snapshot of the cluster state, and apply its large entries.
+    pub threads: Threads,
     /// Seed for the caches of matched topics. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
@@ -133,7 +133,7 @@ impl CoreConfig {
             serves_clients: true,
             memory_limit: None,
             release_free_memory: || {},
-            load_threads: Threads::ONE,
+            threads: Threads::ONE,
             hash_seed: RandomState::new().hash_one(node.get()),
         }
     }

@@ -11,6 +11,17 @@ pub trait Workers {
     fn run(&self, tasks: Vec<Task<'_>>);
 }
 
+/// Two stages of work that can overlap.
+pub trait Pipeline {
+    /// `consume` gets each item that `produce` sends, in order. Returns when both have finished. If
+    /// one panics, so does this.
+    fn overlap<T: Send>(
+        &self,
+        produce: impl FnOnce(&mut dyn FnMut(T)),
+        consume: impl FnMut(T) + Send,
+    );
+}
+
 /// Runs every task on the calling thread.
 #[derive(Clone, Copy, Debug)]
 pub struct Inline;
@@ -22,6 +33,16 @@ impl Workers for Inline {
 
     fn run(&self, tasks: Vec<Task<'_>>) {
         tasks.into_iter().for_each(|task| task());
+    }
+}
+
+impl Pipeline for Inline {
+    fn overlap<T: Send>(
+        &self,
+        produce: impl FnOnce(&mut dyn FnMut(T)),
+        mut consume: impl FnMut(T) + Send,
+    ) {
+        produce(&mut consume);
     }
 }
 

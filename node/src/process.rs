@@ -190,7 +190,7 @@ pub(crate) fn release_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub(crate) fn release_free_memory() {}
 
-pub(crate) fn load_threads() -> quorate_core::Threads {
+pub(crate) fn threads() -> quorate_core::Threads {
     std::thread::available_parallelism().map_or(quorate_core::Threads::ONE, quorate_core::Threads)
 }
 

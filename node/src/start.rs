@@ -413,7 +413,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
             storage: Arc::clone(&storage),
             cluster: cluster.clone(),
             release_free_memory: process::release_free_memory,
-            load_threads: process::load_threads(),
+            threads: process::threads(),
             ..core
         }),
     }

@@ -21,6 +21,7 @@ use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::{Applied, Rejection, Reply};
 use quorate_model::state::{ClusterState, RestoringView};
+use quorate_model::workers::Workers;
 
 use crate::device::{self, IdFormat, MAX_DEVICES};
 use crate::meter::{Phase, print_size, resident_bytes};
@@ -44,7 +45,7 @@ pub(crate) struct Options {
     /// Make each client a principal of its own, as a client certificate does
     #[arg(long)]
     principals: bool,
-    /// Number of threads that restore the snapshot
+    /// Number of threads that apply the entries and restore the snapshot
     #[arg(long, default_value = "2")]
     threads: NonZeroUsize,
 }
@@ -52,6 +53,7 @@ pub(crate) struct Options {
 struct Bench<'a> {
     options: &'a Options,
     state: ClusterState,
+    threads: Threads,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
@@ -77,6 +79,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     bench.resume("resume on another node", second, sample)?;
     bench.disconnect(second, sample)?;
     bench.resume("resume on another node", first, sample)?;
+    bench.threads = Threads::ONE;
+    for (from, to) in [(first, second), (second, first)] {
+        bench.disconnect(from, sample)?;
+        bench.resume("the same, on one thread", to, sample)?;
+    }
+    bench.threads = Threads(options.threads);
     bench.search()?;
     bench.restart()?;
     bench.fail_node(first, second, half)?;
@@ -86,7 +94,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 impl<'a> Bench<'a> {
     fn new(options: &'a Options) -> Result<Self> {
         let state = ClusterState::new(1);
-        let mut bench = Self { options, state };
+        let mut bench = Self {
+            options,
+            state,
+            threads: Threads(options.threads),
+        };
         let quotas = QuotasConfig::default().values(SmallestMemory {
             of_cores: Some(QUOTA_MEMORY),
             of_serving_cores: None,
@@ -121,7 +133,10 @@ impl<'a> Bench<'a> {
         });
         phase.step(|| {
             let batch = wire::decode_batch(&entry)?;
-            Ok(self.state.apply(revision, &batch, &entry))
+            Ok(match self.threads.count() {
+                1 => self.state.apply(revision, &batch, &entry),
+                _ => self.state.apply_on(&self.threads, revision, &batch, &entry),
+            })
         })
     }
 

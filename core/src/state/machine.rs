@@ -9,6 +9,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_model::version;
+use quorate_model::workers::Workers;
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use quorate_sync::{ReadGuard, ShardedLock};
 use tokio::sync::watch;
@@ -18,6 +19,9 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 use crate::threads::Threads;
+
+/// A smaller entry gains less from a second thread than it takes to start one.
+const MIN_COMMANDS_FOR_THREADS: usize = 128;
 
 /// Adapts [`ClusterState`] to the Raft store, and notifies the observer and readers of each entry.
 pub(crate) struct ClusterMachine {
@@ -46,7 +50,7 @@ impl ClusterMachine {
             batch_cache: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
             release_free_memory: config.release_free_memory,
-            threads: config.load_threads,
+            threads: config.threads,
         }
     }
 
@@ -76,7 +80,17 @@ impl Machine for ClusterMachine {
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
         let batch = self.batch_cache.take_or_decode(index, payload)?;
         let mut state = self.state.write();
-        let applied = state.apply(Revision::new(index), &batch, payload);
+        let revision = Revision::new(index);
+        let commands: usize = batch
+            .requests
+            .iter()
+            .map(|request| request.commands.len())
+            .sum();
+        let applied = if commands >= MIN_COMMANDS_FOR_THREADS && self.threads.count() > 1 {
+            state.apply_on(&self.threads, revision, &batch, payload)
+        } else {
+            state.apply(revision, &batch, payload)
+        };
         // From here on, this build might apply entries differently from the other cores.
         version::check(state.view().cluster_version()).map_err(MachineError::new)?;
         assert_eq!(

@@ -489,6 +489,32 @@ impl Command {
         }
     }
 
+    /// Whether the handler is known not to read the indexes of the clients. These are the commands
+    /// that come in large numbers.
+    pub(in crate::state) const fn ignores_indexes(&self) -> bool {
+        self.is_cursor_commit()
+            || matches!(
+                self,
+                Self::Claim { .. }
+                    | Self::ClaimWithWill { .. }
+                    | Self::ClaimSession { .. }
+                    | Self::Release { .. }
+                    | Self::LeaveSession { .. }
+                    | Self::Subscribe { .. }
+                    | Self::Unsubscribe { .. }
+                    | Self::AddRoute { .. }
+                    | Self::AddGroupRoute { .. }
+                    | Self::RemoveRoute { .. }
+                    | Self::TakeWill { .. }
+                    | Self::RemoveWill { .. }
+                    | Self::StoreEvent { .. }
+                    | Self::Retain { .. }
+                    | Self::UpdateRetained { .. }
+                    | Self::ClearRetained { .. }
+                    | Self::Barrier
+            )
+    }
+
     /// Whether the command only records how far consumers or sources have read.
     pub const fn is_cursor_commit(&self) -> bool {
         matches!(

@@ -69,13 +69,14 @@ use crate::state::apply::sessions::EXPIRY_GRACE_MS;
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
 use crate::state::clients::StoredClients;
+use crate::state::clients::table::IndexWrites;
 use crate::state::command::{Batch, Request};
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::reply::{Applied, Reach, Replies, RequestOutcome, RequestRejection};
 use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
-use crate::workers::{Inline, Workers};
+use crate::workers::{Inline, Pipeline, Workers};
 
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
@@ -215,6 +216,36 @@ impl ClusterState {
 
     /// Applies the entry at `revision`. `entry` is its encoded form, which feeds the chain hash.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> Applied {
+        let mut applied = self.start_entry(revision, batch, entry);
+        self.apply_requests(batch, &mut applied, &mut |_| {});
+        self.finish_entry(batch, applied)
+    }
+
+    /// Has the same result as [`Self::apply`]. The second stage of `pipeline` updates the indexes of
+    /// the clients, unless a command might read them.
+    pub fn apply_on(
+        &mut self,
+        pipeline: &impl Pipeline,
+        revision: Revision,
+        batch: &Batch,
+        entry: &[u8],
+    ) -> Applied {
+        let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
+        let has_removed_users = session_drops::has_removed_users(&self.view, &self.core);
+        if has_removed_users || !commands.all(command::Command::ignores_indexes) {
+            return self.apply(revision, batch, entry);
+        }
+        let mut applied = self.start_entry(revision, batch, entry);
+        let mut indexes = self.core.clients.stored.table.lend_indexes();
+        pipeline.overlap(
+            |send| self.apply_requests(batch, &mut applied, send),
+            |writes| indexes.apply(&writes),
+        );
+        self.core.clients.stored.table.return_indexes(indexes);
+        self.finish_entry(batch, applied)
+    }
+
+    fn start_entry(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> Applied {
         self.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
         self.sessions_created = 0;
@@ -228,8 +259,18 @@ impl ClusterState {
         };
         self.remove_expired_retained(&mut applied.changes);
         self.remove_expired_passwords(&mut applied.changes);
+        applied
+    }
+
+    /// `send` gets the writes to the indexes, if those are lent.
+    fn apply_requests(
+        &mut self,
+        batch: &Batch,
+        applied: &mut Applied,
+        send: &mut dyn FnMut(IndexWrites),
+    ) {
         for request in &batch.requests {
-            let outcome = self.apply_request(request, &mut applied);
+            let outcome = self.apply_request(request, applied, send);
             applied.outcomes.push(outcome);
             if !request
                 .commands
@@ -239,6 +280,9 @@ impl ClusterState {
                 applied.waiting_nodes.push(request.origin.node);
             }
         }
+    }
+
+    fn finish_entry(&mut self, batch: &Batch, mut applied: Applied) -> Applied {
         let released = self.release_orphans(batch);
         self.delete_dropped_sessions(&mut applied);
         let commands: usize = batch
@@ -362,7 +406,12 @@ impl ClusterState {
         self.view.advance(revision);
     }
 
-    fn apply_request(&mut self, request: &Request, applied: &mut Applied) -> RequestOutcome {
+    fn apply_request(
+        &mut self,
+        request: &Request,
+        applied: &mut Applied,
+        send: &mut dyn FnMut(IndexWrites),
+    ) -> RequestOutcome {
         let revision = applied.revision;
         let origin = request.origin;
         check_command_count(request)?;
@@ -395,8 +444,13 @@ impl ClusterState {
             sessions_created: &mut self.sessions_created,
             was_previous_accepted: false,
         };
-        let commands = request.commands.iter();
-        let replies = commands.map(|command| execute(&mut tx, command)).collect();
+        let mut replies = Vec::with_capacity(request.commands.len());
+        for command in &request.commands {
+            replies.push(execute(&mut tx, command));
+            if let Some(writes) = tx.core.clients.stored.table.take_index_writes() {
+                send(writes);
+            }
+        }
         let replies = Replies { revision, replies };
         self.cache_replies(request, &replies);
         Ok(replies)

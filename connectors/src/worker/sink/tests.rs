@@ -64,6 +64,7 @@ struct Setup {
     rule: Option<&'static str>,
     max_rate: Option<&'static str>,
     cluster_version: u16,
+    is_closed: bool,
 }
 
 const SINGLE: Setup = Setup {
@@ -71,6 +72,7 @@ const SINGLE: Setup = Setup {
     rule: None,
     max_rate: None,
     cluster_version: 4,
+    is_closed: false,
 };
 const BATCHED: Setup = Setup {
     batch_size: 100,
@@ -188,7 +190,8 @@ impl Rig {
         if let Some(max_rate) = self.setup.max_rate {
             spec.options.set(MAX_RATE.name, max_rate);
         }
-        let context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::for_connection_test(Sockets::new(0));
+        context.share.is_closed = self.setup.is_closed;
         let stop = context.stop.clone();
         let log = SinkLog::new(self.host.clone());
         // These leave the worker the smallest window.
@@ -209,13 +212,12 @@ impl Rig {
         let script = async {
             script.await;
             stop.cancel();
-            log.commit_cursors().await
+            std::future::pending::<std::convert::Infallible>().await
         };
         tokio::select! {
             biased;
             result = super::run(reader, self, &mut retrier) => result.unwrap(),
-            never = log.commit_cursors() => match never {},
-            never = log.wake_waiters() => match never {},
+            never = log.run() => match never {},
             never = script => match never {},
         }
         for (offset, (_, payload)) in &self.shard().acked {
@@ -456,6 +458,29 @@ async fn messages_wait_while_everything_fails() {
             assert_eq!(rig.totals().1, believed, "{fault:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_partition_gives_up_its_last_bad_message_unless_the_target_is_unreachable() {
+    let closed = Setup {
+        is_closed: true,
+        ..SINGLE
+    };
+    let rig = Rig::new(closed);
+    rig.publish(1, 1, FAILING);
+    rig.run(rig.drain_within(60)).await;
+    assert_eq!(rig.totals(), (0, 1));
+
+    let rig = Rig::new(closed);
+    rig.set(Mood::Broken(Fault::Unavailable));
+    rig.publish(3, 3, GOOD);
+    rig.run(async {
+        wait(600).await;
+        rig.set(Mood::Healthy);
+        rig.drain_within(60).await;
+    })
+    .await;
+    assert_eq!(rig.totals(), (3, 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,7 @@
 //! The table of clients, and the indexes that find them by something other than their ID.
 
+use std::mem;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::rows::{self, Client, ClientSummary, TERMINATOR};
@@ -14,12 +16,65 @@ use crate::topic::filter::TopicFilter;
 
 /// The tags of the indexes follow this one.
 const ROWS_TAG: u8 = 80;
+/// Fewer would wake the other thread too often, and more would leave it too much at the end.
+const WRITES_PER_BATCH: usize = 48;
 
 /// The rows of all clients, and their indexes. Cloning the table takes constant time.
 #[derive(Clone, Debug)]
 pub(in crate::state) struct ClientTable {
     rows: PackedTable,
-    indexes: [PackedTable; Index::ALL.len()],
+    indexes: IndexState,
+}
+
+#[derive(Clone, Debug)]
+enum IndexState {
+    Present(Indexes),
+    /// Another thread updates them, and has yet to get these writes. They cannot be read meanwhile.
+    Lent(IndexWrites),
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::state) struct Indexes([PackedTable; Index::ALL.len()]);
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::state) struct IndexWrites {
+    /// The key and then the value of each write.
+    bytes: Vec<u8>,
+    writes: Vec<IndexWrite>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct IndexWrite {
+    index: Index,
+    key_len: usize,
+    /// `None` removes the entry.
+    value_len: Option<usize>,
+    /// Whether the index must have the key already.
+    exists: bool,
+}
+
+impl Indexes {
+    fn set(&mut self, index: Index, key: &[u8], value: Option<&[u8]>, exists: bool) {
+        let existed = self.0[index as usize].set(key, value);
+        assert_eq!(
+            existed, exists,
+            "the index {index:?} has a stray or missing entry"
+        );
+    }
+
+    pub(in crate::state) fn apply(&mut self, IndexWrites { bytes, writes }: &IndexWrites) {
+        let mut rest = &bytes[..];
+        let mut take = |len| {
+            let (taken, after) = rest.split_at(len);
+            rest = after;
+            taken
+        };
+        for write in writes {
+            let key = take(write.key_len);
+            let value = write.value_len.map(&mut take);
+            self.set(write.index, key, value, write.exists);
+        }
+    }
 }
 
 /// Each key of an index ends with the client ID. Only `Reader` has values.
@@ -318,8 +373,13 @@ impl ClientTable {
         let old_entry = old.and_then(|old| reader_value(filter, old));
         let new_entry = new.and_then(|new| reader_value(filter, new));
         if old_entry.as_deref() != new_entry.as_deref() {
-            let readers = &mut self.indexes[Index::Reader as usize];
-            readers.set(&reader_key(id, filter), new_entry.as_deref());
+            let key = reader_key(id, filter);
+            self.set_entry(
+                Index::Reader,
+                &key,
+                new_entry.as_deref(),
+                old_entry.is_some(),
+            );
         }
         old
     }
@@ -328,14 +388,63 @@ impl ClientTable {
         if old_key == new_key {
             return;
         }
-        let entries = &mut self.indexes[index as usize];
         if let Some(key) = old_key {
-            let existed = entries.set(key, None);
-            assert!(existed, "the index {index:?} lacks an entry");
+            self.set_entry(index, key, None, true);
         }
         if let Some(key) = new_key {
-            let existed = entries.set(key, Some(&[]));
-            assert!(!existed, "the index {index:?} has a stray entry");
+            self.set_entry(index, key, Some(&[]), false);
+        }
+    }
+
+    fn set_entry(&mut self, index: Index, key: &[u8], value: Option<&[u8]>, exists: bool) {
+        match &mut self.indexes {
+            IndexState::Present(indexes) => indexes.set(index, key, value, exists),
+            IndexState::Lent(IndexWrites { bytes, writes }) => {
+                bytes.extend_from_slice(key);
+                bytes.extend_from_slice(value.unwrap_or_default());
+                writes.push(IndexWrite {
+                    index,
+                    key_len: key.len(),
+                    value_len: value.map(<[u8]>::len),
+                    exists,
+                });
+            }
+        }
+    }
+}
+
+/// Updating the indexes on another thread.
+impl ClientTable {
+    pub(in crate::state) fn lend_indexes(&mut self) -> Indexes {
+        match mem::replace(&mut self.indexes, IndexState::Lent(IndexWrites::default())) {
+            IndexState::Present(indexes) => indexes,
+            IndexState::Lent(_) => panic!("the indexes are lent twice"),
+        }
+    }
+
+    /// The writes for the lent indexes, once there are enough to pass on.
+    pub(in crate::state) fn take_index_writes(&mut self) -> Option<IndexWrites> {
+        match &mut self.indexes {
+            IndexState::Lent(pending) if pending.writes.len() >= WRITES_PER_BATCH => {
+                Some(mem::take(pending))
+            }
+            _ => None,
+        }
+    }
+
+    /// `indexes` must have all writes that have been taken.
+    pub(in crate::state) fn return_indexes(&mut self, mut indexes: Indexes) {
+        let IndexState::Lent(rest) = &self.indexes else {
+            panic!("the indexes were not lent");
+        };
+        indexes.apply(rest);
+        self.indexes = IndexState::Present(indexes);
+    }
+
+    fn indexes(&self) -> &[PackedTable] {
+        match &self.indexes {
+            IndexState::Present(indexes) => &indexes.0,
+            IndexState::Lent(_) => panic!("the indexes are read while they are lent"),
         }
     }
 }
@@ -346,15 +455,16 @@ impl ClientTable {
         &self.rows
     }
 
-    pub(super) const fn index(&self, index: Index) -> &PackedTable {
-        &self.indexes[index as usize]
+    pub(super) fn index(&self, index: Index) -> &PackedTable {
+        &self.indexes()[index as usize]
     }
 
     /// Appends to `index`, or else to the rows.
     pub(super) fn append(&mut self, index: Option<Index>, page: TablePage) -> Option<()> {
-        match index {
-            Some(index) => self.indexes[index as usize].append(page),
-            None => self.rows.append(page),
+        match (index, &mut self.indexes) {
+            (Some(index), IndexState::Present(indexes)) => indexes.0[index as usize].append(page),
+            (Some(_), IndexState::Lent(_)) => panic!("the indexes are lent during a restore"),
+            (None, _) => self.rows.append(page),
         }
     }
 
@@ -364,7 +474,7 @@ impl ClientTable {
 
     /// Equals the sum of the following three over all rows.
     pub(in crate::state) fn index_digest(&self) -> Digest {
-        let digests = self.indexes.iter().map(PackedTable::digest);
+        let digests = self.indexes().iter().map(PackedTable::digest);
         digests.fold(Digest::EMPTY, Digest::with)
     }
 
@@ -404,7 +514,7 @@ impl ClientTable {
 
     pub(in crate::state) fn validate(&self) {
         self.rows.validate();
-        self.indexes.iter().for_each(PackedTable::validate);
+        self.indexes().iter().for_each(PackedTable::validate);
     }
 }
 
@@ -412,7 +522,9 @@ impl Default for ClientTable {
     fn default() -> Self {
         Self {
             rows: PackedTable::new(ROWS_TAG),
-            indexes: Index::ALL.map(|index| PackedTable::new(ROWS_TAG + 1 + index as u8)),
+            indexes: IndexState::Present(Indexes(
+                Index::ALL.map(|index| PackedTable::new(ROWS_TAG + 1 + index as u8)),
+            )),
         }
     }
 }

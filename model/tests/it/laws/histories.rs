@@ -2,6 +2,7 @@
 //! Commands need not be valid. Their IDs and names come from small ranges, so that they often refer
 //! to the same client, node or route.
 
+use quorate_model::state::reply::Applied;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -72,12 +73,22 @@ impl History {
 
     /// Applies the history and returns each entry's result as `Debug` text, for comparison.
     pub(crate) fn results(&self, state: &mut ClusterState) -> Vec<String> {
+        self.results_of(state, |state, revision, batch| {
+            state.apply(revision, batch, b"entry")
+        })
+    }
+
+    pub(crate) fn results_of(
+        &self,
+        state: &mut ClusterState,
+        apply: impl Fn(&mut ClusterState, Revision, &Batch) -> Applied,
+    ) -> Vec<String> {
         let batches = self.batches(state).enumerate();
         batches
             .map(|(index, batch)| {
                 self.apply_voter_change(index, state);
                 let revision = state.revision().next();
-                format!("{:?}", state.apply(revision, &batch, b"entry"))
+                format!("{:?}", apply(state, revision, &batch))
             })
             .collect()
     }

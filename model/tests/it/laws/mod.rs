@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::protocol::wire;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
-use quorate_model::state::command::Command;
+use quorate_model::state::command::{Batch, Command};
 use quorate_model::state::view::ClusterView;
+use quorate_model::workers::Pipeline;
 
 use self::histories::{History, history};
 
@@ -20,8 +22,60 @@ fn snapshot_chunks(state: &ClusterState) -> Vec<Vec<u8>> {
     std::iter::from_fn(|| snapshot.next_chunk()).collect()
 }
 
+/// Its second stage lags as far as it can.
+struct Lagging;
+
+impl Pipeline for Lagging {
+    fn overlap<T: Send>(
+        &self,
+        produce: impl FnOnce(&mut dyn FnMut(T)),
+        consume: impl FnMut(T) + Send,
+    ) {
+        let mut items = Vec::new();
+        produce(&mut |item| items.push(item));
+        items.into_iter().for_each(consume);
+    }
+}
+
+/// Repeats the claims of each request for other client IDs, so that the second stage has work.
+fn with_many_claims(batch: &Batch) -> Batch {
+    let mut batch = batch.clone();
+    for request in &mut batch.requests {
+        for (command, copy) in request
+            .commands
+            .clone()
+            .into_iter()
+            .flat_map(|command| (0..40).map(move |copy| (command.clone(), copy)))
+        {
+            if let Command::ClaimSession { request: claim, .. } = command {
+                request.commands.push(Command::ClaimSession {
+                    client: ClientId::new(format!("copy-{copy}")).unwrap(),
+                    request: claim,
+                });
+            }
+        }
+    }
+    batch
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(32, 96)))]
+
+    /// The results include the changes, which are what the feed carries.
+    #[test]
+    fn parallel_apply_equals_sequential_apply(history in history()) {
+        let mut sequential = ClusterState::new(1);
+        let mut parallel = ClusterState::new(1);
+        let expected = history.results_of(&mut sequential, |state, revision, batch| {
+            state.apply(revision, &with_many_claims(batch), b"entry")
+        });
+        let results = history.results_of(&mut parallel, |state, revision, batch| {
+            state.apply_on(&Lagging, revision, &with_many_claims(batch), b"entry")
+        });
+        prop_assert_eq!(results, expected);
+        parallel.validate();
+        prop_assert_eq!(parallel.digest(), sequential.digest());
+    }
 
     /// A replicant that applies every change ends up with the same view as the cores.
     #[test]

@@ -148,6 +148,11 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("RestoreWithoutJump", FullCluster, &["stream offsets"]),
     ("CheckpointOmitsUnacked", FullCluster, &["queue delivery"]),
     ("IgnorePredecessor", FullCluster, &["queue order"]),
+    (
+        "HoldNoPartition",
+        FullCluster,
+        &["queue order", "sink order"],
+    ),
     ("SinkAckBeforeDelivery", FullCluster, &["sink delivery"]),
     ("SinkCursorBeforeDelivery", FullCluster, &["sink delivery"]),
     ("SourceAckBeforePublish", FullCluster, &["source delivery"]),
@@ -238,6 +243,7 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
         }
         "EvictOldestPublisher" | "RefuseEveryPublisher" => FullClusterPlan::flood(seed),
         "SkipHandover" => FullClusterPlan::resize(seed),
+        "HoldNoPartition" => FullClusterPlan::partitions(seed),
         _ => FullClusterPlan::new(seed),
     };
     // Node IDs start at 1, cores first.
