@@ -69,6 +69,23 @@ test('a sink is created, paused, resumed and deleted', async (tab) => {
   await tab.sees('No sinks');
 });
 
+test('the partitions of a sink are changed, and shown with their nodes', async (tab) => {
+  await create('sink', 'parts', target.endpoint('parts').url, { partitions: 2 });
+  await cluster.post('sinks/parts/pause');
+  await publish('parts/1');
+  await open(tab, 'sink?name=parts');
+  await tab.seesRow('Partitions', 'Open', 'rep1');
+  assert.deepEqual(await edit(tab, { Partitions: '3' }), { partitions: 3 });
+  await tab.sees('Repartitioning');
+  await tab.seesRow('Partitions', 'Held');
+  await tab.checkAccessibility();
+  assert.deepEqual(await edit(tab, { 'Alarm age': '1h' }), { alarm_age: '1h' });
+
+  await tab.complete(tab.button('Resume'), 'Resume');
+  await tab.seesNoRow('Partitions', 'Closing');
+  assert.equal(await tab.rows('Partitions', 'Open').count(), 3);
+});
+
 test('a sink backfills from a stream, and is rewound', async (tab) => {
   const hook = target.endpoint('replay');
   await cluster.post('streams', { name: 'history', topics: ['history/#'] });

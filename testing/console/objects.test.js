@@ -83,6 +83,25 @@ for (const [kind, title] of [
   });
 }
 
+test('a queue is divided into partitions, and its page follows the handover', async (tab) => {
+  await open(tab, 'queues');
+  const values = { Name: 'parts', 'Topic filters': 'parts/#', Partitions: '2' };
+  await tab.complete(tab.button('Create queue'), 'Create', values);
+  await tab.seesRow('Partitions', 'Open');
+  assert.equal(await tab.rows('Partitions').count(), 2);
+
+  await publish('parts/1');
+  await tab.complete(tab.button('Edit'), 'Save', { Partitions: '1' });
+  await tab.sees('Repartitioning');
+  await tab.seesRow('Partitions', 'Closing');
+  await tab.checkAccessibility();
+
+  const worker = await cluster.connect('parts', { node: 'rep1' });
+  await worker.subscribeAsync('$queue/parts', { qos: 1 });
+  await tab.region('Partitions').waitFor({ state: 'detached' });
+  assert.equal(worker.received.length, 1);
+});
+
 test('confirming the deletion of an empty queue does not delete later messages', async (tab) => {
   await create('queue', 'late');
   await open(tab, 'queue?name=late');

@@ -51,7 +51,7 @@ test('the message log is resized, and lists its closed shard', async (tab) => {
   await tab.visit('Message log');
   await tab.sees('1 shard for new messages');
   await tab.complete(tab.button('Resize'), 'Resize', { Shards: '3' });
-  await tab.sees('3 shards for new messages');
+  await tab.sees('3 shards for new messages of sessions, 3 for streams, queues and sinks');
   await tab.seesRow('Shards', 'Closed', 'Sessions, groups');
   await tab.checkAccessibility();
 });

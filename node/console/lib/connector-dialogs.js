@@ -15,6 +15,7 @@ import {
   limitFields,
   nameField,
   objectPath,
+  partitionsField,
   showCreated,
   toSettings,
   topicsField,
@@ -39,6 +40,9 @@ const SELECTIONS = [
 ];
 
 const START_HINT = 'earliest, latest, an offset, a time in RFC 3339 format, or an age such as 2h.';
+
+const PARTITIONS_HINT =
+  'More spread its publishers over several shards and workers. A sink that reads a stream has one.';
 
 const PAUSE_EFFECTS = {
   stream: 'Its messages wait in its stream, for as long as that keeps them.',
@@ -219,6 +223,7 @@ function sinkFields(initial, rule) {
   return [
     h('div', segmented('How to select messages', SELECTIONS, selected, select)),
     slot,
+    !initial.stream && partitionsField(initial, PARTITIONS_HINT),
     !initial.name &&
       foldedFields('Backfill and replay', [
         field('stream', 'Stream', { hint: 'Read this stream instead of capturing messages.' }),

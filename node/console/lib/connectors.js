@@ -9,7 +9,7 @@ import {
   inline,
   mono,
   muted,
-  nodeLink,
+  nodeLinks,
   notice,
   prose,
   relativeTime,
@@ -21,6 +21,7 @@ import { button } from './form.js';
 import { capitalise, count, plural } from './format.js';
 import { OVERFLOW_LABELS } from './object-dialogs.js';
 import { objectPage, statusBadges, statusNotices } from './objects.js';
+import { partitionsCard, workerNodes } from './partitions.js';
 import { publisherCards } from './publishers.js';
 import { isAdmin } from './session.js';
 import { editionsCard } from './sink-edits.js';
@@ -49,7 +50,7 @@ const EXPLANATIONS = new Map([
 /** @type {Column<Api.ObjectInfo>[]} */
 export const LOCATION_COLUMNS = [
   column('URL', ({ connector }) => mono(connector?.url)),
-  column('Node', ({ connector }) => nodeLink(connector?.node)),
+  column('Node', (object) => nodeLinks(workerNodes(object), 1)),
 ];
 
 /** @type {Column<Api.ObjectInfo>} */
@@ -75,6 +76,7 @@ export function connectorPage(signal, { counters, figures, actions, ...spec }) {
         notice('warn', 'Unsafe settings', prose(capitalise(object.connector.warning))),
       figures?.(object),
       publisherCards(object),
+      partitionsCard(object),
       h('div.columns', activityCard(object, counters), settingsCard(object)),
       object.connector?.sql && card({ title: 'Rule' }, codeBlock(object.connector.sql)),
       editionsCard(object),
@@ -93,12 +95,13 @@ function pauseButton(object) {
  * @param {Counters} counters
  */
 function activityCard(object, counters) {
-  const { node, worker } = present(object.connector);
+  const { worker } = present(object.connector);
+  const nodes = workerNodes(object);
   return card(
     { title: 'Activity', note: 'The counts restart when it moves to another node' },
     facts([
       ['Status', statusBadges(object)],
-      ['Node', nodeLink(node)],
+      [nodes.length > 1 ? 'Nodes' : 'Node', nodeLinks(nodes, nodes.length)],
       [counters.delivered, count(worker?.delivered)],
       [counters.skipped, count(worker?.skipped)],
       [counters.rejected, count(worker?.rejected)],

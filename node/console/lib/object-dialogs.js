@@ -6,6 +6,7 @@ import { h } from './dom.js';
 import { field, fieldRow } from './form.js';
 import { capitalise, plural } from './format.js';
 import { segment } from './http.js';
+import { partitionCount } from './partitions.js';
 import { href } from './router.js';
 import { api } from './session.js';
 import { toast } from './toast.js';
@@ -23,7 +24,7 @@ import { toast } from './toast.js';
  * @typedef {'ordered' | 'original_topics'} Flag
  * @typedef {'stream' | 'start'} Input
  * @typedef {Limit | Retry | 'name' | Flag | 'url' | 'sql' | 'options' | Input} Verbatim
- * @typedef {{topics?: string, max_attempts?: string, prefetch?: string}} Unparsed
+ * @typedef {{topics?: string, max_attempts?: string, prefetch?: string, partitions?: string}} Unparsed
  * @typedef {Pick<Api.ObjectSettings, Verbatim> & Unparsed} SettingValues
  * @typedef {Partial<ReturnType<typeof formValues>>} InitialValues
  * @typedef {ReturnType<typeof toSettings>} Settings
@@ -32,6 +33,7 @@ import { toast } from './toast.js';
 export const OVERFLOW_LABELS = { 'drop-oldest': 'Drop oldest', refuse: 'Refuse new' };
 
 const SIZE_UNITS = ['B', 'KB', 'MB', 'GB'];
+const MAX_PARTITIONS = 32;
 
 /**
  * The initial values of a new object's form.
@@ -47,12 +49,13 @@ export const DEFAULTS = {
     ack_timeout: '30s',
     max_attempts: 10,
     prefetch: 1,
+    partitions: 1,
     backoff: '1s',
     max_backoff: '1m',
     alarm_age: '15m',
   },
   // The node chooses `overflow`, because its default depends on the cluster version.
-  sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m' },
+  sink: { max_bytes: '1GB', max_age: 'off', alarm_age: '15m', partitions: 1 },
   source: { max_bytes: '1GB', max_age: 'off', overflow: 'refuse' },
 };
 
@@ -111,6 +114,7 @@ export function formValues(object) {
     ...object.connector,
     topics: object.topics.join('\n'),
     max_bytes: exactSize(object.max_bytes),
+    partitions: partitionCount(object),
   };
 }
 
@@ -194,12 +198,22 @@ function settingFields(kind, values) {
   return [
     topicsField(values.topics),
     limitFields(kind, values),
+    kind === 'queue' && partitionsField(values, 'More spread its publishers over several shards.'),
     field('original_topics', 'Deliver on the original topics', {
       type: 'checkbox',
       checked: values.original_topics ?? false,
       hint: 'As in EMQX. A library that routes by filter may then acknowledge messages unseen.',
     }),
   ];
+}
+
+/**
+ * @param {InitialValues} values
+ * @param {string} hint
+ */
+export function partitionsField({ partitions }, hint) {
+  const limits = { min: 1, max: MAX_PARTITIONS, required: true };
+  return field('partitions', 'Partitions', { type: 'number', value: partitions, hint, ...limits });
 }
 
 /**
@@ -266,7 +280,7 @@ export function limitFields(kind, values) {
 }
 
 /** @param {SettingValues} values */
-export function toSettings({ topics, max_attempts, prefetch, ...rest }) {
+export function toSettings({ topics, max_attempts, prefetch, partitions, ...rest }) {
   return {
     ...rest,
     topics: topics
@@ -275,6 +289,7 @@ export function toSettings({ topics, max_attempts, prefetch, ...rest }) {
       .filter(Boolean),
     max_attempts: max_attempts ? Number(max_attempts) : undefined,
     prefetch: prefetch ? Number(prefetch) : undefined,
+    partitions: partitions ? Number(partitions) : undefined,
   };
 }
 

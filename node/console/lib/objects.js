@@ -25,6 +25,7 @@ import {
   editObject,
   objectPath,
 } from './object-dialogs.js';
+import { partitionsCard } from './partitions.js';
 import { faultNotice, publisherCards, purgePublisher } from './publishers.js';
 import { Resource, live, orNull } from './resource.js';
 import { param } from './router.js';
@@ -70,8 +71,15 @@ const BACKLOG_ALARMS = ['object_lagging', 'object_dead_letters'];
 
 const EXPLANATIONS = new Map([
   ['full', 'It refuses publishes until it has room, those of its largest publishers first.'],
-  ['dropping', 'It has lost messages to its limits in the last 10 minutes. Raise them to keep more.'],
+  [
+    'dropping',
+    'It has lost messages to its limits in the last 10 minutes. Raise them to keep more.',
+  ],
   ['lagging', 'A waiting message has reached the alarm age. Start or add consumers.'],
+  [
+    'repartitioning',
+    'Its former partitions are delivering their last messages. Held partitions wait for that.',
+  ],
   ['dead_letters', 'Some messages failed every attempt. Inspect them, then retry or purge them.'],
 ]);
 
@@ -81,6 +89,7 @@ const TONES = new Map([
   ['failing', 'bad'],
   ['paused', 'info'],
   ['starting', 'info'],
+  ['repartitioning', 'info'],
 ]);
 
 /** @param {string} condition */
@@ -162,6 +171,7 @@ export function subscribablePage(signal, { tile, examples, ...spec }) {
       statusNotices(object),
       keyFigures(object, 'Messages', tile),
       publisherCards(object),
+      partitionsCard(object),
       h('div.columns', settingsCard(object), examplesCard(examples(object.name))),
     ],
   });

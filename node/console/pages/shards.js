@@ -70,11 +70,13 @@ export function shardsPage(signal) {
 }
 
 /** @param {Api.SessionShards} shards */
-function resizeView({ current, available, resize }) {
+function resizeView({ current, objects = [], available, resize }) {
   const progress = resize && status(`Resizing to ${resize.target}: ${resize.stage}`, 'info');
   const blocked = resize ? 'A resize is in progress.' : undefined;
+  const forSessions = `${plural(current.length, 'shard')} for new messages of sessions`;
+  const forObjects = objects.length > 0 ? `, ${objects.length} for streams, queues and sinks` : '';
   return tableFooter(
-    inline(`${plural(current.length, 'shard')} for new messages of sessions`, progress),
+    inline(forSessions + forObjects, progress),
     button('Resize', () => startResize(current.length, available), { admin: true, blocked }),
   );
 }
@@ -84,7 +86,9 @@ function resizeView({ current, available, resize }) {
  * @param {number} available
  */
 function startResize(current, available) {
-  const hint = `New shards replace the present ones. This cluster can create ${available} more.`;
+  const hint =
+    'New session shards replace the present ones, and object shards are added until there are ' +
+    `as many. This cluster can create ${available} more shards.`;
   const limits = { min: 1, max: available, required: true };
   confirmDialog({
     title: 'Resize the message log',
@@ -127,7 +131,7 @@ function shardTable({ shards, nodes }) {
   const columns = [
     column('Shard', (shard) => h('strong', shard.shard)),
     column('Stores', (shard) =>
-      shard.stores_objects ? 'Streams, queues, delayed' : 'Sessions, groups',
+      shard.stores_objects ? 'Streams, queues, sinks' : 'Sessions, groups',
     ),
     column('State', shardState),
     ...nodes.filter(isCore).map(replicaColumn),

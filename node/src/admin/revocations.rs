@@ -215,7 +215,7 @@ async fn clear_retained(node: &LocalNode, name: &UserName) -> Result<u64, Proble
     Ok(topics.len() as u64)
 }
 
-/// Applies `action` to the messages of `name` in the object shard.
+/// Applies `action` to the messages of `name` in the object shards.
 async fn resolve_stored(
     node: &LocalNode,
     name: &UserName,

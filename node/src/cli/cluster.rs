@@ -72,7 +72,7 @@ pub(super) enum ClusterCommand {
     Discovery(DiscoveryCommand),
     /// Even out the connections of the nodes, for example after adding one
     Rebalance(RebalanceArgs),
-    /// Change the number of shards that take messages for persistent sessions, while they are in use
+    /// Change the number of shards for persistent sessions, and add as many for streams, queues and sinks
     Resize(ResizeArgs),
     /// Rebuild the cluster from the surviving cores, after a majority is lost for good
     Recover(RecoverArgs),

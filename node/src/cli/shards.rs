@@ -1,10 +1,12 @@
-//! `quorate cluster resize`: changes the number of session shards, and follows the change.
+//! `quorate cluster resize`: changes the number of session shards, adds object shards to match, and
+//! follows the change.
 
 use std::time::Duration;
 
 use clap::Args;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ResizeProgress, ResizeRequest, ResizeStage, SessionShards};
+use quorate_model::cluster::shard_map::MAX_OBJECT_SHARDS;
 use quorate_model::limits::MAX_SHARDS;
 use tokio::time::sleep;
 
@@ -16,7 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct ResizeArgs {
-    /// The new number; without it, show the present one after any resize has ended
+    /// The new number of session shards, and the least of object shards (up to 16); without it,
+    /// show the present numbers after any resize has ended
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_SHARDS)))]
     shards: Option<u8>,
@@ -40,12 +43,7 @@ pub(super) async fn resize(
     if let Some(shards) = args.shards {
         let is_change = status.resize.is_none() && status.current.len() != usize::from(shards);
         if is_change && shards <= status.available && !args.yes {
-            let question = format!(
-                "Replace the {} by {shards}? That leaves {} for later resizes.",
-                counted(&status),
-                status.available - shards
-            );
-            ask(&question)?;
+            ask(&question(&status, shards))?;
         }
         status = client.resize_log(&ResizeRequest { shards }).await?;
     }
@@ -55,8 +53,29 @@ pub(super) async fn resize(
     match &status.resize {
         _ if args.json => output.json(&status),
         Some(progress) => output.line(&describe(progress)),
-        None => output.line(&format!("the message log has {}", counted(&status))),
+        None => output.line(&format!(
+            "the message log has {} and {}",
+            counted(status.current.len(), "session"),
+            counted(status.objects.len(), "object")
+        )),
     }
+}
+
+/// `shards` must not exceed those that are available.
+fn question(status: &SessionShards, shards: u8) -> String {
+    let spare = usize::from(status.available - shards);
+    let missing = usize::from(shards.min(MAX_OBJECT_SHARDS)).saturating_sub(status.objects.len());
+    let added = missing.min(spare);
+    let addition = if added == 0 {
+        String::new()
+    } else {
+        format!(", and add {}", counted(added, "object"))
+    };
+    format!(
+        "Replace the {} by {shards}{addition}? That leaves {} for later resizes.",
+        counted(status.current.len(), "session"),
+        spare - added
+    )
 }
 
 async fn follow(
@@ -78,10 +97,10 @@ async fn follow(
     Ok(status)
 }
 
-fn counted(status: &SessionShards) -> String {
-    match status.current.len() {
-        1 => String::from("1 session shard"),
-        count => format!("{count} session shards"),
+fn counted(count: usize, kind: &str) -> String {
+    match count {
+        1 => format!("1 {kind} shard"),
+        count => format!("{count} {kind} shards"),
     }
 }
 

@@ -136,7 +136,7 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
     alarms.extend(core.iter().flat_map(|core| core.backlog_alarms.clone()));
     let mut cores = reports.values().filter_map(|report| report.core.as_ref());
     alarms.extend(cores.find_map(|core| core.backup_alarm.clone()));
-    // Only the replicas of the object shard report the quota on delayed messages.
+    // Only the replicas of the first object shard report the quota on delayed messages.
     let cores = reports.values().filter_map(|report| report.core.as_ref());
     let quotas: BTreeMap<_, _> = cores.flat_map(|core| &core.quotas).collect();
     for (quota, percent) in quotas {

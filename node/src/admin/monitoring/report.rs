@@ -310,7 +310,7 @@ fn effective_role(metrics: &CoreMetrics) -> Role {
     }
 }
 
-/// Lacks the delayed messages on a core without a replica of the object shard.
+/// Lacks the delayed messages on a core without a replica of the first object shard.
 pub(super) fn quota_usage(
     state: &ClusterState,
     objects: Option<&ObjectTables>,

@@ -11,7 +11,7 @@
 //! - `held_back`: counts the delayed messages that a change of rights holds back.
 //! - `edits`: lets a sink's waiting messages keep their rule, and previews an edit on them.
 //! - `loss`: counts the messages that a change would discard.
-//! - `messages`: reads and changes the object shard.
+//! - `messages`: reads and changes the object shards.
 //! - `publishers`: describes an object's largest publishers, and the commands that stop them.
 //! - `declarations`, `settings`: convert what operators write, without I/O.
 

@@ -96,7 +96,7 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
     assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));
 }
 
-/// The backlog spans three generations of shards, and the object shard lies between them.
+/// The backlog spans three generations of shards, and the object shards lie between them.
 #[test]
 fn resized_log_is_restored_and_resized_again() {
     let directory = tempfile::tempdir().unwrap();
@@ -108,11 +108,11 @@ fn resized_log_is_restored_and_resized_again() {
     let resized = old.cli("cluster resize --shards 3 --yes");
     assert_eq!(
         resized.expect_success(),
-        "the message log has 3 session shards\n"
+        "the message log has 3 session shards and 3 object shards\n"
     );
     publish_numbers(old.mqtt_address(), "device", 10..20);
     let too_many = old.cli("cluster resize --shards 60 --yes");
-    assert!(too_many.expect_failure(64).contains("can create 59 more"));
+    assert!(too_many.expect_failure(64).contains("can create 57 more"));
     back_up(&old, &file);
     drop(old);
     run(&["backup", "verify", file.to_str().unwrap()]).expect_success();
