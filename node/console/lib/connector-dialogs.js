@@ -42,7 +42,7 @@ const SELECTIONS = [
 const START_HINT = 'earliest, latest, an offset, a time in RFC 3339 format, or an age such as 2h.';
 
 const PARTITIONS_HINT =
-  'More spread its publishers over several shards and workers. A sink that reads a stream has one.';
+  'Spreads its publishers over several shards and workers. A sink that reads a stream has one.';
 
 const PAUSE_EFFECTS = {
   stream: 'Its messages wait in its stream, for as long as that keeps them.',

@@ -198,7 +198,7 @@ function settingFields(kind, values) {
   return [
     topicsField(values.topics),
     limitFields(kind, values),
-    kind === 'queue' && partitionsField(values, 'More spread its publishers over several shards.'),
+    kind === 'queue' && partitionsField(values, 'Spreads its publishers over several shards.'),
     field('original_topics', 'Deliver on the original topics', {
       type: 'checkbox',
       checked: values.original_topics ?? false,

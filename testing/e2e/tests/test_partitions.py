@@ -249,6 +249,20 @@ def test_dead_letters_of_all_generations_are_one_list(sink, fleet, webhook):
     assert len({message["n"] for message in accepted(webhook)}) == len(retried) + 6
 
 
+def test_run_of_bad_messages_does_not_block_a_handover(sink, fleet, webhook):
+    sink.run("pause")
+    fleet.publish_round()
+    for _ in range(3):
+        fleet.publish("broken", bad=True)
+    sink.run("update", partitions=2)
+    sink.run("resume")
+    fleet.publish_round()
+    wait_for_handover(sink, 2)
+    sink.wait_drained()
+    assert by_publisher(accepted(webhook)) == by_publisher(fleet.good())
+    assert numbers_of(dead_letters(sink)) == [message["n"] for message in fleet.bad()]
+
+
 def test_backlog_of_each_partition_keeps_its_rule(sink, fleet, webhook):
     sink.run("pause")
     fleet.publish_round()
