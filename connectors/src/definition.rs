@@ -125,7 +125,8 @@ pub(crate) fn check(
     spec: &ObjectSpec,
     secrets: &Options,
 ) -> Result<(), InvalidSetting> {
-    let context = Context::for_connection_test(Sockets::new(0));
+    let mut context = Context::for_connection_test(Sockets::new(0));
+    context.share.count = spec.partitions().get();
     let settings = load(spec, secrets, context)?;
     settings.max_rate()?;
     settings.max_attempts()?;

@@ -15,7 +15,8 @@ const MIN_LOG_BYTES: u64 = 64_000_000;
 section! {
     /// Limits of the message log, in which cores store messages for persistent sessions.
     pub struct SessionsConfig {
-        /// Number of shards in the message log, each a Raft group. More shards let more core nodes
+        /// Number of shards for sessions in the message log, each a Raft group. Streams, queues and
+        /// sinks get as many again, up to 16. More shards let more core nodes
         /// share the load, but each costs CPU time at low rates. By default there is one, or one
         /// per core node if `cluster.bootstrap_expect` exceeds `log_replicas`. Takes effect only on
         /// the node that forms the cluster. Later, use `quorate cluster resize`.

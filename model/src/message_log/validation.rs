@@ -137,12 +137,12 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::ids::Offset;
-    use crate::ids::Revision;
+    use crate::ids::{Offset, Revision};
     use crate::message_log::objects::ObjectCommand;
     use crate::message_log::{Addressees, Author, Delay, MessageWriter, ShardState};
-    use crate::object::{Catalog, ObjectShard};
-    use crate::object::{CatalogCommand, ObjectKind, ObjectName, ObjectSpec, Options};
+    use crate::object::{
+        Catalog, CatalogCommand, ObjectKind, ObjectName, ObjectShard, ObjectSpec, Options,
+    };
     use crate::retained::QoS;
     use crate::samples::{filter, origin, request};
     use crate::state::command::Batch;
@@ -252,10 +252,9 @@ mod tests {
             // What the index finds for each object.
             let mut indexed = [0; 3];
             for command in &commands {
-                let ShardCommand::Append { view_revision, messages } = command else {
+                let ShardCommand::Append { messages, .. } = command else {
                     unreachable!("only appends are generated");
                 };
-                prop_assert_eq!(view_revision.get(), 0);
                 for message in read_messages(messages).flatten() {
                     prop_assert!(Record::decode(message.body).is_some());
                     prop_assert!(TopicName::new(message.topic).is_ok());

@@ -273,7 +273,7 @@ pub fn fair_limit(total: u64, mut others: Vec<u64>) -> u64 {
 pub(crate) struct Partitionings;
 
 impl Schema for Partitionings {
-    const TAG: u8 = 85;
+    const TAG: u8 = 96;
     type Key = ObjectId;
     type Value = Partitioning;
 

@@ -69,8 +69,12 @@ impl ShardCatalog {
 
     /// The size at which `part` of a partition is full.
     pub fn limit(&self, id: ObjectId, part: Part) -> u64 {
-        let cap = self.caps.get(&id).copied().unwrap_or(u64::MAX);
-        cap.min(self.whole.limit(id, part))
+        self.capped(id, self.whole.limit(id, part))
+    }
+
+    /// `limit`, or the lower one that the disks impose on the partition.
+    pub fn capped(&self, id: ObjectId, limit: u64) -> u64 {
+        self.caps.get(&id).map_or(limit, |cap| limit.min(*cap))
     }
 
     #[must_use]

@@ -474,6 +474,7 @@ impl PublishHandler<'_> {
         if !objects.is_empty() {
             let objects = objects.to_vec();
             plan.objects = self.plan_objects(message, origin, will, &objects)?;
+            plan.matches_objects = true;
         }
         Ok(plan)
     }
@@ -494,7 +495,7 @@ impl PublishHandler<'_> {
             LiveDelivery::Addressed(_) => plan.log_revision.is_some(),
             LiveDelivery::Done => true,
         };
-        let is_matched = has_subscribers || !plan.objects.is_empty();
+        let is_matched = has_subscribers || plan.matches_objects;
         let publisher = origin
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));

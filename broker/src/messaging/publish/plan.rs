@@ -44,6 +44,8 @@ pub(super) struct Plan {
     pub(super) log_revision: Option<Revision>,
     /// At most one for each object shard.
     pub(super) objects: Vec<ObjectAppend>,
+    /// Also if they all have an earlier transmission.
+    pub(super) matches_objects: bool,
 }
 
 /// An append to an object shard.
@@ -154,6 +156,7 @@ impl Plan {
             append: append.filter(|_| !is_unloggable),
             log_revision,
             objects: Vec::new(),
+            matches_objects: false,
         })
     }
 
@@ -167,6 +170,7 @@ impl Plan {
             append: None,
             log_revision: None,
             objects: Vec::new(),
+            matches_objects: false,
         }
     }
 

@@ -20,7 +20,7 @@ use crate::contract::{
 };
 use crate::loop_guard::LoopGuard;
 use crate::message_id::{ORIGIN, ORIGIN_SINCE_VERSION};
-use crate::settings::{PerEdition, Settings};
+use crate::settings::{InvalidSetting, PerEdition, Settings};
 
 /// A part of the largest window, so that the link stays busy while a request is being replaced.
 const MAX_REQUEST_MESSAGES: usize = MAX_BRIDGE_PENDING / 4;
@@ -45,6 +45,13 @@ struct Shape<'a> {
 
 pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let bridge = Bridge::new(settings)?;
+    let share = settings.context.share;
+    if bridge.keeps_retain && share.count > 1 && !share.is_closed {
+        return Err(InvalidSetting::new(
+            "with several partitions, an older retained message could replace a newer one; set \
+             `retain` to false",
+        ));
+    }
     let shapes = settings.per_edition(|edition| {
         Ok(Shape {
             topic: edition.template(TOPIC, Escape::Topic)?,

@@ -19,6 +19,8 @@ const SPLIT_WAYS: usize = 8;
 const MIN_SHRUNK_MESSAGES: usize = 32;
 /// A request is split after this many strikes, even if the target blames itself.
 const SPLIT_STRIKES: u32 = 3;
+/// In a closed partition, each sign of an outage multiplies `max_attempts` by this.
+const OUTAGE_PATIENCE: u32 = 4;
 /// The longest backoff after a strike, if retries fill the window or follow a dead letter.
 const HURRIED_BACKOFF: Duration = Duration::from_millis(250);
 /// A sink with a `max_rate` spreads each second's messages over at least this many requests.
@@ -468,13 +470,22 @@ impl Scheduler {
         Some(error)
     }
 
-    /// No later message can show that the target works, and the next generation waits for this one.
+    /// A closed partition runs out of messages that could show that the target works, and the next
+    /// generation waits for it. So it counts plain failures, and more if they look like an outage.
     fn blocks_handover(&self, lane: LaneKey, history: History, error: &SendError) -> bool {
-        let may_be_at_fault = error.fault != Fault::Unavailable && error.retry_after.is_zero();
-        let is_exhausted = self
-            .last_attempts
-            .is_some_and(|limit| history.failures >= limit);
-        may_be_at_fault && is_exhausted && !self.window.has_more(lane) && !self.window.is_full()
+        let Some(mut needed) = self.last_attempts else {
+            return false;
+        };
+        if error.fault == Fault::Unavailable || !error.retry_after.is_zero() {
+            return false;
+        }
+        if error.fault == Fault::Overloaded {
+            needed *= OUTAGE_PATIENCE;
+        }
+        if self.health.is_down() || self.window.has_more(lane) {
+            needed *= OUTAGE_PATIENCE;
+        }
+        history.failures >= needed
     }
 
     /// The backoff starts again with the first strike, so that the verdict takes a bounded time.

@@ -78,6 +78,10 @@ const BATCHED: Setup = Setup {
     batch_size: 100,
     ..SINGLE
 };
+const CLOSED: Setup = Setup {
+    is_closed: true,
+    ..SINGLE
+};
 const FILTERED: Setup = Setup {
     rule: Some(RULE),
     ..SINGLE
@@ -461,26 +465,38 @@ async fn messages_wait_while_everything_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closed_partition_gives_up_its_last_bad_message_unless_the_target_is_unreachable() {
-    let closed = Setup {
-        is_closed: true,
-        ..SINGLE
-    };
-    let rig = Rig::new(closed);
-    rig.publish(1, 1, FAILING);
-    rig.run(rig.drain_within(60)).await;
-    assert_eq!(rig.totals(), (0, 1));
+async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
+    for (publishers, messages, payload, seconds) in [
+        (1, 1, FAILING, 30),
+        (1, 3, FAILING, 600),
+        (20, 20, FAILING, 600),
+        (1, 2, HANGING, 3_600),
+    ] {
+        let rig = Rig::new(CLOSED);
+        rig.publish(publishers, messages, payload);
+        rig.run(rig.drain_within(seconds)).await;
+        assert_eq!(rig.totals(), (0, messages as usize));
+    }
+}
 
-    let rig = Rig::new(closed);
-    rig.set(Mood::Broken(Fault::Unavailable));
-    rig.publish(3, 3, GOOD);
-    rig.run(async {
-        wait(600).await;
-        rig.set(Mood::Healthy);
-        rig.drain_within(60).await;
-    })
-    .await;
-    assert_eq!(rig.totals(), (3, 0));
+#[tokio::test(start_paused = true)]
+async fn closed_partition_waits_for_the_end_of_an_outage() {
+    for (fault, publishers, seconds) in [
+        (Fault::Unavailable, 3, 3_600),
+        (Fault::Overloaded, 3, 60),
+        (Fault::Ambiguous, 500, 600),
+    ] {
+        let rig = Rig::new(CLOSED);
+        rig.set(Mood::Broken(fault));
+        rig.publish(publishers, publishers, GOOD);
+        rig.run(async {
+            wait(seconds).await;
+            rig.set(Mood::Healthy);
+            rig.drain_within(60).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (publishers as usize, 0), "{fault:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,7 +42,9 @@ impl Accounts {
     /// Opens and closes ledgers, and tells them what has changed. Does no I/O.
     pub(super) fn update(&mut self, catalog: &ShardCatalog, tables: &ObjectTables) {
         self.ledgers.retain(|(id, part), ledger| {
-            let limit = catalog.get(*id).map(|_| catalog.limit(*id, *part));
+            let limit = catalog
+                .get(*id)
+                .map(|_| limits::limit(*id, *part, catalog, tables));
             // Lower than for opening, so that an object is not counted again and again.
             let is_needed = needs_ledger(*id, *part, tables, ledger.limit() / 3);
             // The limit decides the weights of dead letters, but otherwise only the size of spans.
@@ -57,8 +59,13 @@ impl Accounts {
         }
         for object in catalog.iter() {
             for part in parts_with_ledgers(object.id, catalog, tables) {
-                let open =
-                    || Ledger::new(object.id, selection(part), catalog.limit(object.id, part));
+                let open = || {
+                    Ledger::new(
+                        object.id,
+                        selection(part),
+                        limits::limit(object.id, part, catalog, tables),
+                    )
+                };
                 self.ledgers.entry((object.id, part)).or_insert_with(open);
             }
         }
@@ -235,7 +242,7 @@ fn parts_with_ledgers(
     catalog: &ShardCatalog,
     tables: &ObjectTables,
 ) -> impl Iterator<Item = Part> {
-    let half_full = catalog.limit(id, Part::Waiting) / 2;
+    let half_full = limits::limit(id, Part::Waiting, catalog, tables) / 2;
     let parts = [Part::Waiting, Part::DeadLetters].into_iter();
     parts.filter(move |part| needs_ledger(id, *part, tables, half_full))
 }
@@ -255,7 +262,7 @@ fn excess(
     tables: &ObjectTables,
     ledger: &Ledger,
 ) -> u64 {
-    let limit = catalog.limit(object.id, part);
+    let limit = limits::limit(object.id, part, catalog, tables);
     let held = match (part, object.spec.overflow) {
         (Part::Waiting, Overflow::Refuse) => return 0,
         // Such a source leaves further messages on its server instead.

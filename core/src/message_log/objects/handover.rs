@@ -40,7 +40,10 @@ impl Handover {
                 continue;
             }
             let mut deadline = previous.get(&id).copied().unwrap_or(now + delays.longest);
-            if partition.closed_at <= Some(watermark) {
+            if partition
+                .closed_at
+                .is_some_and(|closed| closed <= watermark)
+            {
                 deadline = deadline.min(now + delays.once_known);
             }
             self.deadlines.insert(id, deadline);

@@ -181,7 +181,7 @@ impl Settings {
             let ledger = accounts.ledger(id, Part::Waiting);
             let counted = || ledger.map(Ledger::counted).unwrap_or_default();
             let newest = |bytes| ledger.map_or_else(Tally::default, |ledger| ledger.newest(bytes));
-            let max_bytes = self.catalog.limit(id, Part::Waiting);
+            let max_bytes = limits::limit(id, Part::Waiting, &self.catalog, tables);
             let refusal = limits::refusal(held_bytes, max_bytes, current, counted, newest);
             status.fill = refusal.fill;
             status.refused_keys = refusal.keys;
@@ -204,7 +204,7 @@ impl Settings {
             return v3::fill(object, tables, current.fill) > current.fill;
         }
         let held_bytes = tables.waiting(id).bytes;
-        let max_bytes = self.catalog.limit(id, Part::Waiting);
+        let max_bytes = limits::limit(id, Part::Waiting, &self.catalog, tables);
         let is_newly_full = held_bytes >= max_bytes && !current.is_refusing();
         object.spec.overflow == Overflow::Refuse
             && (is_newly_full || limits::ceiling(held_bytes, max_bytes) > current.fill)
@@ -512,7 +512,7 @@ impl Leader<'_> {
             let old = whole.usage(id);
             let cap_bytes = self.shares.caps.get(&id).copied();
             let status = whole.status(id);
-            let limit = catalog.limit(id, Part::Waiting);
+            let limit = limits::limit(id, Part::Waiting, catalog, &tables);
             let full_in_secs = self
                 .reporter
                 .seconds_left(object, limit, status, &tables, now);

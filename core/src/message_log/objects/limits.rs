@@ -1,12 +1,14 @@
 //! Decides what an object's limits remove, and what its status is. Each decision depends only on
-//! that object's own settings and messages.
+//! that object's own settings and messages, and on the sizes of its partitions.
 
 use std::collections::BTreeMap;
 
 use quorate_model::ids::{ObjectId, Offset, Timestamp};
 use quorate_model::limits::Resource;
 use quorate_model::message_log::objects::{ObjectCommand, ObjectTables};
-use quorate_model::object::{Fill, Object, ObjectKind, ObjectStatus};
+use quorate_model::object::{
+    Fill, Object, ObjectKind, ObjectStatus, Overflow, Part, Partition, ShardCatalog,
+};
 use quorate_model::quota::{Quotas, SMALL_USAGE_BYTES};
 
 use super::holders::{Payers, Tally};
@@ -79,6 +81,41 @@ pub(super) fn by_age(object: &Object, tables: &ObjectTables, now: Timestamp) -> 
         target: Some(SeekTarget::Time(cutoff)),
         is_expiry: true,
     })
+}
+
+/// The size at which `part` of a partition is full.
+pub(super) fn limit(
+    id: ObjectId,
+    part: Part,
+    catalog: &ShardCatalog,
+    tables: &ObjectTables,
+) -> u64 {
+    let refusing = catalog
+        .get(id)
+        .filter(|object| part == Part::Waiting && object.spec.overflow == Overflow::Refuse);
+    let Some(object) = refusing else {
+        return catalog.limit(id, part);
+    };
+    let whole = catalog.whole();
+    let others = whole.live_partitions_of(id).map(Partition::id);
+    let others = others.filter(|other| *other != id);
+    let sizes: Vec<u64> = others.map(|other| whole.usage(other).bytes(part)).collect();
+    let share = share_when_refusing(object.spec.max_bytes, tables.waiting(id).bytes, &sizes);
+    catalog.capped(id, share)
+}
+
+/// A partition keeps what it holds when the others grow. With an equal part for each of those, it
+/// would look far fuller than its object, and refuse everyone. So it is full in the same proportion
+/// as the object, and the small ones divide the room for others.
+fn share_when_refusing(max_bytes: u64, held_bytes: u64, others: &[u64]) -> u64 {
+    let of_others: u64 = others.iter().sum();
+    let total = of_others + held_bytes;
+    let share = if total <= max_bytes || of_others == 0 {
+        max_bytes - of_others
+    } else {
+        (u128::from(held_bytes) * u128::from(max_bytes) / u128::from(total)) as u64
+    };
+    share.max(room_for_others(max_bytes) / (others.len() as u64 + 1))
 }
 
 /// A little less than the limit, so that a full stream need not be trimmed for each message.
@@ -435,6 +472,16 @@ mod tests {
 
     const MAX_BYTES: u64 = 1_000_000;
     const MB: u64 = 1 << 20;
+
+    #[test]
+    fn flood_that_moves_to_another_partition_does_not_close_its_first() {
+        let max_bytes = 1_024 * MB;
+        assert_eq!(share_when_refusing(max_bytes, 0, &[0]), max_bytes);
+        let moved = share_when_refusing(max_bytes, 0, &[max_bytes]);
+        assert_eq!(moved, max_bytes / 8);
+        let first = share_when_refusing(max_bytes, max_bytes, &[moved]);
+        assert_eq!(ceiling(max_bytes, first), Fill::HasRoom);
+    }
 
     /// Each entry has a holder, a client and its bytes. The oldest comes first.
     fn refusal_at(max_bytes: u64, held: &[(u64, u64, u64)], current: &ObjectStatus) -> Refusal {

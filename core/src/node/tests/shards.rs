@@ -22,8 +22,8 @@ use crate::message_log::retention::backpressure;
 use crate::message_log::{EntryRange, Shard};
 use crate::metrics::Role;
 
-/// Two session shards, and the object shard.
-const SHARD_COUNT: usize = 3;
+/// Two session shards, and two object shards.
+const SHARD_COUNT: usize = 4;
 
 /// Waits until every node is a voter in every shard, and every shard has a leader.
 async fn wait_until_settled(nodes: &[&Node]) {
@@ -430,7 +430,7 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     })
     .await;
     let error = nodes[0].force_leave(machines[0].name()).await.unwrap_err();
-    assert_contains(error, "shards [0, 1, 2]");
+    assert_contains(error, "shards [0, 1, 2, 3]");
     let members = member_names(&nodes[0]);
     assert!(members.contains(&machines[0].name()), "{members:?}");
     machines
