@@ -33,6 +33,10 @@ const BYPASS_DELAY: Duration = Duration::from_millis(1_500);
 const MAX_BYPASS_DOUBLINGS: u32 = 12;
 /// Rejected messages may be bypassed for this part of that delay, however many they are.
 const BYPASS_TIME_DIVISOR: u32 = 16;
+/// How long everything must have failed before a closed partition gives up on a message.
+const GIVE_UP_DELAY: Duration = Duration::from_secs(20);
+/// Each sign of an outage multiplies the failures that this takes.
+const OUTAGE_PATIENCE: u32 = 4;
 const PROVEN_SLOTS: usize = 2_048;
 
 /// Ascends in the order in which attempts start. The default precedes all.
@@ -74,6 +78,7 @@ pub(super) struct BypassLimits {
 }
 
 struct Streak {
+    started: Instant,
     /// At most `DOWN_PUBLISHERS`.
     publishers: BTreeSet<u64>,
     rejections: usize,
@@ -193,6 +198,7 @@ impl Health {
             return;
         }
         let streak = self.streak.get_or_insert_with(|| Streak {
+            started: now,
             publishers: BTreeSet::new(),
             rejections: 0,
             next_probe: now + MIN_PROBE_INTERVAL,
@@ -237,6 +243,31 @@ impl Health {
             Fault::Overloaded => history.strikes >= OVERLOAD_PATIENCE * needed,
             Fault::Unavailable => false,
         }
+    }
+
+    /// The verdict in a closed partition, which runs out of messages that could show that the target
+    /// works, while the next generation waits. `has_more`: the publisher has later messages here.
+    pub(super) fn gives_up(
+        &self,
+        history: History,
+        error: &SendError,
+        has_more: bool,
+        now: Instant,
+    ) -> bool {
+        let Some(streak) = &self.streak else {
+            return false;
+        };
+        if error.fault == Fault::Unavailable || !error.retry_after.is_zero() {
+            return false;
+        }
+        let mut needed = self.max_attempts;
+        if error.fault == Fault::Overloaded {
+            needed *= OUTAGE_PATIENCE;
+        }
+        if self.is_down() || has_more {
+            needed *= OUTAGE_PATIENCE;
+        }
+        history.failures >= needed && now - streak.started >= GIVE_UP_DELAY
     }
 
     /// If every publisher's first message is bad, only a *bypass* can show that the target works:

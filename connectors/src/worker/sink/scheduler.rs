@@ -19,8 +19,6 @@ const SPLIT_WAYS: usize = 8;
 const MIN_SHRUNK_MESSAGES: usize = 32;
 /// A request is split after this many strikes, even if the target blames itself.
 const SPLIT_STRIKES: u32 = 3;
-/// In a closed partition, each sign of an outage multiplies `max_attempts` by this.
-const OUTAGE_PATIENCE: u32 = 4;
 /// The longest backoff after a strike, if retries fill the window or follow a dead letter.
 const HURRIED_BACKOFF: Duration = Duration::from_millis(250);
 /// A sink with a `max_rate` spreads each second's messages over at least this many requests.
@@ -90,8 +88,8 @@ pub(super) struct Scheduler {
     max_backoff: Duration,
     /// In messages per second.
     max_rate: Option<usize>,
-    /// Set in a closed partition: the failures after which a publisher's last message is given up.
-    last_attempts: Option<u32>,
+    /// The partition gets no new messages.
+    is_closed: bool,
 }
 
 impl Request {
@@ -150,11 +148,7 @@ impl Scheduler {
             batch_delay: settings.duration(BATCH_DELAY)?,
             max_backoff: settings.duration(MAX_BACKOFF)?,
             max_rate: settings.max_rate()?,
-            last_attempts: settings
-                .context
-                .share
-                .is_closed
-                .then_some(settings.max_attempts()?),
+            is_closed: settings.context.share.is_closed,
         })
     }
 
@@ -447,8 +441,9 @@ impl Scheduler {
             return (error.fault != Fault::Rejected || self.health.is_down()).then_some(error);
         }
         self.doubt(first, &request.messages[0], &error, now);
+        let has_more = self.window.has_more(lane);
         let is_bad = self.health.blames_message(history, &error)
-            || self.blocks_handover(lane, history, &error);
+            || self.is_closed && self.health.gives_up(history, &error, has_more, now);
         if is_single && is_bad {
             self.settle(request.messages.remove(0), Outcome::Rejected(error.reason));
             self.health.on_dead_letter(lane);
@@ -468,24 +463,6 @@ impl Scheduler {
         self.backing_off
             .insert((due.max(allowed), attempt), (request, allowed));
         Some(error)
-    }
-
-    /// A closed partition runs out of messages that could show that the target works, and the next
-    /// generation waits for it. So it counts plain failures, and more if they look like an outage.
-    fn blocks_handover(&self, lane: LaneKey, history: History, error: &SendError) -> bool {
-        let Some(mut needed) = self.last_attempts else {
-            return false;
-        };
-        if error.fault == Fault::Unavailable || !error.retry_after.is_zero() {
-            return false;
-        }
-        if error.fault == Fault::Overloaded {
-            needed *= OUTAGE_PATIENCE;
-        }
-        if self.health.is_down() || self.window.has_more(lane) {
-            needed *= OUTAGE_PATIENCE;
-        }
-        history.failures >= needed
     }
 
     /// The backoff starts again with the first strike, so that the verdict takes a bounded time.

@@ -467,7 +467,7 @@ async fn messages_wait_while_everything_fails() {
 #[tokio::test(start_paused = true)]
 async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
     for (publishers, messages, payload, seconds) in [
-        (1, 1, FAILING, 30),
+        (1, 1, FAILING, 60),
         (1, 3, FAILING, 600),
         (20, 20, FAILING, 600),
         (1, 2, HANGING, 3_600),
