@@ -108,7 +108,7 @@ impl<'a> Cores<'a> {
     }
 
     /// Those that may be given a replica.
-    fn eligible(&self) -> Vec<NodeId> {
+    pub(crate) fn eligible(&self) -> Vec<NodeId> {
         let eligible = self.iter().filter(|core| !core.retiring && core.is_up());
         eligible.map(|core| core.id).collect()
     }

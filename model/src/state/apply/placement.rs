@@ -30,7 +30,11 @@ pub(super) fn resize(tx: &mut Transaction<'_>, step: &ResizeStep) -> CommandResu
     map.apply(step, tx.revision).map_err(Rejection::Resize)?;
     if map != *previous {
         let count = map.shard_count();
-        let founder = tx.origin.node;
+        // The removal of a retiring core may be on its way already, and would leave no founder.
+        let eligible = tx.view.cores().eligible();
+        let sender = tx.origin.node;
+        let other = eligible.first().filter(|_| !eligible.contains(&sender));
+        let founder = other.copied().unwrap_or(sender);
         tx.emit(Change::ShardMapSet(Box::new(map)));
         replan(tx, |layout| layout.extend_to(count, founder));
     }

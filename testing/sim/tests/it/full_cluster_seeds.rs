@@ -56,6 +56,10 @@ fn seeds_of_past_failures_pass() {
     assert_seeds_pass(679_696..=679_696, FullClusterPlan::new);
     // A core leaves just before a failed replicant would be suspended.
     assert_seeds_pass(679_949..=679_949, FullClusterPlan::queue);
+    // A core takes a resize just before its removal, and a closed partition cannot reach its target.
+    for seed in [800_000_033, 800_000_011] {
+        assert_seeds_pass(seed..=seed, FullClusterPlan::partitions);
+    }
     // A takeover waits for its will just after the will's shard has changed leaders.
     assert_seeds_pass(62..=62, |seed| FullClusterPlan {
         seed,
