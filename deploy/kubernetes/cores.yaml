@@ -134,7 +134,7 @@ spec:
                     app.kubernetes.io/component: core
       containers:
         - name: quorate
-          image: quorate:latest
+          image: quorate:0.4.0
           imagePullPolicy: IfNotPresent
           env:
             - name: POD_NAME

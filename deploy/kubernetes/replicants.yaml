@@ -81,7 +81,7 @@ spec:
               app.kubernetes.io/component: replicant
       containers:
         - name: quorate
-          image: quorate:latest
+          image: quorate:0.4.0
           imagePullPolicy: IfNotPresent
           env:
             - name: POD_NAME

@@ -1,12 +1,17 @@
 # Default values of the Quorate chart. They render the manifests in deploy/kubernetes, plus three
-# Secrets. See docs/guides/deploy.md.
+# Secrets. See docs/guides/deploy.md, and deploy/helm/examples.
 
 image:
   repository: quorate
-  tag: latest
+  # If empty, the chart's version.
+  tag: ""
   pullPolicy: IfNotPresent
   # Example: [{ name: registry-credentials }]
   pullSecrets: []
+
+# "separate" runs cores and replicants in pods of their own. "combined" runs only the cores, which
+# then serve clients too; of `replicants`, only `settings` applies. It cannot be changed later.
+layout: separate
 
 # DNS domain of the Kubernetes cluster: the part of a service name after "svc.".
 clusterDomain: cluster.local
@@ -35,6 +40,48 @@ auth:
   # Name of a Secret with the access file under the key "access.toml". Replaces `users` and `rules`.
   existingSecret: ""
 
+# The listeners for MQTT clients, and their ports on the Service. Their other keys go into
+# `replicants.settings`, such as "listeners.tls.default.client_ca". See docs/guides/listeners.md.
+listeners:
+  tcp: { enabled: true, port: 1883 }
+  tls: { enabled: false, port: 8883 }
+  ws: { enabled: false, port: 8083 }
+  wss: { enabled: false, port: 8084 }
+  quic: { enabled: false, port: 14567 }
+
+# The certificate of the tls, wss and quic listeners. A renewal takes effect without a restart.
+tls:
+  # Name of a Secret of type kubernetes.io/tls, such as one that cert-manager maintains.
+  existingSecret: ""
+  # Or the spec of a cert-manager Certificate to create. Its Secret is RELEASE-tls.
+  # Example: { dnsNames: [mqtt.example.com], issuerRef: { kind: ClusterIssuer, name: letsencrypt } }
+  certificate: {}
+
+# Each of the two Ingresses is created if it has a `host`. Both use TLS, with the certificate in
+# `tlsSecret`, or else the controller's default one. See also `networkPolicy.ingressController`.
+ingress:
+  className: ""
+  # The console and the admin API. With `admin.tls`, add the annotation that makes the controller
+  # connect with HTTPS.
+  console: { host: "", tlsSecret: "", annotations: {} }
+  # MQTT at wss://HOST/mqtt. Raise the controller's idle timeout above the clients' keep-alive.
+  websocket: { host: "", tlsSecret: "", annotations: {} }
+
+# Streams, queues, sinks and sources, as the tables of the file that `quorate apply` takes; see
+# docs/guides/connectors.md. Changes take effect without a restart, and never delete an object.
+# In place of any string, { secretKeyRef: { name: NAME, key: KEY } } is read from that Secret on each
+# install and upgrade. Tools that only render the chart cannot do that, and need `existingSecret`.
+declarations:
+  streams: []
+  queues: []
+  # Example: [{ name: archive, url: "https://example.com/", topics: ["plant/#"] }]
+  sinks: []
+  sources: []
+  # Whether to apply changes that discard messages.
+  discardMessages: false
+  # Name of a Secret with the file under the key "declarations.toml". Replaces the values above.
+  existingSecret: ""
+
 # The admin API, health probes and metrics, on port 18083 of every pod.
 admin:
   tls:
@@ -46,7 +93,7 @@ admin:
 # is every pod in the namespace, and an empty list closes the ports.
 networkPolicy:
   enabled: true
-  # The target ports in `service.ports`. For clients outside the Kubernetes cluster, add for
+  # The target ports of the Service. For clients outside the Kubernetes cluster, add for
   # example { ipBlock: { cidr: 0.0.0.0/0 } }.
   mqtt:
     from:
@@ -55,6 +102,10 @@ networkPolicy:
   admin:
     from:
       - podSelector: {}
+  # The ports behind the Ingresses. Required with either of them.
+  # Example: [{ namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: traefik } } }]
+  ingressController:
+    from: []
 
 # A ServiceMonitor that scrapes every pod. It requires the Prometheus operator. If Prometheus runs
 # in another namespace, add it to `networkPolicy.admin.from`. See docs/guides/monitor.md.
@@ -73,8 +124,14 @@ zones:
   enabled: false
   # The label of the Kubernetes nodes that names their zone.
   topologyKey: topology.kubernetes.io/zone
-  # The pod's copy of that label.
+  # Where a pod finds the value of that label:
+  #   pod:  in its own `fieldPath`. Kubernetes 1.35 and later copy the default label there.
+  #   node: an init container reads it from the Node, with a ClusterRole that can get nodes.
+  #   auto: "pod" where Kubernetes copies the label, otherwise "node".
+  source: auto
   fieldPath: metadata.labels['topology.kubernetes.io/zone']
+  # The init container's image. It needs sh, curl, cat, grep and cut.
+  image: docker.io/curlimages/curl:8.16.0
 
 # A CronJob that sends encrypted backups to object storage. See docs/guides/offsite-backup.md.
 backup:
@@ -94,6 +151,8 @@ backup:
   # and the name of a Secret with the key "ca.crt", unless the CA is public.
   adminUrl: ""
   adminCaSecret: ""
+  # An existing ServiceAccount for the pod, if rclone logs in with a cloud's workload identity.
+  serviceAccountName: ""
   rcloneImage: docker.io/rclone/rclone:1.73.3
   # Limits the file in the pod's emptyDir. If empty, `cores.storage.size` is used.
   spoolSize: ""
@@ -150,15 +209,49 @@ drain:
 # the chart sets.
 settings: {}
 
-# Extra volumes (for TLS certificates, for example) and sidecar containers, added to all pods.
+# Labels and annotations of all objects and pods.
+commonLabels: {}
+commonAnnotations: {}
+
+# These apply to all pods. Each can also be set under `cores`, `replicants` or `backup`, which adds
+# to a list, and overrides a map key by key.
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# Unless this has a `podAntiAffinity`, the cores prefer different hosts.
+affinity: {}
+# Each replaces the chart's own constraint with the same `topologyKey`. Without a `labelSelector`,
+# it counts the pods of the same component.
+topologySpreadConstraints: []
+
+# Environment variables of the nodes; `cores` and `replicants` can add their own. A variable in
+# `env` overrides `settings`, while those from `envFrom` override nothing that the chart sets.
+# Example: [{ name: QUORATE_AUTH__JWT__SECRET, valueFrom: { secretKeyRef: { name: jwt, key: key } } }]
+env: []
+# Example: [{ secretRef: { name: quorate-environment } }]
+envFrom: []
+
+# On OpenShift, which assigns the IDs itself, set them to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  seccompProfile: { type: RuntimeDefault }
+
+# Extra volumes (for a client CA, for example) and sidecar containers, added to all nodes.
 volumes: []
 volumeMounts: []
 containers: []
 
-# The Service through which MQTT clients reach the replicants.
+# The Service through which MQTT clients connect.
 service:
   type: ClusterIP
   annotations: {}
-  # One entry per MQTT listener configured in `settings`.
-  ports:
-    - { name: mqtt, port: 1883, protocol: TCP, targetPort: mqtt }
+  # If empty, one port for each of the enabled `listeners`.
+  # Example: [{ name: mqtts, port: 8883, nodePort: 30883, targetPort: mqtts }]
+  ports: []
+  # Further fields of its spec. Example: { externalTrafficPolicy: Local }
+  spec: {}

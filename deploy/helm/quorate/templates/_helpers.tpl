@@ -1,35 +1,47 @@
-{{/*
-Renders a map of configuration keys as environment variables: log.level becomes QUORATE_LOG__LEVEL.
-Non-string values go through toJson, because Helm would otherwise print 2000000 as 2e+06.
-*/}}
-{{- define "quorate.settings" -}}
-{{- range $key, $value := . }}
-- name: {{ printf "QUORATE_%s" ($key | upper | replace "." "__") }}
-  value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+{{/* Merges a list of maps into JSON. Later ones win, and unlike with `merge`, also with `false`. */}}
+{{- define "quorate.overlay" -}}
+{{- $result := dict }}
+{{- range $map := . }}
+{{- range $key, $value := $map }}
+{{- $_ := set $result $key $value }}
 {{- end }}
+{{- end }}
+{{- toJson $result }}
 {{- end }}
 
-{{/*
-The default configuration of all nodes, as JSON. The admin API listens on all of the pod's
-addresses, including loopback, which `kubectl port-forward` connects to.
-*/}}
-{{- define "quorate.commonSettings" -}}
-{{- $settings := dict
-  "admin.bind" "0.0.0.0:18083"
-  "node.data_dir" "/var/lib/quorate/data"
-  "node.replicant_secret" "file:///etc/quorate/replicant-secret/replicant-secret"
-  "transport.advertise" "[$(POD_IP)]:4370"
+{{/* The labels that selectors use, as JSON. Takes `root`, and optionally `app` and `component`. */}}
+{{- define "quorate.selectorLabels" -}}
+{{- $labels := dict
+  "app.kubernetes.io/name" (.app | default "quorate")
+  "app.kubernetes.io/instance" .root.Release.Name
 }}
-{{- if .Values.admin.tls.existingSecret }}
-{{- $_ := set $settings "admin.cert" "/etc/quorate/admin-tls/tls.crt" }}
-{{- $_ := set $settings "admin.key" "/etc/quorate/admin-tls/tls.key" }}
+{{- with .component }}
+{{- $_ := set $labels "app.kubernetes.io/component" . }}
 {{- end }}
-{{- toJson $settings }}
+{{- toJson $labels }}
 {{- end }}
 
-{{- define "quorate.zoneVariable" -}}
-- name: QUORATE_NODE__ZONE
-  valueFrom: { fieldRef: { fieldPath: {{ quote .Values.zones.fieldPath }} } }
+{{/* An object's labels and annotations. Takes the same, and optionally `labels` and `annotations`. */}}
+{{- define "quorate.metadata" -}}
+{{- $selector := include "quorate.selectorLabels" . | fromJson }}
+{{- $labels := include "quorate.overlay" (list .root.Values.commonLabels .labels $selector) | fromJson -}}
+labels: {{- toYaml $labels | nindent 2 }}
+{{- with include "quorate.overlay" (list .root.Values.commonAnnotations .annotations) | fromJson }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.image" -}}
+"{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- end }}
+
+{{- define "quorate.coreRoles" -}}
+{{- if eq .Values.layout "combined" }}core,replicant{{ else }}core{{ end }}
+{{- end }}
+
+{{/* The component whose pods serve MQTT clients. */}}
+{{- define "quorate.clientComponent" -}}
+{{- if eq .Values.layout "combined" }}core{{ else }}replicant{{ end }}
 {{- end }}
 
 {{- define "quorate.adminScheme" -}}

@@ -4,9 +4,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ .Release.Name }}-access
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
+  {{- include "quorate.metadata" (dict "root" $) | nindent 2 }}
 data:
   access.toml: {{ printf "%s\n" (include "quorate.accessFile" .) | b64enc }}
 {{- else if or .Values.auth.users .Values.auth.rules }}

@@ -4,10 +4,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-admin
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 spec:
   selector:
     app.kubernetes.io/name: quorate
@@ -21,9 +18,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-metrics
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
+  {{- include "quorate.metadata" (dict "root" $) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

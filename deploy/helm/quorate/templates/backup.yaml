@@ -9,7 +9,7 @@ securityContext:
 {{- define "quorate.backupClient" -}}
 {{- $scheme := include "quorate.adminScheme" . | lower -}}
 {{- $url := printf "%s://%s-admin.%s.svc:18083" $scheme .Release.Name .Release.Namespace -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+image: {{ include "quorate.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 env:
   - name: QUORATE_ADMIN
@@ -29,15 +29,14 @@ volumeMounts:
 
 {{- if .Values.backup.enabled -}}
 {{- $recipients := join "," .Values.backup.recipients | required "backup.recipients is required" -}}
+{{- $pod := dict "root" $ "app" "quorate-backup" "own" .Values.backup -}}
 # Sends an encrypted backup to object storage. Each container runs only if the previous one has
 # succeeded. The pod has a name of its own, so that no Service takes it for a node.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ .Release.Name }}-backup
-  labels:
-    app.kubernetes.io/name: quorate-backup
-    app.kubernetes.io/instance: {{ .Release.Name }}
+  {{- include "quorate.metadata" (dict "root" $ "app" "quorate-backup") | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
@@ -46,10 +45,7 @@ spec:
       activeDeadlineSeconds: {{ int .Values.backup.deadlineSeconds }}
       backoffLimit: 3
       template:
-        metadata:
-          labels:
-            app.kubernetes.io/name: quorate-backup
-            app.kubernetes.io/instance: {{ .Release.Name }}
+        metadata: {{- include "quorate.podMetadata" $pod | nindent 10 }}
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -57,12 +53,11 @@ spec:
           {{- with .Values.image.pullSecrets }}
           imagePullSecrets: {{- toYaml . | nindent 12 }}
           {{- end }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
-            seccompProfile: { type: RuntimeDefault }
+          {{- with .Values.backup.serviceAccountName }}
+          serviceAccountName: {{ . }}
+          {{- end }}
+          securityContext: {{- toYaml .Values.podSecurityContext | nindent 12 }}
+          {{- include "quorate.placement" $pod | nindent 10 }}
           initContainers:
             - name: create
               args: [backup, create, /spool/backup, --recipient, {{ quote $recipients }}]

@@ -1,16 +1,12 @@
 # The core nodes: a StatefulSet that stores the cluster state and replicates it with Raft.
 # The cores form the cluster on their first start.
-{{- if and .Release.IsInstall (gt (int .Values.cores.bootstrapExpect) (int .Values.cores.count)) }}
-{{- fail "cores.bootstrapExpect must not exceed cores.count, or the cluster can never form" }}
-{{- end }}
+{{- $isCombined := eq .Values.layout "combined" }}
+{{- $pod := dict "root" $ "component" "core" "own" .Values.cores }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ .Release.Name }}-core
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 ---
 # Cores discover each other through EndpointSlices, and create a Lease to record that the cluster
 # was formed.
@@ -18,10 +14,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ .Release.Name }}-core
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
@@ -34,10 +27,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ .Release.Name }}-core
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -52,10 +42,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-cores
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -70,10 +57,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ .Release.Name }}-cores
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
@@ -86,10 +70,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}-core
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    app.kubernetes.io/component: core
+  {{- include "quorate.metadata" (dict "root" $ "component" "core") | nindent 2 }}
 spec:
   serviceName: {{ .Release.Name }}-cores
   replicas: {{ .Values.cores.count }}
@@ -101,11 +82,7 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name }}
       app.kubernetes.io/component: core
   template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: quorate
-        app.kubernetes.io/instance: {{ .Release.Name }}
-        app.kubernetes.io/component: core
+    metadata: {{- include "quorate.podMetadata" $pod | nindent 6 }}
     spec:
       serviceAccountName: {{ .Release.Name }}-core
       {{- with .Values.image.pullSecrets }}
@@ -113,68 +90,46 @@ spec:
       {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.cores.terminationGracePeriodSeconds }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
+        {{- with omit .Values.podSecurityContext "fsGroupChangePolicy" }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         # The default policy makes the whole volume group-writable on every pod start, and the node
         # refuses to start with a group-writable data directory.
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/name: quorate
-                    app.kubernetes.io/instance: {{ .Release.Name }}
-                    app.kubernetes.io/component: core
-      {{- if .Values.zones.enabled }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: {{ .Values.zones.topologyKey }}
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: quorate
-              app.kubernetes.io/instance: {{ .Release.Name }}
-              app.kubernetes.io/component: core
+      {{- include "quorate.placement" $pod | nindent 6 }}
+      {{- if include "quorate.readsZoneFromNode" . }}
+      initContainers: {{- include "quorate.zoneContainer" . | nindent 8 }}
       {{- end }}
       containers:
         - name: quorate
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+          image: {{ include "quorate.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          env:
-            - name: POD_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: POD_NAMESPACE
-              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - name: POD_IP
-              valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            {{- if .Values.zones.enabled }}
-            {{- include "quorate.zoneVariable" . | nindent 12 }}
-            {{- end }}
-            {{- $common := include "quorate.commonSettings" . | fromJson }}
-            {{- $defaults := dict
-              "auth.file" "/etc/quorate/access/access.toml"
-              "cluster.bootstrap_expect" (toString .Values.cores.bootstrapExpect)
-              "cluster.discovery_strategy" "k8s"
-              "cluster.k8s.namespace" "$(POD_NAMESPACE)"
-              "cluster.k8s.service_name" (printf "%s-cores" .Release.Name)
-              "node.cookie" "file:///etc/quorate/cookie/cookie"
-              "node.name" (printf "$(POD_NAME)@$(POD_NAME).%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
-              "node.roles" "core"
-            }}
-            {{- if .Values.backup.enabled }}
-            {{- $_ := set $defaults "cluster.max_backup_age" .Values.backup.maxAge }}
-            {{- end }}
-            {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $defaults $common) | trim | nindent 12 }}
+          {{- if include "quorate.readsZoneFromNode" . }}
+          args: [node, start, --config, /etc/quorate/zone/zone.toml]
+          {{- end }}
+          {{- $settings := dict
+            "auth.file" "/etc/quorate/access/access.toml"
+            "cluster.bootstrap_expect" (toString .Values.cores.bootstrapExpect)
+            "cluster.discovery_strategy" "k8s"
+            "cluster.k8s.namespace" "$(POD_NAMESPACE)"
+            "cluster.k8s.service_name" (printf "%s-cores" .Release.Name)
+            "node.cookie" "file:///etc/quorate/cookie/cookie"
+            "node.name" (printf "$(POD_NAME)@$(POD_NAME).%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
+            "node.roles" (include "quorate.coreRoles" .)
+          }}
+          {{- if .Values.backup.enabled }}
+          {{- $_ := set $settings "cluster.max_backup_age" .Values.backup.maxAge }}
+          {{- end }}
+          {{- if include "quorate.declarationsSecret" . }}
+          {{- $_ := set $settings "cluster.declarations" "/etc/quorate/declarations/declarations.toml" }}
+          {{- end }}
+          {{- include "quorate.environment" (set $pod "settings" $settings) | nindent 10 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
             - { name: admin, containerPort: 18083, protocol: TCP }
+            {{- if $isCombined }}
+            {{- include "quorate.listenerPorts" . | trim | nindent 12 }}
+            {{- end }}
           # A core responds only after loading its state, which can take minutes.
           startupProbe:
             httpGet: { path: /livez, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
@@ -195,6 +150,11 @@ spec:
           lifecycle:
             preStop:
               exec:
+                {{- if and $isCombined .Values.drain.enabled }}
+                # A hook is one command. After SIGTERM, the core itself waits up to 30 seconds for
+                # the others to catch up.
+                command: {{- include "quorate.drainCommand" . | nindent 18 }}
+                {{- else }}
                 command:
                   - /usr/local/bin/quorate
                   - node
@@ -202,6 +162,7 @@ spec:
                   - --safe-to-stop
                   - --only-catch-up
                   - --wait={{ .Values.cores.catchUpTimeout }}
+                {{- end }}
           resources: {{- toYaml .Values.cores.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
@@ -213,12 +174,10 @@ spec:
             - { name: replicant-secret, mountPath: /etc/quorate/replicant-secret, readOnly: true }
             # Not a subPath mount, which the kubelet would never update.
             - { name: access, mountPath: /etc/quorate/access, readOnly: true }
-            {{- if .Values.admin.tls.existingSecret }}
-            - { name: admin-tls, mountPath: /etc/quorate/admin-tls, readOnly: true }
+            {{- if include "quorate.declarationsSecret" . }}
+            - { name: declarations, mountPath: /etc/quorate/declarations, readOnly: true }
             {{- end }}
-            {{- with .Values.volumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "quorate.optionalMounts" $pod | trim | nindent 12 }}
         {{- with .Values.containers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -238,13 +197,15 @@ spec:
             secretName: {{ .Values.auth.existingSecret | default (printf "%s-access" .Release.Name) }}
             items: [{ key: access.toml, path: access.toml }]
             defaultMode: 0440
-        {{- with .Values.admin.tls.existingSecret }}
-        - name: admin-tls
-          secret: { secretName: {{ . }}, defaultMode: 0440 }
+        {{- with include "quorate.declarationsSecret" . }}
+        - name: declarations
+          secret:
+            secretName: {{ . }}
+            items: [{ key: declarations.toml, path: declarations.toml }]
+            defaultMode: 0440
         {{- end }}
-        {{- with .Values.volumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "quorate.optionalVolumes" $pod | trim | nindent 8 }}
+  # Kubernetes refuses changes to this, so it takes no labels or annotations from the values.
   volumeClaimTemplates:
     - metadata:
         name: data

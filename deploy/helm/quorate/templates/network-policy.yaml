@@ -4,9 +4,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ .Release.Name }}
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ .Release.Name }}
+  {{- include "quorate.metadata" (dict "root" $) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -22,12 +20,22 @@ spec:
               app.kubernetes.io/name: quorate
               app.kubernetes.io/instance: {{ .Release.Name }}
     {{- /* A rule without peers or without ports would allow all of them, so it is left out. */}}
-    {{- if and .Values.networkPolicy.mqtt.from .Values.service.ports }}
+    {{- if .Values.networkPolicy.mqtt.from }}
     - ports:
-        {{- range .Values.service.ports }}
+        {{- range include "quorate.servicePorts" . | fromYamlArray }}
         - { port: {{ .targetPort | default .port }}, protocol: {{ .protocol | default "TCP" }} }
         {{- end }}
       from: {{- toYaml .Values.networkPolicy.mqtt.from | nindent 8 }}
+    {{- end }}
+    {{- if or .Values.ingress.console.host .Values.ingress.websocket.host }}
+    - ports:
+        {{- if .Values.ingress.console.host }}
+        - { port: admin, protocol: TCP }
+        {{- end }}
+        {{- if .Values.ingress.websocket.host }}
+        - { port: ws, protocol: TCP }
+        {{- end }}
+      from: {{- toYaml .Values.networkPolicy.ingressController.from | nindent 8 }}
     {{- end }}
     {{- if .Values.backup.enabled }}
     - ports:

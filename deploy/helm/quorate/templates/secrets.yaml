@@ -8,12 +8,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
-  labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: {{ $.Release.Name }}
-  annotations:
-    # Keep the Secret on uninstall, so that a reinstalled release uses the same one.
-    helm.sh/resource-policy: keep
+  # Keep the Secret on uninstall, so that a reinstalled release uses the same one.
+  {{- include "quorate.metadata" (dict "root" $ "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 data:
   {{- if $existing }}
   {{ $key }}: {{ index $existing.data $key }}

@@ -1,11 +1,12 @@
 """Minimal MQTT and HTTP clients, which connect from a host of the virtual network."""
 
 import http.client
+import ssl
 
 from quorate_e2e.deploy.util import wait_until
 from quorate_e2e.mqtt import encode_connect
 
-MQTT_PORT = 1883
+MQTT_PORT, TLS_PORT = 1883, 8883
 # CONNACK return codes of MQTT 3.1.1.
 ACCEPTED, BAD_CREDENTIALS, NOT_AUTHORISED = 0, 4, 5
 # MQTT 5 packet types and reason codes.
@@ -41,9 +42,17 @@ class Client:
             return None
         return connack[3] if len(connack) == 4 else None
 
-    def connect(self, address, user, password):
+    def open(self, address, ca):
+        """With a `ca`, uses the TLS listener, whose certificate must be for localhost."""
+        if not ca:
+            return self.network.connect(self.host, address, MQTT_PORT)
+        connection = self.network.connect(self.host, address, TLS_PORT)
+        context = ssl.create_default_context(cafile=ca)
+        return context.wrap_socket(connection, server_hostname="localhost")
+
+    def connect(self, address, user, password, ca=None):
         """Logs in with MQTT 5, which has server DISCONNECTs, and returns the stream to read."""
-        with self.network.connect(self.host, address, MQTT_PORT) as connection:
+        with self.open(address, ca) as connection:
             connection.sendall(encode_connect("", user, password))
             # The stream keeps the socket open.
             stream = connection.makefile("rb")

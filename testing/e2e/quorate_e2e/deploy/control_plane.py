@@ -1,5 +1,6 @@
 """A real Kubernetes control plane for the checks: etcd, API server, controllers and CoreDNS."""
 
+import base64
 import json
 
 from quorate_e2e.deploy.util import run, spawn, try_run, wait_until
@@ -131,3 +132,26 @@ class ControlPlane:
 
     def get(self, *args):
         return json.loads(self.kubectl("get", *args, "--output=json"))
+
+    def apply(self, resource):
+        self.kubectl("apply", "--server-side", "-f", "-", input=json.dumps(resource))
+
+    def write_secret(self, name, data):
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
+        self.apply(secret | {"stringData": data})
+
+    def read_secret(self, name):
+        data = self.get("secret", name)["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
+
+    def helm(self, *args, values=None):
+        """Runs helm. `values` overrides the files in `args`."""
+        command = ["helm", f"--kubeconfig={self.kubeconfig}", *args]
+        if values:
+            command += ["--values", "-"]
+        return run(*self.network.exec_command(HOST, *command), input=json.dumps(values))
+
+    def enforce_pod_security(self):
+        """Makes the API server reject pods that violate the "restricted" Pod Security Standard."""
+        label = "pod-security.kubernetes.io/enforce=restricted"
+        self.kubectl("label", "namespace", "default", label)

@@ -1,17 +1,21 @@
-"""Runs a single-container pod with runc, in its own network namespace."""
+"""Runs a pod's init containers and its one container with runc, in its own network namespace."""
 
 import json
 import re
+import tempfile
+from pathlib import Path
 
 from quorate_e2e.deploy.client import Client
 from quorate_e2e.deploy.control_plane import HOST
-from quorate_e2e.deploy.util import DEPLOY, spawn, stop_process, try_run
+from quorate_e2e.deploy.util import DEPLOY, run, spawn, stop_process, try_run
 from quorate_e2e.deploy.volumes import Volumes
 
 BINARY_PATH = "/usr/local/bin/quorate"
 # The real image contains only a static binary. The binary under test is dynamically linked, so
 # the host's library directories are mounted into the container. Maps symlink to target.
 LIBRARY_DIRS = {"lib": "usr/lib", "lib64": "usr/lib64"}
+# The host's programs stand in for the image of an init container.
+PROGRAM_DIRS = {"bin": "usr/bin"}
 
 
 class Pod:
@@ -20,42 +24,59 @@ class Pod:
     def __init__(self, kubelet, pod, host):
         self.kubelet, self.control_plane, self.host = kubelet, kubelet.control_plane, host
         self.name, self.spec = pod["metadata"]["name"], pod["spec"]
+        self.labels = pod["metadata"]["labels"]
         [self.container] = self.spec["containers"]
         self.workdir = kubelet.workdir / host
         self.log = self.workdir / "log"
         self.process = self.address = self.was_ready = None
 
     def start(self):
+        self.initialize()
+        self.process = spawn(self.kubelet.cleanup, self.log, self.runc_command(self.container))
+        self.report_status()
+
+    def initialize(self):
+        """Connects the pod to the network, and runs its init containers."""
         network = self.control_plane.network
         self.address = network.add_host(self.host)
         # Route service IPs, such as the API server's, to the control plane host.
         network.ip(self.host, f"route add default via {self.control_plane.address}")
         self.workdir.mkdir()
-        (self.workdir / "config.json").write_text(json.dumps(self.oci_spec()))
-        container = network.namespace(self.host)
-        # If `runc run` has to be killed, the container keeps running and must be deleted.
-        self.kubelet.cleanup.callback(try_run, "runc", "delete", "--force", container)
-        command = ["runc", "run", "--bundle", self.workdir, container]
-        self.process = spawn(self.kubelet.cleanup, self.log, command)
-        self.report_status()
+        for container in self.spec.get("initContainers", []):
+            run(*self.runc_command(container))
 
-    def oci_spec(self):
+    def runc_command(self, container):
+        """Writes the container's bundle, and returns the command that runs it."""
+        bundle = Path(tempfile.mkdtemp(prefix="bundle-", dir=self.workdir))
+        (bundle / "config.json").write_text(json.dumps(self.oci_spec(container, bundle / "root")))
+        name = self.control_plane.network.namespace(self.host)
+        # If `runc run` has to be killed, the container keeps running and must be deleted.
+        self.kubelet.cleanup.callback(try_run, "runc", "delete", "--force", name)
+        return ["runc", "run", "--bundle", bundle, name]
+
+    def oci_spec(self, container, root):
         """Creates the root directory and returns the OCI runtime configuration for runc."""
         pod_security = self.spec["securityContext"]
-        container_security = self.container["securityContext"]
+        container_security = container["securityContext"]
         assert container_security["capabilities"] == {"drop": ["ALL"]}
-        image, root = read_dockerfile(), self.workdir / "root"
+        if container["name"] == "quorate":
+            image = read_dockerfile()
+            host_dirs = LIBRARY_DIRS
+        else:
+            image = {"ENTRYPOINT": container["command"], "CMD": [], "ENV": {"PATH": "/bin"}}
+            host_dirs = LIBRARY_DIRS | PROGRAM_DIRS
         root.mkdir()
-        for link, target in LIBRARY_DIRS.items():
+        for link, target in host_dirs.items():
             (root / link).symlink_to(target)
+        environment = self.environment(container, image)
         netns = f"/run/netns/{self.control_plane.network.namespace(self.host)}"
         return {
             "ociVersion": "1.0.0",
             "hostname": self.name,
             "root": {"path": str(root), "readonly": container_security["readOnlyRootFilesystem"]},
             "process": {
-                "args": image["ENTRYPOINT"] + image["CMD"],
-                "env": [f"{name}={value}" for name, value in self.environment(image).items()],
+                "args": image["ENTRYPOINT"] + container.get("args", image["CMD"]),
+                "env": [f"{name}={value}" for name, value in environment.items()],
                 "cwd": "/",
                 "user": {
                     "uid": pod_security["runAsUser"],
@@ -65,7 +86,7 @@ class Pod:
                 "capabilities": {},
                 "noNewPrivileges": not container_security["allowPrivilegeEscalation"],
             },
-            "mounts": self.mounts(),
+            "mounts": self.mounts(container, host_dirs),
             "linux": {
                 "namespaces": [
                     {"type": "mount"},
@@ -77,23 +98,29 @@ class Pod:
             },
         }
 
-    def environment(self, image):
-        """Merges the image's and the pod's variables, resolving `$(VAR)` and `fieldRef`."""
+    def environment(self, container, image):
+        """Merges the image's and the container's variables, and resolves their references."""
         fields = {
             "metadata.name": self.name,
             "metadata.namespace": "default",
+            "spec.nodeName": self.spec["nodeName"],
             "status.podIP": self.address,
         }
+        fields |= {f"metadata.labels['{key}']": value for key, value in self.labels.items()}
         env = dict(image["ENV"])
-        for variable in self.container["env"]:
+        for source in container.get("envFrom", []):
+            env |= self.control_plane.read_secret(source["secretRef"]["name"])
+        for variable in container["env"]:
             if "value" in variable:
                 value = re.sub(r"\$\((\w+)\)", lambda match: env[match[1]], variable["value"])
+            elif reference := variable["valueFrom"].get("secretKeyRef"):
+                value = self.control_plane.read_secret(reference["name"])[reference["key"]]
             else:
                 value = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             env[variable["name"]] = value
         return env
 
-    def mounts(self):
+    def mounts(self, container, host_dirs):
         resolv = self.workdir / "resolv.conf"
         resolv.write_text(
             f"nameserver {self.control_plane.address}\n"
@@ -103,12 +130,12 @@ class Pod:
         mounts = [
             {"destination": "/proc", "type": "proc", "source": "proc"},
             {"destination": "/dev", "type": "tmpfs", "source": "tmpfs"},
-            *(bind_mount(f"/{path}", f"/{path}") for path in LIBRARY_DIRS.values()),
+            *(bind_mount(f"/{path}", f"/{path}") for path in host_dirs.values()),
             bind_mount(self.kubelet.binary, BINARY_PATH),
             bind_mount(resolv, "/etc/resolv.conf"),
         ]
         volumes = Volumes(self)
-        for mount in self.container["volumeMounts"]:
+        for mount in container["volumeMounts"]:
             assert "subPath" not in mount, "the kubelet does not update subPath mounts"
             mode = "ro" if mount.get("readOnly") else "rw"
             mounts.append(bind_mount(volumes.prepare(mount["name"]), mount["mountPath"], mode))

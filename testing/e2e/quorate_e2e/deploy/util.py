@@ -6,6 +6,8 @@ from functools import partial
 from quorate_e2e import ROOT, cluster
 
 DEPLOY = ROOT / "deploy"
+CHART = DEPLOY / "helm/quorate"
+EXAMPLES = DEPLOY / "helm/examples"
 
 wait_until = partial(cluster.wait_until, timeout=90)
 

@@ -1,6 +1,5 @@
 """Prepares a pod's volumes as the kubelet would, including file ownership and modes."""
 
-import base64
 import os
 
 
@@ -52,16 +51,17 @@ class Volumes:
         """Returns the files of a secret or projected volume as {name: (content, mode)}."""
         files = {}
         if "secret" in volume:
-            secret = self.control_plane.get("secret", volume["secret"]["secretName"])
+            data = self.control_plane.read_secret(volume["secret"]["secretName"])
             mode = volume["secret"]["defaultMode"]
-            for item in volume["secret"]["items"]:
-                files[item["path"]] = (base64.b64decode(secret["data"][item["key"]]), mode)
+            all_items = [{"key": key, "path": key} for key in data]
+            for item in volume["secret"].get("items", all_items):
+                files[item["path"]] = (data[item["key"]].encode(), mode)
         for source in volume.get("projected", {}).get("sources", []):
             files |= {name: (text.encode(), 0o640) for name, text in self.project(source).items()}
         return files
 
     def project(self, source):
-        """Returns {name: content} for one source of the projected service account volume."""
+        """Returns {name: content} for one source of a projected volume."""
         if "serviceAccountToken" in source:
             token = self.control_plane.kubectl(
                 "create",

@@ -1,37 +1,39 @@
-"""Checks that the manifests in deploy/kubernetes form a closed cluster that survives updates.
+"""Checks that the manifests and the chart form a closed cluster that survives updates.
 
 The control plane is real (control_plane.py); a fake kubelet runs the pods (kubelet.py).
 """
 
 import json
+import ssl
 from functools import partial
 
 import pytest
 
 from quorate_e2e.deploy.client import DISCONNECT, USE_ANOTHER_SERVER, Client, read_packet
 from quorate_e2e.deploy.control_plane import HOST, ControlPlane
-from quorate_e2e.deploy.kubelet import FakeKubelet
+from quorate_e2e.deploy.kubelet import ZONES, FakeKubelet
 from quorate_e2e.deploy.network import Network
 from quorate_e2e.deploy.pod import BINARY_PATH
-from quorate_e2e.deploy.util import DEPLOY, run, wait_until
+from quorate_e2e.deploy.util import CHART, DEPLOY, EXAMPLES, run, wait_until
+from quorate_e2e.servers import Pki
 
 CORES, REPLICANTS = "statefulset/quorate-core", "deployment/quorate-replicant"
 DOMAIN = "quorate-cores.default.svc.cluster.local"
 
 
 class Kubernetes:
-    """A control plane to which the manifests have been applied."""
+    """A control plane and a kubelet."""
 
     def __init__(self, binary, workdir, cleanup):
         self.control_plane = ControlPlane(cleanup, Network(cleanup, "10.97.0"), workdir)
         self.control_plane.start()
         self.kubelet = FakeKubelet(cleanup, self.control_plane, binary, workdir)
-        kubectl = self.control_plane.kubectl
-        # Make the API server reject pods that violate the "restricted" Pod Security Standard.
-        kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+        self.control_plane.enforce_pod_security()
+
+    def apply_manifests(self):
         self.apply_template("secrets.yaml")
         self.apply_template("access.yaml")
-        kubectl("apply", "-f", DEPLOY / "kubernetes")
+        self.control_plane.kubectl("apply", "-f", DEPLOY / "kubernetes")
 
     def apply_template(self, template, *options):
         """Applies one template of the chart."""
@@ -39,7 +41,7 @@ class Kubernetes:
             "helm",
             "template",
             "quorate",
-            DEPLOY / "helm/quorate",
+            CHART,
             "--show-only",
             f"templates/{template}",
             *options,
@@ -79,9 +81,9 @@ class Kubernetes:
             client.expect_accepted(address, "alice", "wonderland")
             client.expect_refused(address, "bob", "wrong")
 
-    def wait_for_cluster(self):
-        """Waits for both workloads to roll out and returns the cluster ID."""
-        for workload in [CORES, REPLICANTS]:
+    def wait_for_cluster(self, workloads=(CORES, REPLICANTS)):
+        """Waits for the workloads to roll out and returns the cluster ID."""
+        for workload in workloads:
             wait_until(
                 f"{workload} is rolled out",
                 partial(self.poll_rollout, workload),
@@ -130,6 +132,7 @@ def kubernetes(binary, workdir, cleanup):
 
 def test_closed_cluster_survives_rolling_updates(kubernetes):
     kubectl = kubernetes.control_plane.kubectl
+    kubernetes.apply_manifests()
     cluster_id = kubernetes.wait_for_cluster()
     kubernetes.check_admin_port()
     kubernetes.check_logins()
@@ -166,3 +169,69 @@ def test_closed_cluster_survives_rolling_updates(kubernetes):
         kubernetes.has_discovered_other_cores,
         diagnostics=kubernetes.diagnostics,
     )
+
+
+def test_three_pods_with_tls_zones_and_a_sink(kubernetes, pki):
+    control_plane = kubernetes.control_plane
+    pods = kubernetes.kubelet.pods.values()
+    client = Client(control_plane.network, HOST)
+    command = partial(kubernetes.pod_command, "quorate-core-0")
+
+    def write_certificate(pki):
+        files = {"tls.crt": pki.server_cert.read_text(), "tls.key": pki.server_key.read_text()}
+        control_plane.write_secret("mqtt-tls", files)
+
+    def is_trusted(pod, ca):
+        try:
+            client.open(pod.address, ca).close()
+        except ssl.SSLCertVerificationError:
+            return False
+        return True
+
+    write_certificate(pki)
+    control_plane.write_secret("archive", {"header": "Authorization: Bearer token\n"})
+    header = {"secretKeyRef": {"name": "archive", "key": "header"}}
+    sink = {"name": "archive", "url": "http://127.0.0.1:9/", "topics": ["plant/#"]}
+    values = {
+        "auth": {"users": [{"name": "alice", "password": "wonderland"}]},
+        "declarations": {"sinks": [sink | {"options": {"header": [header]}}]},
+        "ingress": {"console": {"host": "console.test"}, "websocket": {"host": "ws.test"}},
+        "networkPolicy": {"ingressController": {"from": [{"podSelector": {}}]}},
+        "drain": {"delay": "1s"},
+    }
+    example = EXAMPLES / "three-pods.yaml"
+    control_plane.helm("install", "quorate", CHART, "--values", example, values=values)
+    cluster_id = kubernetes.wait_for_cluster([CORES])
+    status = json.loads(command("cluster", "status", "--json"))
+    assert sorted(node["zone"] for node in status["nodes"]) == ZONES, status
+    wait_until("the sink exists", lambda: 'options.header = "***"' in command("export"))
+
+    # The Services and Ingresses lead to ports that are open.
+    for service in ["quorate", "quorate-websocket", "quorate-admin"]:
+        selector = f"--selector=kubernetes.io/service-name={service}"
+        [endpoints] = control_plane.get("endpointslices", selector)["items"]
+        assert len(endpoints["endpoints"]) == 3, endpoints
+        [port] = endpoints["ports"]
+        for pod in pods:
+            control_plane.network.connect(HOST, pod.address, port["port"]).close()
+    for pod in pods:
+        assert client.log_in(pod.address, "alice", "wonderland") is None, "port 1883 is open"
+
+    # Neither a renewed certificate nor a new declaration needs a restart.
+    streams = [client.connect(pod.address, "alice", "wonderland", pki.ca) for pod in pods]
+    generation = control_plane.get(CORES)["metadata"]["generation"]
+    values["declarations"]["streams"] = [{"name": "history", "topics": ["plant/#"]}]
+    control_plane.helm("upgrade", "quorate", CHART, "--values", example, values=values)
+    assert control_plane.get(CORES)["metadata"]["generation"] == generation
+    with Pki() as renewed:
+        write_certificate(renewed)
+        for pod in pods:
+            pod.update_secrets()
+        wait_until("it is renewed", lambda: all(is_trusted(pod, renewed.ca) for pod in pods))
+    wait_until("the stream exists", lambda: 'name = "history"' in command("export"))
+
+    control_plane.kubectl("rollout", "restart", CORES)
+    assert kubernetes.wait_for_cluster([CORES]) == cluster_id
+    for stream in streams:
+        kind, body = read_packet(stream)
+        assert (kind, body[0]) == (DISCONNECT, USE_ANOTHER_SERVER), (kind, body)

@@ -6,10 +6,11 @@ import tomllib
 import pytest
 import yaml
 
-from quorate_e2e.deploy.util import DEPLOY, run, try_run
+from quorate_e2e.deploy.util import CHART, DEPLOY, run, try_run
 
 # The oldest version that the chart supports, and a recent one.
 KUBERNETES_VERSIONS = ["1.25", "1.35"]
+ZONE_LABEL = "topology.kubernetes.io/zone"
 SHARED_SECRETS = ["cookie", "replicant-secret"]
 # Non-default chart values, for `test_values`. Cores are the Raft nodes, and `bootstrapExpect` of
 # them are needed to form the cluster. Replicants serve the MQTT clients. The cookie admits
@@ -17,7 +18,7 @@ SHARED_SECRETS = ["cookie", "replicant-secret"]
 OVERRIDES = {
     "image": {"tag": "1.2.3", "pullSecrets": [{"name": "registry"}]},
     "clusterDomain": "example",
-    "zones": {"enabled": True},
+    "zones": {"enabled": True, "source": "pod"},
     "cookie": {"existingSecret": "custom"},
     "replicantSecret": {"existingSecret": "custom"},
     "auth": {
@@ -67,11 +68,11 @@ def plain():
 @pytest.fixture(scope="module")
 def chart():
     """The chart's output with default values."""
-    return run("helm", "template", "quorate", DEPLOY / "helm/quorate")
+    return run("helm", "template", "quorate", CHART)
 
 
 def test_manifests_and_chart_are_valid(plain, chart, workdir):
-    run("helm", "lint", "--strict", DEPLOY / "helm/quorate")
+    run("helm", "lint", "--strict", CHART)
     validate(workdir / "plain.yaml", plain)
     validate(workdir / "chart.yaml", chart)
 
@@ -133,7 +134,7 @@ def test_values(workdir):
     """Checks that overridden values take effect and that invalid ones are rejected."""
     file = workdir / "values.yaml"
     file.write_text(yaml.safe_dump(OVERRIDES))
-    command = ["helm", "template", "mqtt", DEPLOY / "helm/quorate", "--values", file]
+    command = ["helm", "template", "mqtt", CHART, "--values", file]
     rendered = run(*command)
     validate(workdir / "overridden.yaml", rendered)
     for expected in [
@@ -189,15 +190,130 @@ def test_values(workdir):
         assert error in rejected.stderr, rejected
 
 
+@pytest.mark.parametrize(
+    ("setting", "error"),
+    [
+        ("toleration=[]", "'toleration' not allowed"),
+        ("cores.nodeSelecter={}", "'nodeSelecter' not allowed"),
+        ('layout="both"', "/layout"),
+        ('settings={"log": {"level": "debug"}}', "/settings/log"),
+        ('podLabels={"app.kubernetes.io/name": "other"}', "/podLabels"),
+        ("drain.rate=0", "/drain/rate"),
+        ('tls.certificate={"dnsNames": ["a"]}', "issuerRef"),
+        ('tls={"existingSecret": "a", "certificate": {"issuerRef": {}}}', "one or the other"),
+        ("listeners.quic.enabled=true", "need tls.existingSecret or tls.certificate"),
+        ("listeners.tcp.enabled=false", "the Service has no port"),
+        ('ingress.console.host="a"', "networkPolicy.ingressController.from"),
+        ('env=[{"name": "QUORATE_NODE__COOKIE"}]', "must not reach replicants"),
+        ('declarations={"existingSecret": "a", "sinks": [{"name": "a"}]}', "one or the other"),
+        (
+            'declarations.sinks=[{"name": "a", "url": {"secretKeyRef": {"name": "b", "key": "c"}}}]',
+            "cannot read the key c of the Secret b",
+        ),
+    ],
+)
+def test_invalid_value_is_rejected(setting, error):
+    assert error in try_run("helm", "template", CHART, "--set-json", setting).stderr
+
+
+def render(values, *options):
+    command = ["helm", "template", "mqtt", CHART, "--values", "-", *options]
+    return parse_objects(run(*command, input=yaml.safe_dump(values)))
+
+
+def test_pod_values_of_a_component_extend_the_shared_ones():
+    node_affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}
+    spread = {"maxSkew": 2, "topologyKey": ZONE_LABEL, "whenUnsatisfiable": "ScheduleAnyway"}
+    objects = render(
+        {
+            "commonLabels": {"team": "devices"},
+            "commonAnnotations": {"owner": "devices"},
+            "podLabels": {"tier": "all"},
+            "nodeSelector": {"pool": "all", "os": "linux"},
+            "tolerations": [{"key": "all"}],
+            "priorityClassName": "all",
+            "affinity": node_affinity,
+            "zones": {"enabled": True},
+            "backup": {"enabled": True, "recipients": ["age1a"], "remote": "offsite:bucket"},
+            "cores": {
+                "podLabels": {"tier": "core"},
+                "podAnnotations": {"evict": "false"},
+                "nodeSelector": {"pool": "core"},
+                "tolerations": [{"key": "core"}],
+                "priorityClassName": "core",
+                "topologySpreadConstraints": [spread],
+            },
+        }
+    )
+    for obj in objects.values():
+        assert obj["metadata"]["labels"]["team"] == "devices", obj
+        assert obj["metadata"]["annotations"]["owner"] == "devices", obj
+    cores = objects["StatefulSet", "mqtt-core"]["spec"]
+    assert cores["template"]["metadata"]["labels"]["tier"] == "core"
+    assert cores["template"]["metadata"]["annotations"] == {"owner": "devices", "evict": "false"}
+    core = cores["template"]["spec"]
+    assert core["nodeSelector"] == {"pool": "core", "os": "linux"}
+    assert core["tolerations"] == [{"key": "all"}, {"key": "core"}]
+    assert core["priorityClassName"] == "core"
+    assert core["affinity"].keys() == {"nodeAffinity", "podAntiAffinity"}
+    assert core["topologySpreadConstraints"] == [spread | {"labelSelector": cores["selector"]}]
+    for pod in [
+        objects["Deployment", "mqtt-replicant"]["spec"]["template"],
+        objects["CronJob", "mqtt-backup"]["spec"]["jobTemplate"]["spec"]["template"],
+    ]:
+        assert pod["metadata"]["labels"]["tier"] == "all"
+        assert pod["spec"]["nodeSelector"] == {"pool": "all", "os": "linux"}
+        assert pod["spec"]["tolerations"] == [{"key": "all"}]
+        assert pod["spec"]["priorityClassName"] == "all"
+        assert pod["spec"]["affinity"] == node_affinity
+
+
+@pytest.mark.parametrize(
+    ("version", "label", "reads_node"),
+    [("1.34.3", ZONE_LABEL, True), ("1.35.0-gke.1", ZONE_LABEL, False), ("1.35.0", "rack", True)],
+)
+def test_nodes_are_read_only_if_the_pod_lacks_the_zone(version, label, reads_node):
+    objects = render({"zones": {"enabled": True, "topologyKey": label}}, "--kube-version", version)
+    rules = [obj["rules"] for (kind, _), obj in objects.items() if kind == "ClusterRole"]
+    get_nodes = [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
+    assert rules == ([get_nodes] if reads_node else [])
+    check_replicant_secrets(objects, "mqtt")
+    pod = objects["Deployment", "mqtt-replicant"]["spec"]["template"]["spec"]
+    container = yaml.safe_dump(pod["containers"])
+    assert "credentials" not in container
+    assert ("QUORATE_NODE__ZONE" in container) != reads_node
+
+
+def test_ingress_exposes_neither_metrics_nor_a_plain_port():
+    controller = [{"namespaceSelector": {}}]
+    objects = render(
+        {
+            "ingress": {"console": {"host": "console.test"}, "websocket": {"host": "ws.test"}},
+            "networkPolicy": {"ingressController": {"from": controller}, "admin": {"from": []}},
+        }
+    )
+    routes = {}
+    for name in ["mqtt-console", "mqtt-websocket"]:
+        [rule] = objects["Ingress", name]["spec"]["rules"]
+        for path in rule["http"]["paths"]:
+            backend = path["backend"]["service"]
+            [port] = objects["Service", backend["name"]]["spec"]["ports"]
+            assert port["name"] == backend["port"]["name"]
+            assert ingress(objects, "mqtt")[port["targetPort"], "TCP"] == controller
+            routes[path["path"]] = path["pathType"]
+    assert routes == {"/": "Exact", "/api": "Prefix", "/console": "Prefix", "/mqtt": "Prefix"}
+    assert [port["name"] for port in objects["Service", "mqtt"]["spec"]["ports"]] == ["mqtt"]
+
+
 def test_service_monitor(plain):
     """Checks that the ServiceMonitor finds all pods, and that the chart renders the same one."""
 
-    def render(*options):
+    def render_monitor(*options):
         chart = run(
             "helm",
             "template",
             "quorate",
-            DEPLOY / "helm/quorate",
+            CHART,
             "--set",
             "serviceMonitor.enabled=true",
             *options,
@@ -205,7 +321,7 @@ def test_service_monitor(plain):
         return parse_objects(chart)["ServiceMonitor", "quorate"]
 
     monitor = yaml.safe_load((DEPLOY / "monitoring/service-monitor.yaml").read_text())
-    assert render() == monitor, "the chart's ServiceMonitor differs from deploy/monitoring"
+    assert render_monitor() == monitor, "the chart's ServiceMonitor differs from deploy/monitoring"
     labels, [endpoint] = monitor["spec"]["selector"]["matchLabels"], monitor["spec"]["endpoints"]
     [service] = [
         obj["spec"]
@@ -215,7 +331,7 @@ def test_service_monitor(plain):
         and any(port["name"] == endpoint["port"] for port in obj["spec"]["ports"])
     ]
     assert service["selector"] == labels and service["publishNotReadyAddresses"], service
-    [endpoint] = render(
+    [endpoint] = render_monitor(
         "--set",
         "admin.tls.existingSecret=tls",
         "--namespace",
@@ -229,7 +345,7 @@ def test_service_monitor(plain):
 
 def test_backup_job(workdir):
     """tests/book/test_backups.py runs the job's commands."""
-    command = ["helm", "template", "mqtt", DEPLOY / "helm/quorate"]
+    command = ["helm", "template", "mqtt", CHART]
     command += ["--set", "backup.enabled=true,backup.remote=offsite:bucket"]
     assert "backup.recipients is required" in try_run(*command).stderr
     command += ["--set", "backup.recipients={age1a,age1b},backup.adminCaSecret=tls"]
