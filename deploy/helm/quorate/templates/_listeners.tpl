@@ -27,8 +27,9 @@
 {{/* The default configuration of the nodes that serve clients, as JSON. */}}
 {{- define "quorate.listenerSettings" -}}
 {{- $settings := dict "auth.allow_anonymous" (toString .Values.auth.allowAnonymous) }}
-{{- if not .Values.listeners.tcp.enabled }}
-{{- $_ := set $settings "listeners.tcp.default.enabled" false }}
+{{- /* A node warns if it has a TLS listener, and the plain one is open only by default. */}}
+{{- if or (not .Values.listeners.tcp.enabled) (include "quorate.hasTlsListener" .) }}
+{{- $_ := set $settings "listeners.tcp.default.enabled" .Values.listeners.tcp.enabled }}
 {{- end }}
 {{- range include "quorate.openListeners" . | fromYamlArray }}
 {{- if .usesTls }}

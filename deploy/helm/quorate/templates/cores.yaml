@@ -90,7 +90,7 @@ spec:
       {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.cores.terminationGracePeriodSeconds }}
       securityContext:
-        {{- with omit .Values.podSecurityContext "fsGroupChangePolicy" }}
+        {{- with omit (.Values.podSecurityContext | default dict) "fsGroupChangePolicy" }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
         # The default policy makes the whole volume group-writable on every pod start, and the node

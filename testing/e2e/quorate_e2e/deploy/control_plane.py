@@ -65,6 +65,8 @@ class ControlPlane:
             f"--cert-dir={self.workdir}",
             f"--token-auth-file={self.workdir}/tokens",
             "--authorization-mode=RBAC",
+            # Copies a node's zone to its pods, as Kubernetes 1.35 does by default.
+            "--feature-gates=PodTopologyLabelsAdmission=true",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc.cluster.local",

@@ -11,6 +11,7 @@ from quorate_e2e.deploy.util import DEPLOY, run, spawn, stop_process, try_run
 from quorate_e2e.deploy.volumes import Volumes
 
 BINARY_PATH = "/usr/local/bin/quorate"
+CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 # The real image contains only a static binary. The binary under test is dynamically linked, so
 # the host's library directories are mounted into the container. Maps symlink to target.
 LIBRARY_DIRS = {"lib": "usr/lib", "lib64": "usr/lib64"}
@@ -132,6 +133,7 @@ class Pod:
             {"destination": "/dev", "type": "tmpfs", "source": "tmpfs"},
             *(bind_mount(f"/{path}", f"/{path}") for path in host_dirs.values()),
             bind_mount(self.kubelet.binary, BINARY_PATH),
+            bind_mount(CA_BUNDLE, CA_BUNDLE),
             bind_mount(resolv, "/etc/resolv.conf"),
         ]
         volumes = Volumes(self)

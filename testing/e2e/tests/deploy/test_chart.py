@@ -21,7 +21,7 @@ from quorate_e2e.deploy.network import Network
 from quorate_e2e.deploy.util import CHART, EXAMPLES, run, wait_until
 
 JWT_SECRET = "0123456789abcdef0123456789abcdef"
-HEADER = 'Authorization: Bearer "a\\b" <ü>'
+HEADER = 'Authorization: Bearer "a\\b" <c>'
 EVERY_LISTENER = {kind: {"enabled": True} for kind in ["tcp", "tls", "ws", "wss", "quic"]}
 VARIANTS = {
     "default": {},
@@ -54,8 +54,6 @@ VARIANTS = {
         "cores": {"env": [{"name": "QUORATE_ADMIN__BIND", "value": "$(POD_IP):18083"}]},
         "auth": {"allowAnonymous": True},
         "replicants": {"settings": {"auth.allow_anonymous": False}},
-        # Kubernetes 1.35 sets this label itself.
-        "podLabels": {"topology.kubernetes.io/zone": "from-label"},
         "zones": {"enabled": True, "source": "pod"},
     },
 }
@@ -95,14 +93,15 @@ def first_pod(kubelet, release, component):
     selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component={component}"
 
     def pods():
-        return kubelet.control_plane.get("pods", "--selector", selector)["items"]
+        items = kubelet.control_plane.get("pods", "--selector", selector)["items"]
+        return [pod["metadata"]["name"] for pod in items]
 
     wait_until(
         f"a {component} is admitted",
         pods,
         diagnostics=lambda: kubelet.control_plane.kubectl("get", "events"),
     )
-    return kubelet.bind(pods()[0]["metadata"]["name"])
+    return kubelet.bind(min(pods()))
 
 
 def checked_configuration(pod):
@@ -131,18 +130,18 @@ def test_variant(kubelet, name):
     else:
         replicant = checked_configuration(first_pod(kubelet, name, "replicant"))
     assert replicant["auth"]["allow_anonymous"] is False
+    if "zones" in values:
+        assert core["node"]["zone"] == ZONES[0] and replicant["node"]["zone"] in ZONES
     assert ("declarations" in core["cluster"]) == ("declarations" in values)
     for kind, listener in values.get("listeners", {}).items():
         assert replicant["listeners"][kind]["default"]["enabled"] == listener["enabled"]
 
     if name == "production":
-        assert core["node"]["zone"] in ZONES and replicant["node"]["zone"] in ZONES
         assert "secret" in replicant["auth"]["jwt"]
         file = control_plane.read_secret("production-declarations")["declarations.toml"]
         [sink] = tomllib.loads(file)["sink"]
         assert sink["options"] == {"batch_size": 500, "header": [HEADER]}
     elif name == "environment":
-        assert core["node"]["zone"] == replicant["node"]["zone"] == "from-label"
         assert core["log"]["level"] == replicant["log"]["level"] == "debug"
         assert core["admin"]["bind"].startswith("10.97.0.")
         assert replicant["admin"]["bind"] == "[::]:18083"
@@ -155,24 +154,26 @@ def test_node_without_the_zone_label_is_named(kubelet):
         first_pod(kubelet, "racks", "core").initialize()
 
 
-def test_upgrade_from_the_previous_chart(kubelet, workdir):
+@pytest.mark.parametrize("side", ["client", "server"])
+def test_upgrade_from_the_previous_chart(kubelet, workdir, side):
+    """Helm 3 applies manifests on the client, and Helm 4 on the server."""
     control_plane = kubelet.control_plane
+    release = f"old-{side}"
     [commit] = re.findall(r"COMMIT=(\w+)", (ROOT / ".ci/previous-release").read_text())
     archive = workdir / "previous.tgz"
     checkout = os.environ.get("CI_CHECKOUT", ROOT)
     run("git", "-C", checkout, "archive", "--output", archive, f"{commit}:deploy/helm")
     run("tar", "--extract", "--file", archive, "--directory", workdir)
-    # Helm 3, which installed most such releases, applies on the client.
     old_values = {"cores": {"storage": {"class": "fast"}}, "settings": {"log.level": "debug"}}
-    previous = workdir / "quorate"
-    control_plane.helm("install", "old", previous, "--server-side=false", values=old_values)
-    cookie = control_plane.read_secret("old-cookie")
+    mode = f"--server-side={side == 'server'}"
+    control_plane.helm("install", release, workdir / "quorate", mode, values=old_values)
+    cookie = control_plane.read_secret(f"{release}-cookie")
 
     with pytest.raises(Failure, match="use --reset-then-reuse-values"):
-        control_plane.helm("upgrade", "old", CHART, "--reuse-values")
-    upgrade = ["upgrade", "old", CHART, "--reset-then-reuse-values"]
+        control_plane.helm("upgrade", release, CHART, "--reuse-values")
+    upgrade = ["upgrade", release, CHART, "--reset-then-reuse-values"]
     control_plane.helm(*upgrade)
-    pod = control_plane.get("statefulset/old-core")["spec"]["template"]["spec"]
+    pod = control_plane.get(f"statefulset/{release}-core")["spec"]["template"]["spec"]
     version = yaml.safe_load((CHART / "Chart.yaml").read_text())["version"]
     assert pod["containers"][0]["image"] == f"quorate:{version}"
 
@@ -180,5 +181,5 @@ def test_upgrade_from_the_previous_chart(kubelet, workdir):
     control_plane.helm(*upgrade, values=VARIANTS["production"] | labels)
     with pytest.raises(Failure, match="layout cannot be changed"):
         control_plane.helm(*upgrade, values={"layout": "combined"})
-    control_plane.helm("rollback", "old", "1")
-    assert control_plane.read_secret("old-cookie") == cookie
+    control_plane.helm("rollback", release, "1")
+    assert control_plane.read_secret(f"{release}-cookie") == cookie

@@ -207,7 +207,7 @@ def test_values(workdir):
         ('env=[{"name": "QUORATE_NODE__COOKIE"}]', "must not reach replicants"),
         ('declarations={"existingSecret": "a", "sinks": [{"name": "a"}]}', "one or the other"),
         (
-            'declarations.sinks=[{"name": "a", "url": {"secretKeyRef": {"name": "b", "key": "c"}}}]',
+            'declarations.sinks=[{"name": {"secretKeyRef": {"name": "b", "key": "c"}}}]',
             "cannot read the key c of the Secret b",
         ),
     ],
