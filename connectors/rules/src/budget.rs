@@ -5,10 +5,13 @@ use std::cell::Cell;
 use std::io;
 
 use crate::error::{EvalError, EvalResult};
-use crate::value::Value;
+use crate::value::{Entries, Value};
 
 const BASE_BYTES: usize = 32 * 1024;
 const INPUT_FACTOR: usize = 64;
+/// A reading of a few bytes, once decoded and named, becomes an output of about a kilobyte.
+const BATCH_FACTOR: usize = 1024;
+const MAX_BATCH_BYTES: usize = 16 * 1024 * 1024;
 /// Cloning, serializing and dropping a value all recurse this deep.
 const MAX_VALUE_DEPTH: usize = 128;
 /// The cost of one array element, object key or object value, without its contents.
@@ -17,8 +20,8 @@ pub(crate) const NODE_BYTES: usize = 32;
 /// The bytes that an evaluation may still allocate or examine.
 ///
 /// A copy is charged for its strings even when it only borrows them, which also bounds the size of
-/// the serialized output. Constant work per expression is free: rules have no loops, so their
-/// length bounds it.
+/// the serialized output. Constant work per expression is free, because the length of the rule
+/// bounds it. The only loop is `FOREACH`, which pays for the length of its body at each element.
 pub(crate) struct Budget {
     remaining: Cell<usize>,
 }
@@ -29,6 +32,15 @@ impl Budget {
         let allowance = input_bytes.saturating_mul(INPUT_FACTOR);
         Self {
             remaining: Cell::new(allowance.saturating_add(BASE_BYTES)),
+        }
+    }
+
+    /// The larger budget of a rule that has `FOREACH` or decodes a binary format.
+    pub(crate) fn for_batch(input: &Value<'_>) -> Self {
+        let extra = size(input, 1).saturating_mul(BATCH_FACTOR);
+        let usual = Self::new(&[input]).remaining.get();
+        Self {
+            remaining: Cell::new(usual.saturating_add(extra.min(MAX_BATCH_BYTES))),
         }
     }
 
@@ -82,6 +94,25 @@ impl Budget {
         let bytes = value.as_bytes().ok_or_else(|| value.mismatch("a string"))?;
         let parsed = self.parse_json(bytes)?;
         Ok(parsed.into_static())
+    }
+
+    /// Appends to an object without looking for the key. The value was charged when it was built.
+    pub(crate) fn push_entry<'a>(
+        &self,
+        entries: &mut Entries<'a>,
+        key: impl Into<Cow<'a, str>>,
+        value: Value<'a>,
+    ) -> EvalResult<()> {
+        let key = key.into();
+        self.charge(2 * NODE_BYTES + key.len())?;
+        entries.push((key, value));
+        Ok(())
+    }
+
+    pub(crate) fn copy_all<'a>(&self, items: &[Value<'a>]) -> EvalResult<Value<'a>> {
+        self.charge_each(items.len(), NODE_BYTES)?;
+        let copies = items.iter().map(|item| self.copy(item));
+        copies.collect::<EvalResult<_>>().map(Value::Array)
     }
 
     pub(crate) fn push_str(&self, text: &str, out: &mut String) -> EvalResult<()> {

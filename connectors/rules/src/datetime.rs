@@ -1,9 +1,9 @@
 //! Formatting and parsing of timestamps. Times are Unix nanoseconds, and offsets are seconds.
 
-use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use time::{Date, Month, OffsetDateTime};
 
-use crate::error::{EvalError, EvalResult};
+use crate::error::{EvalError, EvalResult, quote};
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 /// The years 0000 to 9999, in Unix seconds.
@@ -71,12 +71,105 @@ pub(crate) fn parse_offset(text: &str) -> Option<i128> {
     None
 }
 
-/// The result is at most five times as long as `layout`.
-pub(crate) fn format(nanos: i128, offset: i128, layout: &str) -> EvalResult<String> {
-    let out_of_range = || EvalError::new("the time is out of range; check its unit");
+/// The reverse of [`format`]. `offset` applies if the text has none.
+pub(crate) fn parse(text: &str, offset: i128, layout: &str) -> EvalResult<i128> {
+    let mut parts = Parts {
+        year: 1970,
+        month: 1,
+        day: 1,
+        hour: 0,
+        minute: 0,
+        second: 0,
+        nanos: 0,
+        offset,
+    };
+    check_offset(offset)?;
+    let nanos = parts.read(text, layout).and_then(|()| parts.unix_nanos());
+    nanos.ok_or_else(|| EvalError::invalid(&format!("time of the format {}", quote(layout)), text))
+}
+
+struct Parts {
+    year: u32,
+    month: u32,
+    day: u32,
+    hour: u32,
+    minute: u32,
+    second: u32,
+    nanos: u32,
+    offset: i128,
+}
+
+impl Parts {
+    fn read(&mut self, mut text: &str, mut layout: &str) -> Option<()> {
+        while let Some((literal, after)) = layout.split_once('%') {
+            text = text.strip_prefix(literal)?;
+            let end = after.find(ends_placeholder)?;
+            match &after[..=end] {
+                "Y" => self.year = take_digits(&mut text, 4).parse().ok()?,
+                "m" => self.month = take_digits(&mut text, 2).parse().ok()?,
+                "d" => self.day = take_digits(&mut text, 2).parse().ok()?,
+                "H" => self.hour = take_digits(&mut text, 2).parse().ok()?,
+                "M" => self.minute = take_digits(&mut text, 2).parse().ok()?,
+                "S" => self.second = take_digits(&mut text, 2).parse().ok()?,
+                "3N" | "6N" | "N" => {
+                    let digits = take_digits(&mut text, 9);
+                    self.nanos = digits.parse::<u32>().ok()? * 10_u32.pow(9 - digits.len() as u32);
+                }
+                "z" | ":z" | "::z" if text.is_empty() => {}
+                "z" | ":z" | "::z" => {
+                    let length = text.find(|c| !"Zz+-:0123456789".contains(c));
+                    let (offset, rest) = text.split_at(length.unwrap_or(text.len()));
+                    self.offset = parse_offset(offset)?;
+                    text = rest;
+                }
+                "%" => text = text.strip_prefix('%')?,
+                _ => return None,
+            }
+            layout = &after[end + 1..];
+        }
+        (text == layout).then_some(())
+    }
+
+    fn unix_nanos(&self) -> Option<i128> {
+        // The year has at most four digits, and the other parts two.
+        let month = Month::try_from(self.month as u8).ok()?;
+        let date = Date::from_calendar_date(self.year as i32, month, self.day as u8).ok()?;
+        let time = date.with_hms_nano(
+            self.hour as u8,
+            self.minute as u8,
+            self.second as u8,
+            self.nanos,
+        );
+        Some(time.ok()?.assume_utc().unix_timestamp_nanos() - self.offset * NANOS_PER_SECOND)
+    }
+}
+
+fn take_digits<'t>(text: &mut &'t str, max: usize) -> &'t str {
+    let count = text
+        .bytes()
+        .take(max)
+        .take_while(u8::is_ascii_digit)
+        .count();
+    let (digits, rest) = text.split_at(count);
+    *text = rest;
+    digits
+}
+
+fn ends_placeholder(character: char) -> bool {
+    character.is_ascii_alphabetic() || character == '%'
+}
+
+fn check_offset(offset: i128) -> EvalResult<()> {
     if offset.unsigned_abs() >= 24 * 3600 {
         return Err(EvalError::new("the time offset must be less than 24 hours"));
     }
+    Ok(())
+}
+
+/// The result is at most five times as long as `layout`.
+pub(crate) fn format(nanos: i128, offset: i128, layout: &str) -> EvalResult<String> {
+    let out_of_range = || EvalError::new("the time is out of range; check its unit");
+    check_offset(offset)?;
     let seconds = nanos.div_euclid(NANOS_PER_SECOND) + offset;
     let fraction = nanos.rem_euclid(NANOS_PER_SECOND) as u32;
     if !VALID_SECONDS.contains(&seconds) {
@@ -88,9 +181,7 @@ pub(crate) fn format(nanos: i128, offset: i128, layout: &str) -> EvalResult<Stri
     while let Some((literal, after)) = rest.split_once('%') {
         out.push_str(literal);
         let invalid = || EvalError::invalid("date format", layout);
-        let end = after
-            .find(|c: char| c.is_ascii_alphabetic() || c == '%')
-            .ok_or_else(invalid)?;
+        let end = after.find(ends_placeholder).ok_or_else(invalid)?;
         match &after[..=end] {
             "Y" => push_digits(&mut out, time.year().unsigned_abs(), 4),
             "m" => push_digits(&mut out, u8::from(time.month()).into(), 2),

@@ -73,7 +73,12 @@ pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str>
     let name = name.to_ascii_lowercase();
     let (distance, candidate) = candidates
         .iter()
-        .map(|candidate| (strsim::osa_distance(&name, candidate), *candidate))
+        .map(|candidate| {
+            (
+                strsim::osa_distance(&name, &candidate.to_ascii_lowercase()),
+                *candidate,
+            )
+        })
         .min()?;
     (distance <= name.len() / 3).then_some(candidate)
 }

@@ -4,87 +4,225 @@ use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 
 use crate::budget::{Budget, NODE_BYTES};
-use crate::error::{EvalResult, quote};
-use crate::expression::{Case, Expr, Item, PAYLOAD, Predicate, Statement};
-use crate::functions::{Call, Environment, Function};
+use crate::error::{EvalError, EvalResult, quote};
+use crate::expression::{Case, Expr, Foreach, ID, Item, PAYLOAD, Predicate, Statement};
+use crate::functions::{Call, Context, Environment, Function};
 use crate::operators::{Arithmetic, Comparison, same};
 use crate::path::{self, Segment};
 use crate::pattern::{Pattern, like, topic_matches};
 use crate::value::Value;
 
+/// The longest array that `FOREACH` accepts.
+pub const MAX_ELEMENTS: usize = 10_000;
+
+/// One result of a rule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Output<'a> {
+    /// The position of the element in the array of `FOREACH`, from 0, whatever `INCASE` skips.
+    /// Always 0 for `SELECT`.
+    pub index: u32,
+    pub value: Value<'a>,
+}
+
 /// Fields and aliases are borrowed until they become part of another value.
 type Evaluated<'s, 'a> = EvalResult<Cow<'s, Value<'a>>>;
 
-pub(crate) struct Evaluator<'i, 'a> {
+pub(crate) fn run<'a>(
+    statement: &'a Statement,
+    input: &Value<'a>,
+    environment: &Environment,
+    context: Context<'_, 'a>,
+) -> EvalResult<Vec<Output<'a>>> {
+    let decodes = statement.decoders.sparkplug || !statement.decoders.schemas.is_empty();
+    let budget = if decodes || statement.foreach.is_some() {
+        Budget::for_batch(input)
+    } else {
+        Budget::new(&[input])
+    };
+    let evaluator = Evaluator {
+        input,
+        environment,
+        context,
+        budget: &budget,
+        payload: &OnceCell::new(),
+        draws: &Cell::new(0),
+        aliases: &[],
+        element: None,
+    };
+    evaluator.statement(statement)
+}
+
+/// What an expression can refer to. Copies for narrower scopes share the budget.
+#[derive(Clone, Copy)]
+struct Evaluator<'i, 'a> {
     input: &'i Value<'a>,
     environment: &'i Environment,
-    budget: Budget,
+    context: Context<'i, 'a>,
+    budget: &'i Budget,
     /// The payload as JSON, parsed on first use.
-    payload: OnceCell<EvalResult<Value<'a>>>,
-    /// The result of each item, or `Missing` until it is evaluated. An error takes effect only
-    /// when it is read, so `WHERE` can filter a message out before it reaches a failed alias.
-    results: Vec<EvalResult<Value<'a>>>,
-    uuids: Cell<u64>,
+    payload: &'i OnceCell<EvalResult<Value<'a>>>,
+    draws: &'i Cell<u64>,
+    /// The result of each of the statement's items, or `Missing` until it is evaluated. An error
+    /// takes effect only when it is read, so `WHERE` can filter a message out before it reaches a
+    /// failed alias.
+    aliases: &'i [EvalResult<Value<'a>>],
+    element: Option<Element<'i, 'a>>,
+}
+
+#[derive(Clone, Copy)]
+struct Element<'i, 'a> {
+    index: u32,
+    value: &'i Value<'a>,
+    /// The results of the items of `DO` so far.
+    aliases: &'i [Value<'a>],
 }
 
 impl<'i, 'a> Evaluator<'i, 'a> {
-    pub(crate) fn new(input: &'i Value<'a>, environment: &'i Environment) -> Self {
+    fn with_aliases(self, aliases: &'i [EvalResult<Value<'a>>]) -> Self {
+        Self { aliases, ..self }
+    }
+
+    fn with_element(self, index: u32, value: &'i Value<'a>, aliases: &'i [Value<'a>]) -> Self {
+        let element = Element {
+            index,
+            value,
+            aliases,
+        };
         Self {
-            input,
-            environment,
-            budget: Budget::new(&[input]),
-            payload: OnceCell::new(),
-            results: Vec::new(),
-            uuids: Cell::new(0),
+            element: Some(element),
+            ..self
         }
     }
 
-    pub(crate) fn run(mut self, statement: &'a Statement) -> EvalResult<Option<Value<'a>>> {
-        self.results
-            .resize(statement.items.len(), Ok(Value::Missing));
+    fn statement(&self, statement: &'a Statement) -> EvalResult<Vec<Output<'a>>> {
+        let mut results = vec![Ok(Value::Missing); statement.items.len()];
         // Evaluating aliases in order, not on demand, keeps a chain of them off the stack.
         for (index, item) in statement.items.iter().enumerate() {
             if item.used_by_filter {
-                self.results[index] = self.owned(&item.expr);
+                results[index] = self.with_aliases(&results).owned(&item.expr);
             }
         }
-        if let Some(filter) = &statement.filter {
-            let passes = self
-                .is_true(filter)
-                .map_err(|error| error.within("WHERE"))?;
-            if !passes {
-                return Ok(None);
-            }
+        let filter = statement.filter.as_ref();
+        if !self.with_aliases(&results).passes(filter, "WHERE")? {
+            return Ok(Vec::new());
         }
         for (index, item) in statement.items.iter().enumerate() {
             if !item.used_by_filter {
-                self.results[index] = self.owned(&item.expr);
-            }
-            if let Err(error) = &self.results[index] {
-                return Err(error.within(&quote(&item.target.join("."))));
+                results[index] = self.with_aliases(&results).owned(&item.expr);
             }
         }
-        let mut output = if statement.selects_all {
+        if let Some(foreach) = &statement.foreach {
+            let evaluator = self.with_aliases(&results);
+            return evaluator.foreach(foreach, statement.selects_all);
+        }
+        let mut values = Vec::with_capacity(results.len());
+        for (item, result) in statement.items.iter().zip(results) {
+            values.push(result.map_err(|error| within_item(&error, item))?);
+        }
+        let base = if statement.selects_all {
             self.budget.copy(self.input)?
         } else {
-            Value::Object(Vec::with_capacity(statement.items.len()))
+            Value::Object(Vec::with_capacity(values.len()))
         };
-        for (item, result) in statement.items.iter().zip(self.results) {
-            store(&mut output, item, result?, &self.budget)?;
+        let value = assemble(base, &statement.items, values, self.budget)?;
+        Ok(vec![Output { index: 0, value }])
+    }
+
+    fn foreach(&self, foreach: &'a Foreach, selects_all: bool) -> EvalResult<Vec<Output<'a>>> {
+        let within_foreach = |error: EvalError| error.within("FOREACH");
+        let array = self.collection(&foreach.array).map_err(within_foreach)?;
+        let elements = array.as_array().map_err(within_foreach)?;
+        if elements.len() > MAX_ELEMENTS {
+            let count = elements.len();
+            let problem = format!("the array has {count} elements, more than {MAX_ELEMENTS}");
+            return Err(within_foreach(EvalError::new(problem)));
         }
-        Ok(Some(output))
+        self.budget.charge_each(elements.len(), foreach.cost)?;
+        let mut outputs = Vec::new();
+        for (index, element) in (0..).zip(elements) {
+            let output = self
+                .element_output(foreach, selects_all, index, element)
+                .map_err(|error| error.within(&format!("element {}", index + 1)))?;
+            outputs.extend(output.map(|value| Output { index, value }));
+        }
+        Ok(outputs)
+    }
+
+    /// Evaluates the array of `FOREACH`, and parses it if it is a string.
+    fn collection(&self, expr: &'a Expr) -> Evaluated<'_, 'a> {
+        let value = self.evaluate(expr)?;
+        if value.as_bytes().is_none() {
+            return Ok(value);
+        }
+        self.budget.decode(&value).map(Cow::Owned)
+    }
+
+    fn element_output(
+        &self,
+        foreach: &'a Foreach,
+        selects_all: bool,
+        index: u32,
+        element: &Value<'a>,
+    ) -> EvalResult<Option<Value<'a>>> {
+        let evaluator = self.with_element(index, element, &[]);
+        if !evaluator.passes(foreach.filter.as_ref(), "INCASE")? {
+            return Ok(None);
+        }
+        let mut values = Vec::with_capacity(foreach.items.len());
+        for item in &foreach.items {
+            let result = self.with_element(index, element, &values).owned(&item.expr);
+            values.push(result.map_err(|error| within_item(&error, item))?);
+        }
+        let base = if selects_all {
+            evaluator.fields_without_payload()?
+        } else {
+            Value::Object(Vec::with_capacity(values.len()))
+        };
+        assemble(base, &foreach.items, values, self.budget).map(Some)
+    }
+
+    /// With the payload in each, the outputs would grow with the square of the batch.
+    fn fields_without_payload(&self) -> EvalResult<Value<'a>> {
+        let mut copies = Vec::new();
+        if let Value::Object(fields) = self.input {
+            for (name, _) in fields.iter().filter(|(name, _)| name != PAYLOAD) {
+                let value = self.budget.own(self.field(name, &[])?)?;
+                self.budget.push_entry(&mut copies, name.clone(), value)?;
+            }
+        }
+        Ok(Value::Object(copies))
+    }
+
+    fn passes(&self, condition: Option<&'a Expr>, clause: &str) -> EvalResult<bool> {
+        let Some(condition) = condition else {
+            return Ok(true);
+        };
+        self.is_true(condition)
+            .map_err(|error| error.within(clause))
+    }
+
+    fn current_element(&self) -> Element<'i, 'a> {
+        let Some(element) = self.element else {
+            unreachable!("the parser resolves the element only in `DO` and `INCASE`");
+        };
+        element
     }
 
     fn evaluate(&self, expr: &'a Expr) -> Evaluated<'_, 'a> {
         let computed: EvalResult<Value<'a>> = match expr {
             Expr::Field(name, path) => return self.field(name, path),
             Expr::Alias(index) => return self.alias(*index),
+            Expr::Element => return Ok(Cow::Borrowed(self.current_element().value)),
+            Expr::DoAlias(index) => {
+                return Ok(Cow::Borrowed(&self.current_element().aliases[*index]));
+            }
             Expr::Access(base, path) => return self.access(base, path),
             Expr::Arithmetic(first, rest) => return self.arithmetic(first, rest),
             Expr::Case(case) => return self.case(case),
             Expr::Literal(Value::Text(text)) => Ok(Value::from(&text[..])),
             Expr::Literal(scalar) => Ok(scalar.clone()),
             Expr::Array(elements) => self.array(elements),
+            Expr::Range(first, last) => self.range(first, last),
             Expr::Call(function, arguments, pattern) => {
                 self.call(function, arguments, pattern.as_deref())
             }
@@ -130,19 +268,28 @@ impl<'i, 'a> Evaluator<'i, 'a> {
     }
 
     fn field(&self, name: &str, path: &[Segment]) -> Evaluated<'_, 'a> {
+        if let Some(element) = self.element
+            && let Some(element_id) = self.context.element_id
+            && name == ID
+            && path.is_empty()
+        {
+            let id = element_id(element.index);
+            self.budget.charge(id.len())?;
+            return Ok(Cow::Owned(Value::from(id)));
+        }
         let value = self.input.get(name);
         let is_raw_payload = name == PAYLOAD && value.as_bytes().is_some();
         if path.is_empty() || !is_raw_payload {
-            return path::lookup(value, path, &self.budget);
+            return path::lookup(value, path, self.budget);
         }
         match self.payload.get_or_init(|| self.budget.decode(value)) {
-            Ok(parsed) => path::lookup(parsed, path, &self.budget),
+            Ok(parsed) => path::lookup(parsed, path, self.budget),
             Err(error) => Err(error.within(PAYLOAD)),
         }
     }
 
     fn alias(&self, index: usize) -> Evaluated<'_, 'a> {
-        match &self.results[index] {
+        match &self.aliases[index] {
             Ok(value) => Ok(Cow::Borrowed(value)),
             Err(error) => Err(error.clone()),
         }
@@ -150,9 +297,9 @@ impl<'i, 'a> Evaluator<'i, 'a> {
 
     fn access(&self, base: &'a Expr, path: &[Segment]) -> Evaluated<'_, 'a> {
         match self.evaluate(base)? {
-            Cow::Borrowed(base) => path::lookup(base, path, &self.budget),
+            Cow::Borrowed(base) => path::lookup(base, path, self.budget),
             Cow::Owned(base) => {
-                let found = path::lookup(&base, path, &self.budget)?;
+                let found = path::lookup(&base, path, self.budget)?;
                 let found = self.budget.own(found)?;
                 Ok(Cow::Owned(found))
             }
@@ -163,7 +310,7 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         let mut left = self.evaluate(first)?;
         for (operator, operand) in rest {
             let right = self.evaluate(operand)?;
-            let result = operator.apply(&left, &right, &self.budget)?;
+            let result = operator.apply(&left, &right, self.budget)?;
             left = Cow::Owned(result);
         }
         Ok(left)
@@ -176,7 +323,7 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         };
         for (candidate, result) in &case.branches {
             let candidate = self.evaluate(candidate)?;
-            if same(&subject, &candidate, &self.budget)? {
+            if same(&subject, &candidate, self.budget)? {
                 return self.evaluate(result);
             }
         }
@@ -192,6 +339,15 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         Ok(Value::Array(items))
     }
 
+    fn range(&self, first: &'a Expr, last: &'a Expr) -> EvalResult<Value<'a>> {
+        let first = self.evaluate(first)?.as_int()?;
+        let last = self.evaluate(last)?.as_int()?;
+        let count = last.saturating_sub(first).saturating_add(1).max(0);
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        self.budget.charge_each(count, NODE_BYTES)?;
+        Ok(Value::Array((first..=last).map(Value::Int).collect()))
+    }
+
     fn call(
         &self,
         function: &Function,
@@ -205,9 +361,10 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         function.run(&Call {
             arguments: &values,
             pattern,
-            budget: &self.budget,
+            budget: self.budget,
             environment: self.environment,
-            uuids: &self.uuids,
+            context: self.context,
+            draws: self.draws,
         })
     }
 
@@ -226,7 +383,7 @@ impl<'i, 'a> Evaluator<'i, 'a> {
                 let Value::Text(filter) = &*filter else {
                     return Ok(false);
                 };
-                topic_matches(topic, filter, &self.budget)
+                topic_matches(topic, filter, self.budget)
             }
             Predicate::Like { pattern, negated } => {
                 let pattern = self.evaluate(pattern)?;
@@ -236,7 +393,7 @@ impl<'i, 'a> Evaluator<'i, 'a> {
                 let Value::Text(pattern) = &*pattern else {
                     return Ok(false);
                 };
-                Ok(like(text, pattern, &self.budget)? != *negated)
+                Ok(like(text, pattern, self.budget)? != *negated)
             }
         }
     }
@@ -248,13 +405,13 @@ impl<'i, 'a> Evaluator<'i, 'a> {
         other: &'a Expr,
     ) -> EvalResult<bool> {
         let other = self.evaluate(other)?;
-        comparison.holds(subject, &other, &self.budget)
+        comparison.holds(subject, &other, self.budget)
     }
 
     fn is_in(&self, subject: &Value<'_>, list: &'a [Expr]) -> EvalResult<bool> {
         for candidate in list {
             let candidate = self.evaluate(candidate)?;
-            if same(subject, &candidate, &self.budget)? {
+            if same(subject, &candidate, self.budget)? {
                 return Ok(true);
             }
         }
@@ -262,16 +419,23 @@ impl<'i, 'a> Evaluator<'i, 'a> {
     }
 }
 
-fn store<'a>(
-    output: &mut Value<'a>,
-    item: &'a Item,
-    value: Value<'a>,
+/// Stores the value of each item in `output`.
+fn assemble<'a>(
+    mut output: Value<'a>,
+    items: &'a [Item],
+    values: Vec<Value<'a>>,
     budget: &Budget,
-) -> EvalResult<()> {
-    let mut slot = output;
-    for key in &item.target {
-        slot = path::entry(slot, Cow::Borrowed(key.as_str()), budget)?;
+) -> EvalResult<Value<'a>> {
+    for (item, value) in items.iter().zip(values) {
+        let mut slot = &mut output;
+        for key in &item.target {
+            slot = path::entry(slot, Cow::Borrowed(key.as_str()), budget)?;
+        }
+        *slot = value;
     }
-    *slot = value;
-    Ok(())
+    Ok(output)
+}
+
+fn within_item(error: &EvalError, item: &Item) -> EvalError {
+    error.within(&quote(&item.target.join(".")))
 }

@@ -4,8 +4,8 @@
 //! The language is described in `docs/reference/rules.md`.
 //!
 //! The caller supplies the field names ([`Schema`]), matches the `FROM` topics, and passes in the
-//! time and a seed ([`Environment`]). No input panics, and the time and memory that an evaluation
-//! takes are at most proportional to the size of the message.
+//! time and a seed ([`Environment`]), and what the decoders need ([`Context`]). No input panics, and
+//! the time and memory that an evaluation takes are at most proportional to the size of the message.
 
 mod budget;
 mod datetime;
@@ -19,7 +19,9 @@ mod operators;
 mod parser;
 mod path;
 mod pattern;
+mod protobuf;
 mod rule;
+pub mod sparkplug;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -28,8 +30,11 @@ mod value;
 pub use datetime::format_rfc3339;
 pub use error::{EvalError, SyntaxError};
 pub use escape::Escape;
-pub use functions::Environment;
+pub use evaluator::{MAX_ELEMENTS, Output};
+pub use expression::SchemaUse;
+pub use functions::{Context, Environment};
 pub use parser::Schema;
+pub use protobuf::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, SchemaError, Schemas};
 pub use rule::{Column, Rule};
 pub use template::Template;
 pub use value::Value;

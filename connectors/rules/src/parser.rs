@@ -3,8 +3,10 @@
 use std::mem;
 
 use crate::error::{ParseResult, SyntaxError, quote, unknown_field};
-use crate::expression::{Case, Expr, Item, PAYLOAD, Predicate, Statement};
-use crate::functions::Function;
+use crate::expression::{
+    Case, Decoders, Expr, Foreach, ID, Item, PAYLOAD, Predicate, SchemaUse, Statement,
+};
+use crate::functions::{Function, Role};
 use crate::lexer::{Kind, Token, tokenize};
 use crate::operators::{Arithmetic, Comparison};
 use crate::path::{MAX_SEGMENTS, Segment};
@@ -13,6 +15,8 @@ use crate::value::Value;
 
 const MAX_NESTING: usize = 32;
 const MAX_PATTERNS: usize = 64;
+/// What the evaluation of one token costs for each element of `FOREACH`, besides its length.
+const TOKEN_COST: usize = 8;
 
 const RESERVED: &[&str] = &[
     "AND", "AS", "CASE", "DISTINCT", "ELSE", "END", "FROM", "IN", "IS", "LIKE", "NOT", "OR",
@@ -21,7 +25,6 @@ const RESERVED: &[&str] = &[
 
 /// The name of each unsupported construct, and the tokens that start it.
 const UNSUPPORTED: &[(&str, &[&str])] = &[
-    ("FOREACH (with DO and INCASE)", &["FOREACH", "DO", "INCASE"]),
     ("JOIN", &["JOIN", "INNER", "LEFT", "RIGHT", "FULL", "CROSS"]),
     ("GROUP BY", &["GROUP"]),
     ("ORDER BY", &["ORDER"]),
@@ -31,7 +34,6 @@ const UNSUPPORTED: &[(&str, &[&str])] = &[
     ("UNION", &["UNION"]),
     ("BETWEEN", &["BETWEEN"]),
     ("a subquery or second statement", &["SELECT", "WITH"]),
-    ("a range", &[".."]),
 ];
 
 /// The input fields that a rule may refer to.
@@ -53,6 +55,19 @@ pub(crate) struct Parser<'s> {
     dependencies: Vec<usize>,
     /// References to input fields. They are checked last, because `FROM` determines the schema.
     fields: Vec<Token<'s>>,
+    decoders: Decoders,
+    /// Present within `DO` and `INCASE`.
+    body: Option<Body>,
+    /// Names that exist only in the body of `FOREACH`, for error messages.
+    body_names: Vec<String>,
+    /// Counts the expressions that can differ from one element to the next.
+    varying: usize,
+}
+
+/// The names in the body of `FOREACH`.
+struct Body {
+    element: String,
+    items: Vec<Item>,
 }
 
 impl<'s> Parser<'s> {
@@ -66,6 +81,10 @@ impl<'s> Parser<'s> {
             items: Vec::new(),
             dependencies: Vec::new(),
             fields: Vec::new(),
+            decoders: Decoders::default(),
+            body: None,
+            body_names: Vec::new(),
+            varying: 0,
         })
     }
 
@@ -74,19 +93,14 @@ impl<'s> Parser<'s> {
         check_topic: &dyn Fn(&str) -> Result<(), String>,
         schema: &dyn Fn(&[String]) -> Schema<'static>,
     ) -> ParseResult<Statement> {
-        self.require("SELECT")?;
-        let mut selects_all = false;
-        loop {
-            if self.accept("*") {
-                selects_all = true;
-            } else {
-                let item = self.item()?;
-                self.items.push(item);
-            }
-            if !self.accept(",") {
-                break;
-            }
-        }
+        let (selects_all, foreach) = if self.accept("SELECT") {
+            (self.output_list()?, None)
+        } else if self.accept("FOREACH") {
+            let (selects_all, foreach) = self.foreach()?;
+            (selects_all, Some(foreach))
+        } else {
+            return Err(self.unexpected("`SELECT` or `FOREACH`"));
+        };
         self.require("FROM")?;
         let mut topics = vec![self.topic(check_topic)?];
         while self.accept(",") {
@@ -105,9 +119,78 @@ impl<'s> Parser<'s> {
         Ok(Statement {
             selects_all,
             items: self.items,
+            foreach,
             topics,
             filter,
+            decoders: self.decoders,
         })
+    }
+
+    /// Parses the list of `SELECT` or `DO`. Returns whether it has `*`.
+    fn output_list(&mut self) -> ParseResult<bool> {
+        let mut selects_all = false;
+        loop {
+            if self.accept("*") {
+                selects_all = true;
+            } else {
+                let item = self.item()?;
+                match &mut self.body {
+                    Some(body) => body.items.push(item),
+                    None => self.items.push(item),
+                }
+            }
+            if !self.accept(",") {
+                return Ok(selects_all);
+            }
+        }
+    }
+
+    /// Parses up to `FROM`. Also returns whether `DO` has `*`, or is absent.
+    fn foreach(&mut self) -> ParseResult<(bool, Foreach)> {
+        let mut array = self.item()?;
+        while self.accept(",") {
+            self.items.push(array);
+            array = self.item()?;
+        }
+        let element = match array.target.as_slice() {
+            _ if !array.has_alias => "item".to_owned(),
+            [name] => name.clone(),
+            _ => {
+                let name = self.tokens[self.position - 1];
+                return Err(self.error(name, "the name of the element cannot be a path"));
+            }
+        };
+        self.body_names.push(element.clone());
+        self.body = Some(Body {
+            element: element.clone(),
+            items: Vec::new(),
+        });
+        let start = self.position;
+        let selects_all = !self.accept("DO") || self.output_list()?;
+        // As in EMQX, `INCASE` is tested first, and does not see the aliases of `DO`.
+        let body_items = self.body.as_mut().map(|body| mem::take(&mut body.items));
+        let mut items = body_items.unwrap_or_default();
+        let aliases = items.iter().filter(|item| item.has_alias);
+        self.body_names
+            .extend(aliases.map(|item| item.target[0].clone()));
+        let filter = if self.accept("INCASE") {
+            Some(self.expression()?)
+        } else {
+            None
+        };
+        self.body = None;
+        self.dependencies.clear();
+        if selects_all && !items.iter().any(|item| item.target[0] == element) {
+            items.push(unaliased(Expr::Element, element));
+        }
+        let body_tokens = self.tokens[start..self.position].iter();
+        let foreach = Foreach {
+            array: array.expr,
+            items,
+            filter,
+            cost: body_tokens.map(|token| TOKEN_COST + token.text.len()).sum(),
+        };
+        Ok((selects_all, foreach))
     }
 
     fn item(&mut self) -> ParseResult<Item> {
@@ -199,6 +282,10 @@ impl<'s> Parser<'s> {
             .any(|item| item.has_alias && item.target[0] == name);
         let message = match unsupported {
             Some((_, reason)) => format!("the field `{name}` is not supported: {reason}"),
+            None if self.body_names.iter().any(|other| other == name) => format!(
+                "`{name}` cannot be used here: `WHERE` sees only the message, `INCASE` also the \
+                 element, and `DO` also its own earlier aliases"
+            ),
             None if is_alias => {
                 let problem = unknown_field(name, schema.fields);
                 format!("{problem} (an alias is usable after its item, by its full name)")
@@ -267,7 +354,7 @@ impl<'s> Parser<'s> {
         }
         let negated = self.accept("NOT");
         if self.accept("IN") {
-            let list = self.list("(", ")")?;
+            let list = self.parenthesized_list()?;
             return Ok(Some(Predicate::In { list, negated }));
         }
         if self.accept("LIKE") {
@@ -328,8 +415,8 @@ impl<'s> Parser<'s> {
             let inner = self.expression()?;
             self.require(")")?;
             inner
-        } else if token.is("[") {
-            Expr::Array(self.list("[", "]")?)
+        } else if self.accept("[") {
+            self.array()?
         } else if token.kind == Kind::Word && !is_reserved {
             self.position += 1;
             if !self.peek().is("(") {
@@ -341,6 +428,22 @@ impl<'s> Parser<'s> {
         };
         let path = self.segments()?;
         Ok(access(base, path))
+    }
+
+    /// Parses the rest of `[a, b]` or `[first..last]`.
+    fn array(&mut self) -> ParseResult<Expr> {
+        if self.accept("]") {
+            return Ok(Expr::Array(Vec::new()));
+        }
+        let mut elements = self.separated(",", Self::expression)?;
+        let array = if elements.len() == 1 && self.accept("..") {
+            let last = self.expression()?;
+            Expr::Range(Box::new(elements.remove(0)), Box::new(last))
+        } else {
+            Expr::Array(elements)
+        };
+        self.require("]")?;
+        Ok(array)
     }
 
     fn literal(&mut self) -> ParseResult<Option<Value<'static>>> {
@@ -389,13 +492,51 @@ impl<'s> Parser<'s> {
 
     fn call(&mut self, name: Token<'s>) -> ParseResult<Expr> {
         let function = Function::find(name.text).map_err(|message| self.error(name, message))?;
-        let arguments = self.list("(", ")")?;
+        let varying_before = self.varying;
+        let arguments = self.parenthesized_list()?;
         function
             .check_arity(arguments.len())
             .map_err(|message| self.error(name, message))?;
-        if !function.takes_pattern() {
-            return Ok(Expr::Call(function, arguments, None));
+        let mut pattern = None;
+        match function.role {
+            Role::Plain => {}
+            Role::Random => self.varying += 1,
+            Role::Regex => pattern = Some(Box::new(self.pattern(name, &arguments)?)),
+            Role::SchemaDecoder => self.record_schema_use(name, &arguments)?,
+            Role::SparkplugDecoder => self.decoders.sparkplug = true,
         }
+        let call = Expr::Call(function, arguments, pattern);
+        if self.body.is_none() || self.varying != varying_before {
+            return Ok(call);
+        }
+        // The result is the same for every element, and may be a whole decoded payload.
+        self.items.push(unaliased(call, name.text.to_owned()));
+        Ok(Expr::Alias(self.items.len() - 1))
+    }
+
+    fn record_schema_use(&mut self, name: Token<'s>, arguments: &[Expr]) -> ParseResult<()> {
+        let [
+            Expr::Literal(Value::Text(schema)),
+            _,
+            Expr::Literal(Value::Text(message_type)),
+        ] = arguments
+        else {
+            return Err(self.error(
+                name,
+                "the schema and the message type must be string literals",
+            ));
+        };
+        let used = SchemaUse {
+            schema: schema.to_string(),
+            message_type: message_type.to_string(),
+        };
+        if !self.decoders.schemas.contains(&used) {
+            self.decoders.schemas.push(used);
+        }
+        Ok(())
+    }
+
+    fn pattern(&mut self, name: Token<'s>, arguments: &[Expr]) -> ParseResult<Pattern> {
         let Some(Expr::Literal(Value::Text(source))) = arguments.get(1) else {
             return Err(self.error(name, "the regular expression must be a string literal"));
         };
@@ -404,13 +545,30 @@ impl<'s> Parser<'s> {
             let message = format!("the rule has more than {MAX_PATTERNS} regular expressions");
             return Err(self.error(name, message));
         }
-        let pattern = Pattern::compile(source).map_err(|message| self.error(name, message))?;
-        Ok(Expr::Call(function, arguments, Some(Box::new(pattern))))
+        Pattern::compile(source).map_err(|message| self.error(name, message))
     }
 
     /// A path starts at the latest alias that is a prefix of it, or else at an input field.
     fn reference(&mut self, name: Token<'s>) -> ParseResult<Expr> {
         let mut path = self.segments()?;
+        if let Some(body) = &self.body {
+            let alias = body
+                .items
+                .iter()
+                .rposition(|item| defines(item, name.text, &path));
+            if let Some(index) = alias {
+                self.varying += 1;
+                let rest = path.split_off(body.items[index].target.len() - 1);
+                return Ok(access(Expr::DoAlias(index), rest));
+            }
+            if name.text == body.element {
+                self.varying += 1;
+                return Ok(access(Expr::Element, path));
+            }
+            if name.text == ID {
+                self.varying += 1;
+            }
+        }
         let alias = self
             .items
             .iter()
@@ -435,7 +593,12 @@ impl<'s> Parser<'s> {
             if self.accept(".") {
                 path.push(Segment::Key(self.name()?));
             } else if self.accept("[") {
-                path.push(Segment::Index(self.index()?));
+                let first = self.index()?;
+                path.push(if self.accept("..") {
+                    Segment::Range(first, self.index()?)
+                } else {
+                    Segment::Index(first)
+                });
                 self.require("]")?;
             } else {
                 return Ok(path);
@@ -467,13 +630,13 @@ impl<'s> Parser<'s> {
         Ok(token.unquoted())
     }
 
-    fn list(&mut self, open: &str, close: &str) -> ParseResult<Vec<Expr>> {
-        self.require(open)?;
-        if self.accept(close) {
+    fn parenthesized_list(&mut self) -> ParseResult<Vec<Expr>> {
+        self.require("(")?;
+        if self.accept(")") {
             return Ok(Vec::new());
         }
         let list = self.separated(",", Self::expression)?;
-        self.require(close)?;
+        self.require(")")?;
         Ok(list)
     }
 
@@ -539,6 +702,16 @@ impl<'s> Parser<'s> {
 
     fn error(&self, token: Token<'_>, message: impl Into<String>) -> SyntaxError {
         SyntaxError::at(self.source, token.offset, message)
+    }
+}
+
+fn unaliased(expr: Expr, name: String) -> Item {
+    Item {
+        expr,
+        target: vec![name],
+        has_alias: false,
+        dependencies: Vec::new(),
+        used_by_filter: false,
     }
 }
 

@@ -13,25 +13,38 @@ pub(crate) enum Segment {
     Key(String),
     /// Counts from 1, or from the end if negative.
     Index(i128),
+    /// The first and the last index.
+    Range(i128, i128),
 }
 
 impl Segment {
     pub(crate) fn key(&self) -> Option<&str> {
         match self {
             Self::Key(key) => Some(key.as_str()),
-            Self::Index(_) => None,
+            Self::Index(_) | Self::Range(..) => None,
         }
     }
 }
 
 pub(crate) fn element<'v, 'a>(items: &'v [Value<'a>], index: i128) -> &'v Value<'a> {
-    let position = if index < 0 {
+    let position = usize::try_from(position(items, index)).unwrap_or(usize::MAX);
+    items.get(position).unwrap_or(&MISSING)
+}
+
+/// Those of the elements from `first` to `last` that exist.
+fn slice<'v, 'a>(items: &'v [Value<'a>], first: i128, last: i128) -> &'v [Value<'a>] {
+    let length = items.len() as i128;
+    let start = position(items, first).clamp(0, length);
+    let end = (position(items, last) + 1).clamp(start, length);
+    &items[start as usize..end as usize]
+}
+
+fn position(items: &[Value<'_>], index: i128) -> i128 {
+    if index < 0 {
         items.len() as i128 + index
     } else {
         index - 1
-    };
-    let position = usize::try_from(position).unwrap_or(usize::MAX);
-    items.get(position).unwrap_or(&MISSING)
+    }
 }
 
 /// Charges for a linear search. Keys are compared many bytes at a time.
@@ -39,7 +52,8 @@ pub(crate) fn charge_search(entries: usize, key: &str, budget: &Budget) -> EvalR
     budget.charge_each(entries, 1 + key.len() / 64)
 }
 
-/// Follows `path` until it ends or reaches a string. Returns the value and the rest of the path.
+/// Follows `path` until it ends, or reaches a string or a range. Returns the value and the rest of
+/// the path.
 pub(crate) fn descend<'v, 'a, 'p>(
     mut value: &'v Value<'a>,
     mut path: &'p [Segment],
@@ -47,7 +61,7 @@ pub(crate) fn descend<'v, 'a, 'p>(
 ) -> EvalResult<(&'v Value<'a>, &'p [Segment])> {
     while let Some((segment, rest)) = path.split_first() {
         value = match (value, segment) {
-            (Value::Text(_) | Value::Bytes(_), _) => break,
+            (Value::Text(_) | Value::Bytes(_), _) | (Value::Array(_), Segment::Range(..)) => break,
             (Value::Object(entries), Segment::Key(key)) => {
                 charge_search(entries.len(), key, budget)?;
                 value.get(key)
@@ -70,11 +84,17 @@ pub(crate) fn lookup<'v, 'a>(
     if rest.is_empty() {
         return Ok(Cow::Borrowed(value));
     }
-    if !looks_like_json(value, budget)? {
-        return Ok(Cow::Owned(Value::Missing));
+    let (built, rest) = match (value, rest) {
+        (Value::Array(items), [Segment::Range(first, last), rest @ ..]) => {
+            (budget.copy_all(slice(items, *first, *last))?, rest)
+        }
+        _ if looks_like_json(value, budget)? => (budget.decode(value)?, rest),
+        _ => return Ok(Cow::Owned(Value::Missing)),
+    };
+    if rest.is_empty() {
+        return Ok(Cow::Owned(built));
     }
-    let parsed = budget.decode(value)?;
-    let found = lookup(&parsed, rest, budget)?;
+    let found = lookup(&built, rest, budget)?;
     let found = budget.own(found)?;
     Ok(Cow::Owned(found))
 }

@@ -51,6 +51,20 @@ impl Pattern {
         Ok(self.regex.is_match(text))
     }
 
+    /// The groups of the first match. A group that took no part in it is empty.
+    pub(crate) fn groups<'t>(&self, text: &'t str, budget: &Budget) -> EvalResult<Vec<&'t str>> {
+        budget.charge_each(text.len(), self.states)?;
+        let Some(captures) = self.regex.captures(text) else {
+            return Ok(Vec::new());
+        };
+        let groups = captures.iter().skip(1);
+        let groups: Vec<&str> = groups
+            .map(|group| group.map_or("", |found| found.as_str()))
+            .collect();
+        budget.charge(groups.iter().map(|group| group.len()).sum())?;
+        Ok(groups)
+    }
+
     pub(crate) fn replace(
         &self,
         text: &str,

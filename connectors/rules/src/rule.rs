@@ -1,10 +1,11 @@
 //! A parsed rule and the shape of its output.
 
 use crate::error::{EvalError, SyntaxError};
-use crate::evaluator::Evaluator;
-use crate::expression::{Expr, Item, Statement};
-use crate::functions::Environment;
+use crate::evaluator::{self, Output};
+use crate::expression::{Expr, Item, SchemaUse, Statement};
+use crate::functions::{Context, Environment};
 use crate::parser::{Parser, Schema};
+use crate::protobuf::{SchemaError, Schemas};
 use crate::value::Value;
 
 /// A top-level field of a rule's output.
@@ -15,7 +16,7 @@ pub struct Column {
     pub field: Option<String>,
 }
 
-/// A `SELECT` statement that filters and reshapes messages.
+/// A `SELECT` or `FOREACH` statement that filters, splits and reshapes messages.
 #[derive(Debug)]
 pub struct Rule {
     statement: Statement,
@@ -30,7 +31,10 @@ impl Rule {
         schema: &dyn Fn(&[String]) -> Schema<'static>,
     ) -> Result<Self, SyntaxError> {
         let statement = Parser::new(sql)?.statement(check_topic, schema)?;
-        let columns = columns(&statement.items);
+        let columns = match &statement.foreach {
+            Some(foreach) => columns(&foreach.items),
+            None => columns(&statement.items),
+        };
         Ok(Self { statement, columns })
     }
 
@@ -44,24 +48,61 @@ impl Rule {
         &self.columns
     }
 
-    /// Whether the rule selects `*`.
+    /// Whether the rule selects `*`. With `FOREACH`, that does not include the payload.
     pub fn selects_all(&self) -> bool {
         self.statement.selects_all
     }
 
-    /// Whether the rule has a `WHERE` clause.
+    /// Whether a message can have no output.
     pub fn has_filter(&self) -> bool {
-        self.statement.filter.is_some()
+        self.statement.filter.is_some() || self.is_foreach()
     }
 
-    /// Maps an input object to an output object, or to `None` if `WHERE` filters it out. Matching
-    /// the `FROM` topics is left to the caller.
+    /// Whether a message can have several outputs.
+    pub fn is_foreach(&self) -> bool {
+        self.statement.foreach.is_some()
+    }
+
+    /// Whether the rule calls `spb_decode`, and so has a use for [`Context::aliases`].
+    pub fn decodes_sparkplug(&self) -> bool {
+        self.statement.decoders.sparkplug
+    }
+
+    /// The distinct schemas and types that the rule decodes.
+    pub fn schema_uses(&self) -> &[SchemaUse] {
+        &self.statement.decoders.schemas
+    }
+
+    /// Checks that `schemas` has every schema and type that the rule decodes.
+    pub fn check_schemas(&self, schemas: &Schemas) -> Result<(), SchemaError> {
+        for used in self.schema_uses() {
+            schemas.find(&used.schema, &used.message_type)?;
+        }
+        Ok(())
+    }
+
+    /// Maps an input object to output objects. If one element of `FOREACH` fails, the message has
+    /// no output at all. Matching the `FROM` topics is left to the caller.
+    pub fn outputs<'a>(
+        &'a self,
+        input: &Value<'a>,
+        env: &Environment,
+        context: Context<'_, 'a>,
+    ) -> Result<Vec<Output<'a>>, EvalError> {
+        evaluator::run(&self.statement, input, env, context)
+    }
+
+    /// The output of a `SELECT` rule that needs no [`Context`], unless `WHERE` filters it out.
     pub fn evaluate<'a>(
         &'a self,
         input: &Value<'a>,
         env: &Environment,
     ) -> Result<Option<Value<'a>>, EvalError> {
-        Evaluator::new(input, env).run(&self.statement)
+        if self.is_foreach() {
+            return Err(EvalError::new("`FOREACH` cannot be used here"));
+        }
+        let mut outputs = self.outputs(input, env, Context::default())?;
+        Ok(outputs.pop().map(|output| output.value))
     }
 }
 

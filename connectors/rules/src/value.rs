@@ -11,6 +11,8 @@ use crate::error::{EvalError, EvalResult};
 
 pub(crate) static MISSING: Value<'static> = Value::Missing;
 
+pub(crate) type Entries<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
+
 /// A JSON-like value that borrows its strings from the message or the rule where it can.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
@@ -19,9 +21,10 @@ pub enum Value<'a> {
     Null,
     Bool(bool),
     Int(i128),
+    /// Always finite.
     Float(f64),
     Text(Cow<'a, str>),
-    /// Data that is not UTF-8. In JSON it is a Base64 string.
+    /// Data that is not UTF-8, or that a schema declares as bytes. In JSON it is a Base64 string.
     Bytes(Cow<'a, [u8]>),
     Array(Vec<Value<'a>>),
     /// Entries in insertion order. If parsed JSON repeats a key, lookups find the last entry.
@@ -80,6 +83,34 @@ impl<'a> Value<'a> {
         }
     }
 
+    pub(crate) fn from_utf8(bytes: &'a [u8]) -> EvalResult<Self> {
+        let text = str::from_utf8(bytes).map_err(|_| EvalError::new("a string is not UTF-8"))?;
+        Ok(Self::from(text))
+    }
+
+    /// A decoded float. Devices send NaN for a missing reading, which must not fail a whole batch.
+    pub(crate) fn from_f64(number: f64) -> Self {
+        if number.is_finite() {
+            Self::Float(number)
+        } else {
+            Self::Null
+        }
+    }
+
+    /// Keeps the shortest decimal form, so that 21.1 does not become 21.100000381469727.
+    pub(crate) fn from_f32(number: f32) -> Self {
+        let widened = format!("{number:e}").parse();
+        Self::from_f64(widened.unwrap_or(f64::NAN))
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        let Self::Object(entries) = self else {
+            return None;
+        };
+        let (_, value) = entries.iter_mut().rfind(|(name, _)| name == key)?;
+        Some(value)
+    }
+
     pub(crate) fn finite(number: f64) -> EvalResult<Self> {
         if !number.is_finite() {
             return Err(EvalError::new("the result is not a finite number"));
@@ -114,6 +145,22 @@ impl<'a> Value<'a> {
             Self::Text(text) => Some(text.as_bytes()),
             Self::Bytes(bytes) => Some(&bytes[..]),
             _ => None,
+        }
+    }
+
+    /// The bytes of a string that is borrowed, so that parts of it can be borrowed as long.
+    pub(crate) fn as_borrowed_bytes(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::Text(Cow::Borrowed(text)) => Some(text.as_bytes()),
+            Self::Bytes(Cow::Borrowed(bytes)) => Some(bytes),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn as_array(&self) -> EvalResult<&[Self]> {
+        match self {
+            Self::Array(items) => Ok(items),
+            _ => Err(self.mismatch("an array")),
         }
     }
 

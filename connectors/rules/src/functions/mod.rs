@@ -1,0 +1,141 @@
+//! The built-in functions. Each subject has a module with a table of its functions.
+
+mod bits;
+mod call;
+mod collections;
+mod encoding;
+mod numbers;
+mod random;
+mod strings;
+mod time;
+mod types;
+
+pub(crate) use call::Call;
+pub use call::{Context, Environment};
+
+use crate::error::{EvalResult, nearest, quote};
+use crate::value::Value;
+
+type Output<'a> = EvalResult<Value<'a>>;
+type Body = for<'c, 'a> fn(&Call<'c, 'a>) -> Output<'a>;
+
+const ANY: usize = usize::MAX;
+
+static SUBJECTS: &[&[Function]] = &[
+    strings::FUNCTIONS,
+    collections::FUNCTIONS,
+    types::FUNCTIONS,
+    numbers::FUNCTIONS,
+    bits::FUNCTIONS,
+    encoding::FUNCTIONS,
+    time::FUNCTIONS,
+    random::FUNCTIONS,
+];
+
+/// Functions of EMQX or of standard SQL that are left out, after the reason or the alternative.
+pub(crate) const UNSUPPORTED: &[(&str, &str)] = &[
+    ("use paths, `FOREACH` and the array and map functions", "jq"),
+    (
+        "rules do not compress or decompress",
+        "gzip gunzip zip unzip zip_compress zip_uncompress",
+    ),
+    (
+        "a rule keeps no state",
+        "kv_store_get kv_store_put kv_store_del proc_dict_get proc_dict_put proc_dict_del",
+    ),
+    (
+        "a rule sees nothing but the message",
+        "getenv ai_completion",
+    ),
+    (
+        "rules only decode Protobuf and Sparkplug B",
+        "schema_encode schema_check spb_encode sparkplug_encode term_encode term_decode",
+    ),
+    (
+        "a sink formats the values for its target",
+        "mongo_date map_to_redis_hset_args join_to_sql_values_string sqlserver_bin2hexstr str_utf16_le",
+    ),
+    ("use `=~`", "contains_topic contains_topic_match"),
+    ("use `int`, `float`, `str` or `bool`", "cast"),
+    ("use `is_not_null`", "exists"),
+    (
+        "an aggregate needs many messages, and a rule sees one",
+        "count sum avg min max",
+    ),
+];
+
+#[derive(Debug)]
+pub(crate) struct Function {
+    pub(crate) name: &'static str,
+    pub(crate) role: Role,
+    min_arguments: usize,
+    max_arguments: usize,
+    body: Body,
+}
+
+/// What the parser has to know about a function.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Role {
+    Plain,
+    /// Each call has a different result.
+    Random,
+    /// The second argument is a regular expression.
+    Regex,
+    SchemaDecoder,
+    SparkplugDecoder,
+}
+
+const fn define(name: &'static str, min: usize, max: usize, body: Body) -> Function {
+    Function {
+        name,
+        role: Role::Plain,
+        min_arguments: min,
+        max_arguments: max,
+        body,
+    }
+}
+
+impl Function {
+    const fn with_role(self, role: Role) -> Self {
+        Self { role, ..self }
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = &'static Self> {
+        SUBJECTS.iter().copied().flatten()
+    }
+
+    pub(crate) fn find(name: &str) -> Result<&'static Self, String> {
+        let name = name.to_ascii_lowercase();
+        if let Some(function) = Self::all().find(|function| function.name == name) {
+            return Ok(function);
+        }
+        let quoted = quote(&name);
+        for (reason, names) in UNSUPPORTED {
+            if names.split(' ').any(|unsupported| unsupported == name) {
+                return Err(format!("{quoted} is not supported: {reason}"));
+            }
+        }
+        let names: Vec<&str> = Self::all().map(|function| function.name).collect();
+        Err(match nearest(&name, &names) {
+            Some(other) => format!("unknown function {quoted}; did you mean `{other}`?"),
+            None => format!("unknown function {quoted}"),
+        })
+    }
+
+    pub(crate) fn check_arity(&self, count: usize) -> Result<(), String> {
+        if (self.min_arguments..=self.max_arguments).contains(&count) {
+            return Ok(());
+        }
+        let expected = match (self.min_arguments, self.max_arguments) {
+            (1, 1) => "1 argument".to_owned(),
+            (min, ANY) => format!("{min} or more arguments"),
+            (min, max) if min == max => format!("{min} arguments"),
+            (min, max) => format!("{min} to {max} arguments"),
+        };
+        Err(format!("`{}` takes {expected}, not {count}", self.name))
+    }
+
+    pub(crate) fn run<'a>(&self, call: &Call<'_, 'a>) -> EvalResult<Value<'a>> {
+        (self.body)(call).map_err(|error| error.within(self.name))
+    }
+}
