@@ -1,12 +1,18 @@
 //! Tests of the language through the public API.
 
+mod foreach;
+mod functions;
+mod protobuf;
+mod sparkplug;
+
 use proptest::collection::vec;
+use proptest::prelude::{Strategy, any};
 use proptest::proptest;
-use proptest::sample::select;
+use proptest::sample::{Index, select};
 
-use crate::{Environment, Rule, Schema, SyntaxError, Template, Value, format_rfc3339};
+use crate::{Context, Environment, Rule, Schema, SyntaxError, Template, Value, format_rfc3339};
 
-const FIELDS: &[&str] = &["topic", "qos", "payload"];
+const FIELDS: &[&str] = &["id", "topic", "qos", "payload"];
 const SCHEMA: Schema<'static> = Schema {
     fields: FIELDS,
     unsupported: &[("peerhost", "it is not stored")],
@@ -21,11 +27,11 @@ fn parse(sql: &str) -> Result<Rule, SyntaxError> {
     Rule::parse(sql, &|_| Ok(()), &|_| SCHEMA)
 }
 
-fn message(payload: &str) -> Value<'_> {
+fn message(payload: &(impl AsRef<[u8]> + ?Sized)) -> Value<'_> {
     Value::Object(vec![
         ("topic".into(), Value::from("a/b")),
         ("qos".into(), Value::Int(1)),
-        ("payload".into(), Value::from(payload)),
+        ("payload".into(), Value::from_bytes(payload.as_ref())),
     ])
 }
 
@@ -36,10 +42,43 @@ fn run(sql: &str, payload: &str) -> String {
         Err(error) => return error.to_string(),
     };
     match rule.evaluate(&message(payload), &ENVIRONMENT) {
-        Ok(Some(output)) => serde_json::to_string(&output).unwrap(),
+        Ok(Some(output)) => json(&output),
         Ok(None) => "filtered".to_owned(),
         Err(error) => error.to_string(),
     }
+}
+
+/// The index and the JSON of each output, `none`, or the error.
+fn outputs(sql: &str, payload: &[u8], context: Context<'_, '_>) -> String {
+    let rule = match parse(sql) {
+        Ok(rule) => rule,
+        Err(error) => return error.to_string(),
+    };
+    let outputs = match rule.outputs(&message(payload), &ENVIRONMENT, context) {
+        Ok(outputs) if outputs.is_empty() => return "none".to_owned(),
+        Ok(outputs) => outputs,
+        Err(error) => return error.to_string(),
+    };
+    let texts = outputs.iter().map(|output| format!("{} {}", output.index, json(&output.value)));
+    texts.collect::<Vec<_>>().join("; ")
+}
+
+fn json(value: &Value<'_>) -> String {
+    serde_json::to_string(value).unwrap()
+}
+
+/// A few positions and new bytes. Small bytes are more often valid as tags, lengths and types.
+fn edits() -> impl Strategy<Value = Vec<(Index, u8)>> {
+    let byte = (0_u8..20).boxed().prop_union(any::<u8>().boxed());
+    vec((any::<Index>(), byte), 0..4)
+}
+
+fn damage(original: &[u8], edits: &[(Index, u8)]) -> Vec<u8> {
+    let mut bytes = original.to_vec();
+    for (position, byte) in edits {
+        *position.get_mut(&mut bytes) = *byte;
+    }
+    bytes
 }
 
 fn evaluate(expression: &str) -> String {
@@ -122,7 +161,7 @@ fn errors_name_the_cause() {
         SELECT peerhost FROM 't' => it is not stored
         SELECT count(*) FROM 't' => aggregate
         SELECT * FROM 't' GROUP BY qos => GROUP BY is not supported
-        FOREACH payload FROM 't' => FOREACH (with DO and INCASE) is not supported
+        FOREACH payload FROM 't' => `FOREACH` cannot be used here
         SELECT (SELECT 1) FROM 't' => subquery
         SELECT regex_match(topic, topic) FROM 't' => string literal
         SELECT regex_match(topic, '(a{99}){99}') FROM 't' => size limit
@@ -217,7 +256,7 @@ fn words(text: &'static str) -> Vec<&'static str> {
     text.split_whitespace().collect()
 }
 
-const TOKENS: &str = "( ) [ ] , . ' é 0 1 - * = NOT IN CASE WHEN THEN END AS payload ${ }";
+const TOKENS: &str = "( ) [ ] , . .. ' é 0 1 - * = NOT IN CASE WHEN THEN END AS payload ${ }";
 const OPERANDS: &str = "0 -1 1e308 int(1e38) '' 'é%' 'second' 'Z' null payload payload.a qos.z";
 const OPERATORS: &str = "+ - * / div mod = < =~ LIKE";
 const NAMES: &str = "substr split tokens replace nth map_put unix_ts_to_rfc3339 format_date";

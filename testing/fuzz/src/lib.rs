@@ -1,5 +1,7 @@
 //! Helpers shared by the fuzz targets.
 
+pub mod memory;
+
 use quorate_model::frame::{self, Format, HEADER_BYTES};
 
 /// Returns three variants of a fuzz input, two of them with a valid frame checksum, which a fuzzer

@@ -1,0 +1,160 @@
+//! `spb_decode`, aliases and topics. `pysparkplug` wrote the fixtures.
+
+use proptest::prelude::ProptestConfig;
+use proptest::proptest;
+
+use super::{assert_contains, damage, edits, json, outputs};
+use crate::protobuf::{put_bytes, put_varint};
+use crate::sparkplug::{Aliases, Kind, Topic, decode};
+use crate::{Context, MAX_ELEMENTS};
+
+const BIRTH: &[u8] = include_bytes!("../../fixtures/sparkplug-birth.bin");
+const BY_ALIAS: &[u8] = include_bytes!("../../fixtures/sparkplug-data-by-alias.bin");
+const BY_NAME: &[u8] = include_bytes!("../../fixtures/sparkplug-data-by-name.bin");
+const STRUCTURES: &[u8] = include_bytes!("../../fixtures/sparkplug-structures.bin");
+
+const METRICS: &str = r#"
+    ["int8","Int8",-128]
+    ["int16","Int16",-2]
+    ["int32","Int32",-3]
+    ["int64","Int64",-9223372036854775808]
+    ["uint32","UInt32",4294967295]
+    ["uint64","UInt64",18446744073709551615]
+    ["float","Float",21.1]
+    ["double","Double",-0.1]
+    ["boolean","Boolean",false]
+    ["string","String","é"]
+    ["datetime","DateTime",1700000000000]
+    ["bytes","Bytes","aGk="]
+    ["int8_array","Int8Array",[-1,2]]
+    ["int32_array","Int32Array",[-1,2]]
+    ["uint16_array","UInt16Array",[65535]]
+    ["uint64_array","UInt64Array",[18446744073709551615]]
+    ["float_array","FloatArray",[1.1]]
+    ["double_array","DoubleArray",[1.1,2.0]]
+    ["boolean_array","BooleanArray",[true,false,false,false,false,false,false,false,true]]
+    ["string_array","StringArray",["a","","b"]]
+    ["datetime_array","DateTimeArray",[1700000000000]]
+    ["text","Text",null]
+"#;
+
+fn run(body: &str, payload: &[u8], aliases: Option<&Aliases>) -> String {
+    let sql = format!("FOREACH spb_decode(payload) AS d, d.metrics AS m DO {body} FROM 't'");
+    let context = Context {
+        aliases,
+        ..Context::default()
+    };
+    outputs(&sql, payload, context)
+}
+
+/// A payload with one metric, whose fields are an optional name and some integers.
+fn metric(name: &str, integers: &[(u32, u64)]) -> Vec<u8> {
+    let mut metric = Vec::new();
+    if !name.is_empty() {
+        put_bytes(1, name.as_bytes(), &mut metric);
+    }
+    for &(number, value) in integers {
+        put_varint(number, value, &mut metric);
+    }
+    let mut payload = Vec::new();
+    put_bytes(2, &metric, &mut payload);
+    payload
+}
+
+#[test]
+fn birth_gives_data_messages_their_names_and_types() {
+    let rows = METRICS.split_whitespace().enumerate();
+    let rows: Vec<String> = rows.map(|(index, row)| format!(r#"{index} {{"x":{row}}}"#)).collect();
+    let aliases = Aliases::from_birth(BIRTH).unwrap();
+    for (payload, aliases) in [(BIRTH, None), (BY_ALIAS, Some(&aliases)), (BY_NAME, Some(&aliases))] {
+        assert_eq!(run("[m.name, m.type, m.value] AS x", payload, aliases), rows.join("; "));
+    }
+}
+
+#[test]
+fn fields_have_the_names_of_the_schema() {
+    assert_eq!(
+        run("d.timestamp AS t, d.seq AS s, m INCASE m.alias = 1", BIRTH, None),
+        concat!(
+            r#"1 {"t":1700000000000,"s":0,"m":{"name":"int16","alias":1,"timestamp":1700000000000,"#,
+            r#""datatype":2,"int_value":65534,"type":"Int16","value":-2}}"#
+        )
+    );
+}
+
+#[test]
+fn data_sets_and_templates_have_typed_values() {
+    assert_eq!(
+        run("m.value AS v, m.properties.values[1].string_value AS unit", STRUCTURES, None),
+        r#"0 {"v":[{"n":-5,"s":"x"}]}; 1 {"v":{"speed":-9},"unit":"rpm"}"#
+    );
+}
+
+#[test]
+fn unknown_and_ambiguous_aliases_get_no_name() {
+    let birth = [metric("a", &[(2, 1)]), metric("b", &[(2, 1)]), metric("c", &[(2, 2)])];
+    let aliases = Aliases::from_birth(&birth.concat()).unwrap();
+    let data = [
+        metric("", &[(2, 1)]),
+        metric("", &[(2, 2)]),
+        metric("", &[(2, 3)]),
+        metric("", &[]),
+        metric("own", &[(2, 2)]),
+    ];
+    assert_eq!(
+        run("m.name AS n", &data.concat(), Some(&aliases)),
+        r#"0 {}; 1 {"n":"c"}; 2 {}; 3 {}; 4 {"n":"own"}"#
+    );
+}
+
+#[test]
+fn largest_batch_of_small_metrics_fits_the_budget() {
+    let name = "Line 4/Press 2/Hydraulics/Oil temperature";
+    let aliases = Aliases::from_birth(&metric(name, &[(2, 1), (4, 3)])).unwrap();
+    let body = "topic, m.name AS name, m.type AS type, m.value AS value,
+        coalesce(m.timestamp, d.timestamp, 0) AS time";
+    for count in [1, 50, 1000, MAX_ELEMENTS] {
+        let data = metric("", &[(2, 1), (10, 5)]).repeat(count);
+        assert_contains(&run(body, &data, Some(&aliases)), &format!("{} {{", count - 1));
+    }
+}
+
+#[test]
+fn births_and_their_names_are_bounded() {
+    let error = Aliases::from_birth(&metric("a", &[]).repeat(50_001)).unwrap_err();
+    assert_contains(&error.to_string(), "more than 50000 metrics");
+    let aliases = Aliases::from_birth(&metric(&"a".repeat(1 << 20), &[(2, 1)])).unwrap();
+    let data = metric("", &[(2, 1)]).repeat(1000);
+    assert_contains(&decode(&data, Some(&aliases)).unwrap_err().to_string(), "budget");
+}
+
+#[test]
+fn topics_have_a_device_exactly_if_their_kind_does() {
+    let expected = Topic {
+        group: "g",
+        kind: Kind::DeviceBirth,
+        node: "n",
+        device: Some("d"),
+    };
+    assert_eq!(Topic::parse("spBv1.0/g/DBIRTH/n/d"), Some(expected));
+    assert_eq!(Topic::parse("spBv1.0/g/NDATA/n").unwrap().kind, Kind::NodeData);
+    for rest in ["STATE/host", "g/DDATA/n", "g/NDATA/n/d", "g/DDATA/n/d/x", "/NDATA/n"] {
+        assert_eq!(Topic::parse(&format!("spBv1.0/{rest}")), None, "{rest}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1000))]
+
+    #[test]
+    fn damaged_payloads_do_not_panic(edits in edits()) {
+        let birth = damage(BIRTH, &edits);
+        let aliases = Aliases::from_birth(&birth).unwrap_or_default();
+        assert_eq!(Aliases::from_birth(&aliases.to_birth()).unwrap(), aliases);
+        for payload in [&birth, BY_ALIAS, &damage(STRUCTURES, &edits)] {
+            if let Ok(value) = decode(payload, Some(&aliases)) {
+                assert!(json(&value).len() < 64 * 1024);
+            }
+        }
+    }
+}
