@@ -76,6 +76,7 @@ pub(crate) struct Statement {
     pub(crate) topics: Vec<String>,
     pub(crate) filter: Option<Expr>,
     pub(crate) decoders: Decoders,
+    pub(crate) needs_version_4: bool,
 }
 
 #[derive(Debug)]

@@ -56,6 +56,7 @@ pub(crate) struct Parser<'s> {
     /// References to input fields. They are checked last, because `FROM` determines the schema.
     fields: Vec<Token<'s>>,
     decoders: Decoders,
+    needs_version_4: bool,
     /// Present within `DO` and `INCASE`.
     body: Option<Body>,
     /// Names that exist only in the body of `FOREACH`, for error messages.
@@ -82,6 +83,7 @@ impl<'s> Parser<'s> {
             dependencies: Vec::new(),
             fields: Vec::new(),
             decoders: Decoders::default(),
+            needs_version_4: false,
             body: None,
             body_names: Vec::new(),
             varying: 0,
@@ -123,6 +125,7 @@ impl<'s> Parser<'s> {
             topics,
             filter,
             decoders: self.decoders,
+            needs_version_4: self.needs_version_4,
         })
     }
 
@@ -147,6 +150,7 @@ impl<'s> Parser<'s> {
 
     /// Parses up to `FROM`. Also returns whether `DO` has `*`, or is absent.
     fn foreach(&mut self) -> ParseResult<(bool, Foreach)> {
+        self.needs_version_4 = true;
         let mut array = self.item()?;
         while self.accept(",") {
             self.items.push(array);
@@ -437,6 +441,7 @@ impl<'s> Parser<'s> {
         }
         let mut elements = self.separated(",", Self::expression)?;
         let array = if elements.len() == 1 && self.accept("..") {
+            self.needs_version_4 = true;
             let last = self.expression()?;
             Expr::Range(Box::new(elements.remove(0)), Box::new(last))
         } else {
@@ -497,6 +502,7 @@ impl<'s> Parser<'s> {
         function
             .check_arity(arguments.len())
             .map_err(|message| self.error(name, message))?;
+        self.needs_version_4 |= !function.is_in_version_3(arguments.len());
         let mut pattern = None;
         match function.role {
             Role::Plain => {}
@@ -595,6 +601,7 @@ impl<'s> Parser<'s> {
             } else if self.accept("[") {
                 let first = self.index()?;
                 path.push(if self.accept("..") {
+                    self.needs_version_4 = true;
                     Segment::Range(first, self.index()?)
                 } else {
                     Segment::Index(first)

@@ -63,6 +63,11 @@ impl Rule {
         self.statement.foreach.is_some()
     }
 
+    /// Whether a node of cluster version 3 could not parse the rule.
+    pub fn needs_version_4(&self) -> bool {
+        self.statement.needs_version_4
+    }
+
     /// Whether the rule calls `spb_decode`, and so has a use for [`Context::aliases`].
     pub fn decodes_sparkplug(&self) -> bool {
         self.statement.decoders.sparkplug

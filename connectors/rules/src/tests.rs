@@ -59,7 +59,9 @@ fn outputs(sql: &str, payload: &[u8], context: Context<'_, '_>) -> String {
         Ok(outputs) => outputs,
         Err(error) => return error.to_string(),
     };
-    let texts = outputs.iter().map(|output| format!("{} {}", output.index, json(&output.value)));
+    let texts = outputs
+        .iter()
+        .map(|output| format!("{} {}", output.index, json(&output.value)));
     texts.collect::<Vec<_>>().join("; ")
 }
 
@@ -187,6 +189,22 @@ fn columns_are_distinct_and_name_their_field() {
     assert_eq!(columns, [("q", Some("qos")), ("payload", None)]);
     assert_eq!(rule.topics(), ["a", "b"]);
     assert!(rule.selects_all());
+}
+
+#[test]
+fn additions_to_the_language_need_version_4() {
+    let table = "
+        SELECT trim(topic), concat(1, 2), [1, 2], payload.a[-1] => false
+        SELECT trim(topic, '/') => true
+        SELECT md5(topic) => true
+        SELECT [1..2] => true
+        SELECT payload.a[1..2] => true
+        FOREACH payload => true
+    ";
+    for (start, expected) in cases(table) {
+        let rule = parse(&format!("{start} FROM 't'")).unwrap();
+        assert_eq!(rule.needs_version_4().to_string(), expected, "{start}");
+    }
 }
 
 #[test]

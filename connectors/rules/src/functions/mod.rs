@@ -64,6 +64,19 @@ pub(crate) const UNSUPPORTED: &[(&str, &str)] = &[
     ),
 ];
 
+/// The functions that a node of cluster version 3 has, by the most arguments that it accepts.
+const IN_VERSION_3: &[(usize, &str)] = &[
+    (1, "trim ltrim rtrim base64_encode base64_decode"),
+    (
+        ANY,
+        "concat lower upper strlen split tokens substr replace regex_match regex_replace nth first \
+         last length contains map_new map_get map_put str int float bool coalesce is_null \
+         is_not_null is_num is_int is_float is_str is_bool is_array is_map json_encode json_decode \
+         bin2hexstr hexstr2bin now_timestamp now_rfc3339 unix_ts_to_rfc3339 rfc3339_to_unix_ts \
+         format_date abs ceil floor round sqrt power uuid_v4",
+    ),
+];
+
 #[derive(Debug)]
 pub(crate) struct Function {
     pub(crate) name: &'static str,
@@ -133,6 +146,11 @@ impl Function {
             (min, max) => format!("{min} to {max} arguments"),
         };
         Err(format!("`{}` takes {expected}, not {count}", self.name))
+    }
+
+    pub(crate) fn is_in_version_3(&self, arguments: usize) -> bool {
+        let mut lists = IN_VERSION_3.iter().filter(|(max, _)| arguments <= *max);
+        lists.any(|(_, names)| names.split(' ').any(|name| name == self.name))
     }
 
     pub(crate) fn run<'a>(&self, call: &Call<'_, 'a>) -> EvalResult<Value<'a>> {

@@ -31,7 +31,10 @@ fn each_output_has_the_index_of_its_element() {
     for (sql, expected) in cases(table) {
         assert_eq!(run(sql, BATCH), expected, "{sql}");
     }
-    assert_eq!(run("FOREACH payload AS r DO r.v AS v FROM 't'", r#"[{"v":3}]"#), r#"0 {"v":3}"#);
+    assert_eq!(
+        run("FOREACH payload AS r DO r.v AS v FROM 't'", r#"[{"v":3}]"#),
+        r#"0 {"v":3}"#
+    );
 }
 
 #[test]
@@ -69,9 +72,15 @@ fn id_and_random_values_differ_between_elements_but_not_between_retries() {
 fn columns_are_those_of_do() {
     let names = |sql| -> Vec<String> {
         let rule = parse(sql).unwrap();
-        rule.columns().iter().map(|column| column.name.clone()).collect()
+        rule.columns()
+            .iter()
+            .map(|column| column.name.clone())
+            .collect()
     };
-    assert_eq!(names("FOREACH qos AS q, payload.r DO lower(topic) AS t FROM 't'"), ["t"]);
+    assert_eq!(
+        names("FOREACH qos AS q, payload.r DO lower(topic) AS t FROM 't'"),
+        ["t"]
+    );
     assert_eq!(names("FOREACH payload.r AS r FROM 't'"), ["r"]);
 }
 

@@ -10,7 +10,11 @@ use crate::functions::{Function, UNSUPPORTED};
 #[track_caller]
 fn assert_results(table: &str) {
     for (expression, expected) in cases(table) {
-        assert_eq!(evaluate(expression), format!("{{\"x\":{expected}}}"), "{expression}");
+        assert_eq!(
+            evaluate(expression),
+            format!("{{\"x\":{expected}}}"),
+            "{expression}"
+        );
     }
 }
 
@@ -126,8 +130,13 @@ fn wrong_arguments_are_errors() {
 fn reference_names_every_function() {
     let reference = include_str!("../../../../docs/reference/rules.md");
     let unsupported = UNSUPPORTED.iter().flat_map(|(_, names)| names.split(' '));
-    for name in Function::all().map(|function| function.name).chain(unsupported) {
-        let is_named = ['(', '`'].iter().any(|end| reference.contains(&format!("`{name}{end}")));
+    for name in Function::all()
+        .map(|function| function.name)
+        .chain(unsupported)
+    {
+        let is_named = ['(', '`']
+            .iter()
+            .any(|end| reference.contains(&format!("`{name}{end}")));
         assert!(is_named, "{name}");
     }
 }

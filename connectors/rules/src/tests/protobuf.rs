@@ -16,7 +16,10 @@ const BATCH: &[u8] = include_bytes!("../../fixtures/batch.bin");
 const SCALARS: &[u8] = include_bytes!("../../fixtures/scalars.bin");
 
 static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
-    Schemas::from_iter([("acme".to_owned(), Descriptors::parse(DESCRIPTOR_SET).unwrap())])
+    Schemas::from_iter([(
+        "acme".to_owned(),
+        Descriptors::parse(DESCRIPTOR_SET).unwrap(),
+    )])
 });
 
 fn decode(message_type: &str, payload: &[u8]) -> String {
@@ -41,7 +44,10 @@ fn scalars_are_exact() {
         r#""p":[-1,300],"q":[1.5,null]}"#
     );
     assert_eq!(decode("acme.v1.Scalars", SCALARS), expected);
-    assert_contains(&decode("Scalars", &[]), r#""l":0,"m":false,"n":"","o":"","p":[]"#);
+    assert_contains(
+        &decode("Scalars", &[]),
+        r#""l":0,"m":false,"n":"","o":"","p":[]"#,
+    );
 }
 
 #[test]
@@ -67,7 +73,10 @@ fn repeated_occurrences_are_merged_and_unknown_fields_skipped() {
     );
     let label = field(4, &[field(1, b"z"), field(2, b"new")].concat());
     let batch = [BATCH, &label, &field(4, &[])].concat();
-    assert_contains(&decode("Batch", &batch), r#""labels":{"":"","a":"","z":"new"}"#);
+    assert_contains(
+        &decode("Batch", &batch),
+        r#""labels":{"":"","a":"","z":"new"}"#,
+    );
 }
 
 #[test]
@@ -96,7 +105,9 @@ fn schemas_of_a_rule_are_checked_before_it_runs() {
     ";
     for (arguments, expected) in cases(table) {
         let outcome = match parse(&format!("SELECT schema_decode({arguments}) FROM 't'")) {
-            Ok(rule) => rule.check_schemas(&SCHEMAS).map_err(|error| error.to_string()),
+            Ok(rule) => rule
+                .check_schemas(&SCHEMAS)
+                .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         assert_contains(&outcome.err().unwrap_or("ok".to_owned()), expected);
@@ -107,9 +118,15 @@ fn schemas_of_a_rule_are_checked_before_it_runs() {
 fn malformed_payloads_name_the_field() {
     assert_contains(&decode("Batch", &BATCH[..BATCH.len() - 1]), "truncated");
     assert_contains(&decode("Batch", br#"{"gateway":1}"#), "not valid Protobuf");
-    assert_contains(&decode("Batch", SCALARS), "`gateway`: the field has another type");
+    assert_contains(
+        &decode("Batch", SCALARS),
+        "`gateway`: the field has another type",
+    );
     let bad_text = field(3, &field(1, &[0xff]));
-    assert_eq!(decode("Batch", &bad_text), "`readings`: `sensor`: a string is not UTF-8");
+    assert_eq!(
+        decode("Batch", &bad_text),
+        "`readings`: `sensor`: a string is not UTF-8"
+    );
 }
 
 #[test]
@@ -132,11 +149,23 @@ fn unusable_descriptor_sets_are_refused_with_advice() {
     let source = include_bytes!("../../fixtures/batch.proto");
     assert_contains(&refusal(source), "not a compiled descriptor set");
     let without_imports = include_bytes!("../../fixtures/without-imports.desc");
-    assert_contains(&refusal(without_imports), "timestamp.proto`, which the descriptor set lacks");
+    assert_contains(
+        &refusal(without_imports),
+        "timestamp.proto`, which the descriptor set lacks",
+    );
     assert_contains(&refusal(&[]), "no message type");
-    assert_contains(&refusal(&vec![0; MAX_DESCRIPTOR_SET_BYTES + 1]), "larger than");
-    assert_contains(&changed(|file| file.syntax = Some("editions".into())), "only proto2");
-    assert_contains(&changed(|file| file.package = Some("p".repeat(300))), "longer than");
+    assert_contains(
+        &refusal(&vec![0; MAX_DESCRIPTOR_SET_BYTES + 1]),
+        "larger than",
+    );
+    assert_contains(
+        &changed(|file| file.syntax = Some("editions".into())),
+        "only proto2",
+    );
+    assert_contains(
+        &changed(|file| file.package = Some("p".repeat(300))),
+        "longer than",
+    );
     assert_contains(&changed(|file| file.enum_type.clear()), "Quality");
     assert_contains(
         &changed(|file| file.message_type[0].nested_type[0].field.clear()),

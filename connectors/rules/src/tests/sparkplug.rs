@@ -64,17 +64,30 @@ fn metric(name: &str, integers: &[(u32, u64)]) -> Vec<u8> {
 #[test]
 fn birth_gives_data_messages_their_names_and_types() {
     let rows = METRICS.split_whitespace().enumerate();
-    let rows: Vec<String> = rows.map(|(index, row)| format!(r#"{index} {{"x":{row}}}"#)).collect();
+    let rows: Vec<String> = rows
+        .map(|(index, row)| format!(r#"{index} {{"x":{row}}}"#))
+        .collect();
     let aliases = Aliases::from_birth(BIRTH).unwrap();
-    for (payload, aliases) in [(BIRTH, None), (BY_ALIAS, Some(&aliases)), (BY_NAME, Some(&aliases))] {
-        assert_eq!(run("[m.name, m.type, m.value] AS x", payload, aliases), rows.join("; "));
+    for (payload, aliases) in [
+        (BIRTH, None),
+        (BY_ALIAS, Some(&aliases)),
+        (BY_NAME, Some(&aliases)),
+    ] {
+        assert_eq!(
+            run("[m.name, m.type, m.value] AS x", payload, aliases),
+            rows.join("; ")
+        );
     }
 }
 
 #[test]
 fn fields_have_the_names_of_the_schema() {
     assert_eq!(
-        run("d.timestamp AS t, d.seq AS s, m INCASE m.alias = 1", BIRTH, None),
+        run(
+            "d.timestamp AS t, d.seq AS s, m INCASE m.alias = 1",
+            BIRTH,
+            None
+        ),
         concat!(
             r#"1 {"t":1700000000000,"s":0,"m":{"name":"int16","alias":1,"timestamp":1700000000000,"#,
             r#""datatype":2,"int_value":65534,"type":"Int16","value":-2}}"#
@@ -85,14 +98,22 @@ fn fields_have_the_names_of_the_schema() {
 #[test]
 fn data_sets_and_templates_have_typed_values() {
     assert_eq!(
-        run("m.value AS v, m.properties.values[1].string_value AS unit", STRUCTURES, None),
+        run(
+            "m.value AS v, m.properties.values[1].string_value AS unit",
+            STRUCTURES,
+            None
+        ),
         r#"0 {"v":[{"n":-5,"s":"x"}]}; 1 {"v":{"speed":-9},"unit":"rpm"}"#
     );
 }
 
 #[test]
 fn unknown_and_ambiguous_aliases_get_no_name() {
-    let birth = [metric("a", &[(2, 1)]), metric("b", &[(2, 1)]), metric("c", &[(2, 2)])];
+    let birth = [
+        metric("a", &[(2, 1)]),
+        metric("b", &[(2, 1)]),
+        metric("c", &[(2, 2)]),
+    ];
     let aliases = Aliases::from_birth(&birth.concat()).unwrap();
     let data = [
         metric("", &[(2, 1)]),
@@ -115,7 +136,10 @@ fn largest_batch_of_small_metrics_fits_the_budget() {
         coalesce(m.timestamp, d.timestamp, 0) AS time";
     for count in [1, 50, 1000, MAX_ELEMENTS] {
         let data = metric("", &[(2, 1), (10, 5)]).repeat(count);
-        assert_contains(&run(body, &data, Some(&aliases)), &format!("{} {{", count - 1));
+        assert_contains(
+            &run(body, &data, Some(&aliases)),
+            &format!("{} {{", count - 1),
+        );
     }
 }
 
@@ -125,7 +149,10 @@ fn births_and_their_names_are_bounded() {
     assert_contains(&error.to_string(), "more than 50000 metrics");
     let aliases = Aliases::from_birth(&metric(&"a".repeat(1 << 20), &[(2, 1)])).unwrap();
     let data = metric("", &[(2, 1)]).repeat(1000);
-    assert_contains(&decode(&data, Some(&aliases)).unwrap_err().to_string(), "budget");
+    assert_contains(
+        &decode(&data, Some(&aliases)).unwrap_err().to_string(),
+        "budget",
+    );
 }
 
 #[test]
@@ -137,8 +164,17 @@ fn topics_have_a_device_exactly_if_their_kind_does() {
         device: Some("d"),
     };
     assert_eq!(Topic::parse("spBv1.0/g/DBIRTH/n/d"), Some(expected));
-    assert_eq!(Topic::parse("spBv1.0/g/NDATA/n").unwrap().kind, Kind::NodeData);
-    for rest in ["STATE/host", "g/DDATA/n", "g/NDATA/n/d", "g/DDATA/n/d/x", "/NDATA/n"] {
+    assert_eq!(
+        Topic::parse("spBv1.0/g/NDATA/n").unwrap().kind,
+        Kind::NodeData
+    );
+    for rest in [
+        "STATE/host",
+        "g/DDATA/n",
+        "g/NDATA/n/d",
+        "g/DDATA/n/d/x",
+        "/NDATA/n",
+    ] {
         assert_eq!(Topic::parse(&format!("spBv1.0/{rest}")), None, "{rest}");
     }
 }
