@@ -66,10 +66,13 @@ impl<'a> Decoder<'_, 'a> {
         })
     }
 
-    /// A number without a name comes from a newer version of the schema, and is kept.
+    /// A number without a name comes from a newer version of the schema. It is a string like the
+    /// others, because comparing a number with a name would fail the whole message.
     fn enum_value(self, index: usize, number: i32) -> EvalResult<Value<'a>> {
         let Some(name) = self.types.enums[index].get(&number) else {
-            return Ok(Value::Int(number.into()));
+            let digits = number.to_string();
+            self.budget.charge(digits.len())?;
+            return Ok(Value::from(digits));
         };
         self.budget.charge(name.len())?;
         Ok(Value::from(name.as_str()))

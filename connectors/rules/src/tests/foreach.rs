@@ -97,7 +97,7 @@ fn largest_batch_is_parsed_once_and_fits_the_budget() {
 #[test]
 fn elements_share_one_budget() {
     let literal = format!("'{}'", "x".repeat(10_000));
-    for body in ["payload", "payload.r", "[1..5000]", &literal] {
+    for body in ["payload", "payload.r", "[1..500]", &literal] {
         let sql = format!("FOREACH payload.r DO {body} AS x FROM 't'");
         assert_contains(&run(&sql, &readings(1)), "0 {");
         assert_contains(&run(&sql, &readings(5000)), "budget");

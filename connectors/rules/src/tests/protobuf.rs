@@ -54,7 +54,7 @@ fn scalars_are_exact() {
 fn imports_maps_enums_and_oneofs_are_decoded() {
     let expected = concat!(
         r#"{"gateway":"g1","readings":[{"sensor":"t","quality":"GOOD","battery":0,"number":21.1},"#,
-        r#"{"sensor":"door","quality":9,"text":"open"},"#,
+        r#"{"sensor":"door","quality":"9","text":"open"},"#,
         r#"{"sensor":"","quality":"UNKNOWN","place":{"path":[-1,2],"site":"x"}}],"#,
         r#""labels":{"a":"","z":"1"},"places":{"-3":{"path":[],"floor":2}},"#,
         r#""sent":{"seconds":1700000000,"nanos":5}}"#
