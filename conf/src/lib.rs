@@ -28,7 +28,7 @@ pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
 pub use load::{LoadedConfig, Sources, is_sealed, load, masked, resolve_secret};
 pub use sections::Config;
-pub use sections::admin::AdminConfig;
+pub use sections::admin::{AdminConfig, ClientAuth, OidcConfig, OidcGrant};
 pub use sections::auth::{
     AuthConfig, AuthMethod, DenyAction, HttpAuthConfig, HttpMethod, JwtConfig, TokenField,
 };

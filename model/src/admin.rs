@@ -1,7 +1,8 @@
 //! The credentials of the admin API, and the audit log of the changes made through it.
 //!
 //! API keys are in the view, so every node can check them. Operator accounts and the audit log are
-//! only on cores. A *login key* is the API key that an operator receives by logging in.
+//! only on cores. A *login key* is the API key that an operator receives by logging in. A
+//! [`Person`] has no account, and receives one through an identity provider.
 
 use std::net::IpAddr;
 
@@ -34,7 +35,8 @@ pub struct ApiKey {
     pub hash: KeyHash,
     pub role: Role,
     pub name: Option<String>,
-    /// The owner of a login key.
+    /// Set for a login key. [`ApiKey::holder`] interprets it together with `name`, because cluster
+    /// version 3 fixes this type's layout.
     pub operator: Option<UserName>,
     pub created: Timestamp,
     pub expires: Option<Timestamp>,
@@ -43,6 +45,96 @@ pub struct ApiKey {
 impl ApiKey {
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
+    }
+
+    pub fn holder(&self) -> Holder<'_> {
+        match (&self.operator, self.name.as_deref()) {
+            (None, label) => Holder::Bearer { label },
+            (Some(name), None) => Holder::Operator(name),
+            (Some(id), Some(name)) => {
+                let id = id.as_str();
+                let (issuer, subject) = id.split_once(ISSUER_END).unwrap_or(("", id));
+                Holder::Person {
+                    issuer,
+                    subject,
+                    name,
+                }
+            }
+        }
+    }
+}
+
+/// To whom a key was issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder<'a> {
+    /// The key was created by a command, not by a login.
+    Bearer {
+        label: Option<&'a str>,
+    },
+    Operator(&'a UserName),
+    Person {
+        issuer: &'a str,
+        subject: &'a str,
+        name: &'a str,
+    },
+}
+
+/// Separates the issuer from the subject in a person's ID. An issuer's URL has no fragment.
+const ISSUER_END: char = '#';
+
+/// Someone whom an OpenID Connect provider has authenticated.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Person {
+    /// The issuer and the subject. Only this identifies the person.
+    id: UserName,
+    /// For display. It can change, and need not be unique.
+    name: String,
+}
+
+impl Person {
+    /// Returns `None` if the issuer and subject cannot be stored. The name is made to fit, and is
+    /// the subject if nothing remains of it.
+    pub fn new(issuer: &str, subject: &str, name: &str) -> Option<Self> {
+        if subject.is_empty() || issuer.contains(ISSUER_END) {
+            return None;
+        }
+        let id = UserName::new(format!("{issuer}{ISSUER_END}{subject}")).ok()?;
+        let mut name = name.replace(char::is_control, "");
+        if name.is_empty() {
+            name.push_str(subject);
+        }
+        let mut end = name.len().min(MAX_API_KEY_NAME_BYTES);
+        while !name.is_char_boundary(end) {
+            end -= 1;
+        }
+        name.truncate(end);
+        Some(Self { id, name })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PersonLogin {
+    pub person: Person,
+    pub role: Role,
+    pub id: ApiKeyId,
+    pub hash: KeyHash,
+    pub expires: Timestamp,
+}
+
+impl PersonLogin {
+    pub fn key(&self, created: Timestamp) -> ApiKey {
+        ApiKey {
+            hash: self.hash,
+            role: self.role,
+            name: Some(self.person.name.clone()),
+            operator: Some(self.person.id.clone()),
+            created,
+            expires: Some(self.expires),
+        }
     }
 }
 
@@ -88,15 +180,25 @@ pub enum AdminCommand {
     },
     /// Notes that a backup has reached safe storage.
     RecordBackup,
+    /// Creates a login key for a person whose ID token the proposer has verified.
+    LogInPerson(Box<PersonLogin>),
 }
 
 impl AdminCommand {
+    pub(crate) const fn required_version(&self) -> Option<u16> {
+        match self {
+            Self::RecordBackup | Self::LogInPerson(_) => Some(4),
+            _ => None,
+        }
+    }
+
     /// The total length of the command's strings.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             Self::CreateKey { name, .. } => name.as_ref().map_or(0, String::len),
             Self::RevokeKey { .. } | Self::RecordBackup => 0,
             Self::RemoveOperator { name } => name.as_str().len(),
+            Self::LogInPerson(login) => login.person.id.as_str().len() + login.person.name.len(),
             Self::AddOperator {
                 name,
                 operator: Operator { password, .. },

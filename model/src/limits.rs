@@ -51,6 +51,8 @@ pub const MAX_API_KEY_NAME_BYTES: usize = 128;
 pub const MAX_OPERATORS: usize = 1_000;
 /// A further login revokes the operator's oldest login key.
 pub const MAX_LOGINS_PER_OPERATOR: usize = 16;
+/// Login keys of all people from an identity provider together. A further one revokes the oldest.
+pub const MAX_PERSON_LOGINS: usize = 4_000;
 /// Number of audit entries retained, not counting those for publishes; older entries are dropped.
 pub const MAX_AUDIT_ENTRIES: usize = 10_000;
 /// Number of audit entries retained for publishes over HTTP.

@@ -20,6 +20,7 @@
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
 //! | `acl`, `template`, `server` | Rules in JSON, placeholders and HTTP requests. |
 //! | `login`, `error` | The input and the results. |
+//! | [`oidc`] | The console's login by OpenID Connect, which shares `jwt` and `server`. |
 //! | [`import`] | Parsers for users and rules in files. |
 
 mod acl;
@@ -32,6 +33,7 @@ mod fixture;
 pub mod import;
 mod jwt;
 mod login;
+pub mod oidc;
 pub mod password;
 mod queue;
 mod scheduler;

@@ -1,4 +1,5 @@
-//! A server that authentication depends on: the HTTP backend, or the one with the key set.
+//! A server that authentication depends on: the HTTP backend, the one with the key set, or an
+//! OpenID Connect provider.
 
 use std::time::Duration;
 

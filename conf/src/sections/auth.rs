@@ -256,7 +256,7 @@ impl JwtConfig {
     }
 }
 
-fn non_empty(text: &str) -> Result<String, Problem> {
+pub(super) fn non_empty(text: &str) -> Result<String, Problem> {
     match text {
         "" => Err(Problem::new("must not be empty")),
         _ => Ok(text.to_owned()),
@@ -302,7 +302,7 @@ fn reject_mask(text: &str) -> Result<(), Problem> {
 
 /// The server must be fixed: a placeholder in it would let a client choose where to be checked.
 /// Errors do not quote the URL, which may hold a secret.
-fn http_url(text: &str) -> Result<String, Problem> {
+pub(super) fn http_url(text: &str) -> Result<String, Problem> {
     reject_mask(text)?;
     let host_start = text.find("://").map_or(0, |index| index + "://".len());
     let path_start = text[host_start..].find(['/', '?']);
@@ -315,7 +315,7 @@ fn http_url(text: &str) -> Result<String, Problem> {
     Ok(text.to_owned())
 }
 
-fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigError> {
+pub(super) fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigError> {
     let entries = value.as_table();
     let entries = entries.ok_or_else(|| to_problem("expected a table"))?;
     let entries = entries.iter();

@@ -36,6 +36,7 @@ pub struct Config {
     pub auth_jwt: auth::JwtConfig,
     pub auth_http: auth::HttpAuthConfig,
     pub admin: admin::AdminConfig,
+    pub admin_oidc: admin::OidcConfig,
     pub log: log::LogConfig,
 }
 

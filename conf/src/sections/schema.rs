@@ -35,6 +35,7 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant).live(),
         Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant).live(),
         Section::of::<admin::AdminConfig>("admin", Roles::Both),
+        Section::of::<admin::OidcConfig>("admin.oidc", Roles::Core).live(),
         Section::of::<log::LogConfig>("log", Roles::Both),
     ]
 });

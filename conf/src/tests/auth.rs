@@ -101,3 +101,30 @@ fn origins_are_normalised() {
     let origins = &listeners[1].websocket.as_ref().unwrap().allowed_origins;
     assert_eq!(*origins, ["https://app.example", "http://a:8080"]);
 }
+
+const OIDC: [&str; 4] = [
+    "admin.oidc.issuer=https://id.example.com:8443/realms/staff",
+    "admin.oidc.client_id=quorate",
+    "admin.oidc.console_url=https://quorate.example.com/",
+    "admin.oidc.roles.ops=admin",
+];
+
+#[test]
+fn incomplete_or_invalid_oidc_settings_are_rejected() {
+    assert_eq!(with_flags(&OIDC).load().unwrap().warnings, []);
+    for omitted in 0..OIDC.len() {
+        let mut settings = OIDC.to_vec();
+        let setting = settings.remove(omitted);
+        assert!(with_flags(&settings).load().is_err(), "{setting}");
+    }
+    for setting in [
+        "admin.oidc.issuer=id.example.com",
+        "admin.oidc.console_url=https://quorate.example.com/#/",
+        "admin.oidc.roles.ops=root",
+        "admin.oidc.client_secret=file:///no/such/file",
+    ] {
+        assert!(with_flags(&OIDC).set(setting).load().is_err(), "{setting}");
+    }
+    let plain = with_flags(&OIDC).set("admin.oidc.issuer=http://id.example.com");
+    assert_eq!(plain.load().unwrap().warnings.len(), 1);
+}

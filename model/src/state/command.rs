@@ -472,7 +472,7 @@ impl Command {
                 .iter()
                 .filter_map(Edit::required_version)
                 .max(),
-            Self::Admin(command) if **command == AdminCommand::RecordBackup => Some(4),
+            Self::Admin(command) => command.required_version(),
             Self::Catalog(command) if !command.is_v3() => Some(4),
             Self::CommitCursorsWithHolds { .. }
             | Self::TransferSession { .. }

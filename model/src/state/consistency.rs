@@ -1,6 +1,7 @@
 //! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
 //! and are checked when a snapshot is restored. `client_check` has those that involve clients.
 
+use crate::admin::Holder;
 use crate::cluster::token::TokenRole;
 use crate::limits::{MAX_AUTHORITIES, MAX_CORES, MAX_EVENTS, MAX_TOKENS};
 use crate::state::Progress;
@@ -108,10 +109,12 @@ fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// Every login key belongs to an existing operator.
+/// Every key from a password login belongs to an existing operator.
 fn login_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     view.api_keys.iter().find_map(|(id, key)| {
-        let name = key.operator.as_ref()?;
+        let Holder::Operator(name) = key.holder() else {
+            return None;
+        };
         (!core.operators.contains(name))
             .then(|| format!("login key {id} belongs to the unknown operator {name:?}"))
     })

@@ -7,7 +7,7 @@ use quorate_admin::api::{
     AdminRole, ApiKeyInfo, Code, CreateApiKeyRequest, Identity, NewApiKey, Problem,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_model::admin::{AdminCommand, ApiKey, Role};
+use quorate_model::admin::{AdminCommand, ApiKey, Holder, Role};
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::ApiKeyId;
 use utoipa_axum::routes;
@@ -122,14 +122,19 @@ fn key_info(id: ApiKeyId, key: &ApiKey, offset: ClockOffset) -> ApiKeyInfo {
 /// Describes the holder of a key.
 pub(super) fn identity(id: ApiKeyId, key: &ApiKey, offset: ClockOffset) -> Identity {
     Identity {
-        actor: match (&key.operator, &key.name) {
-            (Some(operator), _) => format!("operator:{operator}"),
-            (None, Some(name)) => format!("key:{id} ({name})"),
-            (None, None) => format!("key:{id}"),
+        actor: match key.holder() {
+            Holder::Operator(name) => format!("operator:{name}"),
+            Holder::Person { name, subject, .. } => format!("oidc:{name} ({subject})"),
+            Holder::Bearer { label: Some(label) } => format!("key:{id} ({label})"),
+            Holder::Bearer { label: None } => format!("key:{id}"),
         },
         role: api_role(key.role),
         key_id: Some(id.to_string()),
-        operator: key.operator.as_ref().map(ToString::to_string),
+        operator: match key.holder() {
+            Holder::Operator(name) => Some(name.to_string()),
+            Holder::Person { name, .. } => Some(name.to_owned()),
+            Holder::Bearer { .. } => None,
+        },
         expires: key.expires.map(|time| offset.format(time)),
     }
 }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use quorate_admin::api::{
     AdminRole, Code, Identity, LAST_BACKUP_PATH, Problem, RECOVERY_PATH, Secret, TOPIC_TREE_PATH,
 };
-use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
+use quorate_admin::{Backend, OIDC_PATH, PUBLISH_PATH, Peer, is_login_path, is_open_to_members};
 use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
 
@@ -47,8 +47,9 @@ const HEALTH_PATHS: [&str; 8] = [
 ];
 
 /// The reads of state that only cores have.
-const CORE_READS: [&str; 7] = [
+const CORE_READS: [&str; 8] = [
     LAST_BACKUP_PATH,
+    OIDC_PATH,
     RECOVERY_PATH,
     "/api/v1/cluster/alarms/history",
     "/api/v1/audit",
@@ -165,7 +166,7 @@ impl Backend for Gateway {
         if matches!(self.node.cluster, ClusterHandle::Core(_)) || !needs_core(peer, head) {
             return Ok(false);
         }
-        let needs_key = head.uri.path() != LOGIN_PATH && !is_open_to_members(head);
+        let needs_key = !is_login_path(head.uri.path()) && !is_open_to_members(head);
         if needs_key && !head.headers.contains_key(AUTHORIZATION) {
             let error = "this node is a replicant; this operation requires a core or an API key";
             return Err(Problem::new(Code::Unauthenticated, error).with_hint(

@@ -32,6 +32,7 @@ use super::access::{confirm, try_again};
 use super::caller::Caller;
 use super::file_status::FileStatus;
 use super::members::{Members, NodeAction, Query};
+use super::oidc_state::OidcState;
 use super::problems;
 use super::publish_tally::PublishTally;
 use super::quorum::QuorumContact;
@@ -71,6 +72,7 @@ pub(crate) struct LocalNode {
     /// Set once a planned stop has begun.
     pub(super) is_stopping: AtomicBool,
     pub(super) members: Members,
+    pub(super) oidc: OidcState,
     pub(super) publishes: PublishTally,
     pub(super) quorum: QuorumContact,
     pub(super) stats: StatsHistory,
@@ -125,6 +127,7 @@ impl LocalNode {
             files: FileStatus::default(),
             started_at: Instant::now(),
             is_stopping: AtomicBool::new(false),
+            oidc: OidcState::default(),
             publishes: PublishTally::default(),
             stats: StatsHistory::default(),
             workers: OnceLock::new(),

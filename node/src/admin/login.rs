@@ -13,6 +13,7 @@ use quorate_admin::{HttpError, JsonBody, Peer};
 use quorate_auth::password;
 use quorate_model::access::{PasswordHash, UserName};
 use quorate_model::admin::{AdminCommand, ApiKey, Operator, Role};
+use quorate_model::ids::Timestamp;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
@@ -21,7 +22,7 @@ use utoipa_axum::routes;
 use super::access::blocking;
 use super::api_keys::identity;
 use super::caller::Caller;
-use super::key_secret;
+use super::key_secret::{self, Fingerprint};
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
 use super::quorum::LOGIN_LIFETIME;
 use super::throttle::Throttle;
@@ -93,49 +94,89 @@ async fn login(
         .lock()
         .record_success(&attempt, Instant::now());
 
-    let (secret, stored) = key_secret::generate()?;
-    let now = node.cluster.clock().now();
-    let expires = now.plus_millis(LOGIN_LIFETIME.as_millis() as u64);
+    let login = NewLogin::generate(node)?;
     let key = ApiKey {
-        hash: stored.hash,
-        role: if is_outage {
-            Role::Viewer
-        } else {
-            operator.role
-        },
+        hash: login.stored.hash,
+        role: operator.role,
         name: None,
         operator: Some(name.clone()),
-        created: now,
-        expires: Some(expires),
+        created: login.created,
+        expires: Some(login.expires),
     };
-    let caller = Caller::new(
-        identity(stored.id, &key, node.cluster.clock_offset()),
-        &peer,
-    );
+    if is_outage {
+        return Ok(Json(login.issue_without_quorum(node, &peer, key)));
+    }
     let target = name.to_string();
     let command = AdminCommand::LogIn {
         name,
         verified: operator.password,
-        id: stored.id,
-        hash: stored.hash,
-        expires,
+        id: login.stored.id,
+        hash: login.stored.hash,
+        expires: login.expires,
     };
-    if is_outage {
-        let address = peer.address();
-        tracing::warn!(operator = ?target, ?address, "read-only login without a quorum");
-        node.quorum
-            .add_outage_login(stored.hash, caller.identity.clone());
-    } else {
+    Ok(Json(login.issue(node, &peer, &key, target, command).await?))
+}
+
+/// The key for a login whose credentials have been verified, before it is valid.
+pub(super) struct NewLogin {
+    secret: Secret,
+    pub(super) stored: Fingerprint,
+    pub(super) created: Timestamp,
+    pub(super) expires: Timestamp,
+}
+
+impl NewLogin {
+    pub(super) fn generate(node: &LocalNode) -> Result<Self, Problem> {
+        let (secret, stored) = key_secret::generate()?;
+        let created = node.cluster.clock().now();
+        Ok(Self {
+            secret,
+            stored,
+            created,
+            expires: created.plus_millis(LOGIN_LIFETIME.as_millis() as u64),
+        })
+    }
+
+    /// Commits `command`, which stores `key`. `target` is for the audit log.
+    pub(super) async fn issue(
+        self,
+        node: &LocalNode,
+        peer: &Peer,
+        key: &ApiKey,
+        target: String,
+        command: AdminCommand,
+    ) -> Result<NewApiKey, Problem> {
+        let holder = identity(self.stored.id, key, node.cluster.clock_offset());
+        let caller = Caller::new(holder, peer);
         node.change_credentials(&caller, "operator.login", target, command)
             .await?;
+        Ok(self.response(caller.identity))
     }
-    Ok(Json(NewApiKey {
-        id: stored.id.to_string(),
-        key: secret,
-        name: None,
-        role: caller.identity.role,
-        expires: caller.identity.expires,
-    }))
+
+    /// Keeps `key` on this core only, as a viewer's.
+    pub(super) fn issue_without_quorum(
+        self,
+        node: &LocalNode,
+        peer: &Peer,
+        mut key: ApiKey,
+    ) -> NewApiKey {
+        key.role = Role::Viewer;
+        let holder = identity(self.stored.id, &key, node.cluster.clock_offset());
+        let address = peer.address();
+        tracing::warn!(actor = ?holder.actor, ?address, "read-only login without a quorum");
+        node.quorum.add_outage_login(key.hash, holder.clone());
+        self.response(holder)
+    }
+
+    fn response(self, holder: Identity) -> NewApiKey {
+        NewApiKey {
+            id: self.stored.id.to_string(),
+            key: self.secret,
+            name: None,
+            role: holder.role,
+            expires: holder.expires,
+        }
+    }
 }
 
 impl Logins {

@@ -3,8 +3,8 @@
 //!
 //! Before a handler runs, `gateway` checks the caller's key (`key_secret`) and, on a replicant,
 //! sends a request that needs a core through `tunnel`. A handler that changes anything takes a
-//! `caller` for the audit log. `throttle` limits `login`, and `publish_tally` limits the audit
-//! entries for publishes.
+//! `caller` for the audit log. `throttle` limits `login` and `oidc`, and `publish_tally` limits the
+//! audit entries for publishes.
 //!
 //! A handler whose change can discard acknowledged messages calls `discard` first.
 //!
@@ -41,6 +41,8 @@ mod messaging;
 mod monitoring;
 mod node;
 mod objects;
+mod oidc;
+mod oidc_state;
 mod operators;
 pub(crate) mod problems;
 mod publish_tally;
@@ -116,6 +118,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(login::router(Arc::clone(&local_node)))
         .merge(node::router())
         .merge(objects::router())
+        .merge(oidc::router())
         .merge(operators::router())
         .merge(rebalance::router())
         .merge(recovery::router())

@@ -1,4 +1,5 @@
-//! Limits password guessing, per network and per account. Time is an argument.
+//! Limits password guessing, per network and per account, and the requests that logins cause to an
+//! OpenID Connect provider. Time is an argument.
 //!
 //! An attempt is charged before the password is checked, so that concurrent attempts cannot exceed
 //! a limit, and is refunded unless the password was wrong. An account recovers faster than a
@@ -15,6 +16,12 @@ const NETWORK_BURST: u32 = 10;
 const NETWORK_INTERVAL: Duration = Duration::from_secs(10);
 const ACCOUNT_BURST: u32 = 30;
 const ACCOUNT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Codes cannot be guessed, so these limits only protect the provider.
+const EXCHANGE_NETWORK_BURST: u32 = 20;
+const EXCHANGE_NETWORK_INTERVAL: Duration = Duration::from_millis(500);
+const EXCHANGE_TOTAL_BURST: u32 = 60;
+const EXCHANGE_TOTAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A full table forgets the entry that is closest to recovery.
 const MAX_TRACKED: usize = 4_096;
@@ -64,6 +71,36 @@ impl Throttle {
         self.known_logins.retain(|known| known != attempt);
         self.known_logins.push_front(attempt.clone());
         self.known_logins.truncate(MAX_KNOWN_LOGINS);
+    }
+}
+
+/// Limits the authorisation codes that a core sends to the provider. One network cannot exhaust the
+/// total.
+pub(super) struct ExchangeThrottle {
+    networks: Buckets<Option<IpAddr>>,
+    total: Buckets<()>,
+}
+
+impl Default for ExchangeThrottle {
+    fn default() -> Self {
+        Self {
+            networks: Buckets::new(EXCHANGE_NETWORK_BURST, EXCHANGE_NETWORK_INTERVAL),
+            total: Buckets::new(EXCHANGE_TOTAL_BURST, EXCHANGE_TOTAL_INTERVAL),
+        }
+    }
+}
+
+impl ExchangeThrottle {
+    /// Charges an exchange, or returns how long the caller must wait.
+    pub(super) fn charge(&mut self, network: Option<IpAddr>, now: Instant) -> Result<(), Duration> {
+        let wait = self.networks.wait(&network, now);
+        let wait = wait.max(self.total.wait(&(), now));
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.networks.charge(&network, now);
+        self.total.charge(&(), now);
+        Ok(())
     }
 }
 
@@ -153,6 +190,21 @@ mod tests {
         assert_eq!(throttle.charge(&stranger, now), Err(ACCOUNT_INTERVAL));
         assert_eq!(throttle.charge(&attempt("alice", 0), now), Ok(()));
         assert_eq!(throttle.charge(&stranger, now + ACCOUNT_INTERVAL), Ok(()));
+    }
+
+    #[test]
+    fn exchanges_are_limited_in_total_but_one_network_leaves_room() {
+        let mut throttle = ExchangeThrottle::default();
+        let network = |host| Some(IpAddr::from(Ipv4Addr::from_bits(host)));
+        let start = Instant::now();
+        for second in 0..60 {
+            let now = start + Duration::from_secs(second);
+            while throttle.charge(network(1), now).is_ok() {}
+            assert_eq!(throttle.charge(network(2), now), Ok(()));
+        }
+        let later = start + Duration::from_secs(600);
+        let admitted = (0..1_000).filter(|host| throttle.charge(network(*host), later).is_ok());
+        assert_eq!(admitted.count(), EXCHANGE_TOTAL_BURST as usize);
     }
 
     #[test]

@@ -35,7 +35,7 @@ use futures::stream;
 use parking_lot::Mutex;
 use quorate_admin::api::{Code, Problem, RECOVERY_PATH, REVOCATIONS_PATH};
 use quorate_admin::{
-    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
+    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import, is_login_path,
     read_at_least, read_small_body,
 };
 use quorate_model::ids::{NodeId, Origin};
@@ -53,8 +53,8 @@ use super::problems::{no_core, not_in_cluster};
 const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
-/// Anyone can send a login request without an API key, so only this many are forwarded at once.
-/// Others wait for up to `LOGIN_QUEUE_TIMEOUT`.
+/// Anyone can send a login request without an API key, so only this many of each kind are
+/// forwarded at once. Others wait for up to `LOGIN_QUEUE_TIMEOUT`.
 const MAX_CONCURRENT_LOGINS: usize = 8;
 const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -131,7 +131,9 @@ pub(super) fn encode_query(query: &[u8]) -> Bytes {
 /// The replicant's end.
 pub(super) struct TunnelClient {
     cluster: ClusterHandle,
-    logins: Semaphore,
+    password_logins: Semaphore,
+    /// Separate, so that a slow provider cannot hold up the local accounts.
+    oidc_logins: Semaphore,
     next_upload: AtomicU64,
 }
 
@@ -145,7 +147,8 @@ impl TunnelClient {
     pub(super) fn new(cluster: ClusterHandle) -> Self {
         Self {
             cluster,
-            logins: Semaphore::new(MAX_CONCURRENT_LOGINS),
+            password_logins: Semaphore::new(MAX_CONCURRENT_LOGINS),
+            oidc_logins: Semaphore::new(MAX_CONCURRENT_LOGINS),
             next_upload: AtomicU64::new(0),
         }
     }
@@ -174,8 +177,12 @@ impl TunnelClient {
         } else {
             let body = read_small_body(body).await?;
             let mut login_permit = None;
-            if parts.uri.path() == LOGIN_PATH {
-                let permit = timeout(LOGIN_QUEUE_TIMEOUT, self.logins.acquire()).await;
+            if is_login_path(parts.uri.path()) {
+                let logins = match parts.uri.path() {
+                    LOGIN_PATH => &self.password_logins,
+                    _ => &self.oidc_logins,
+                };
+                let permit = timeout(LOGIN_QUEUE_TIMEOUT, logins.acquire()).await;
                 login_permit = Some(permit.map_err(|_| {
                     HttpError::too_many_requests("too many concurrent logins", LOGIN_QUEUE_TIMEOUT)
                 })?);

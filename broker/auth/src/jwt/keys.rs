@@ -18,7 +18,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 /// against every key.
 const MAX_KEYS: usize = 100;
 
-pub(super) struct Key {
+pub(crate) struct Key {
     pub(super) id: Option<String>,
     /// Restricts the key to one of the algorithms of its type.
     algorithm: Option<String>,
@@ -122,7 +122,7 @@ fn from_key_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Key> {
 }
 
 /// Parses a JSON Web Key Set (RFC 7517). Skips the keys that cannot verify a token here.
-pub(super) fn parse_key_set(json: &[u8]) -> Option<Vec<Key>> {
+pub(crate) fn parse_key_set(json: &[u8]) -> Option<Vec<Key>> {
     let set: Value = serde_json::from_slice(json).ok()?;
     let keys = set.get("keys")?.as_array()?.iter().filter_map(from_jwk);
     Some(keys.take(MAX_KEYS).collect())

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
 use http::{Request, StatusCode, Uri};
-use keys::Key;
+pub(crate) use keys::{Key, parse_key_set};
 use parking_lot::Mutex;
 use quorate_conf::{JwtConfig, TokenField, resolve_secret};
 use quorate_model::access::{Grant, Method, Principal, UserName};
@@ -26,6 +26,7 @@ use crate::template::Template;
 
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
 const LEEWAY_MS: u64 = 10_000;
+const WRONG_SIGNATURE: TokenError = TokenError::Invalid("wrong signature or algorithm");
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIG_KEYS: ConfigKeys = ConfigKeys {
     url: "auth.jwt.jwks_url",
@@ -34,7 +35,7 @@ const CONFIG_KEYS: ConfigKeys = ConfigKeys {
     key: "auth.jwt.key",
 };
 
-type Object = Map<String, Value>;
+pub(crate) type Object = Map<String, Value>;
 
 pub(crate) struct Jwt {
     config: JwtConfig,
@@ -53,11 +54,59 @@ pub(crate) enum TokenError {
 }
 
 /// A token of which only the header has been decoded.
-struct Token<'a> {
+pub(crate) struct Token<'a> {
     header: Object,
     signed: &'a str,
     payload: &'a str,
     signature: &'a str,
+}
+
+impl<'a> Token<'a> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        let (signed, signature) = text.rsplit_once('.')?;
+        let (header, payload) = signed.split_once('.')?;
+        Some(Self {
+            header: decode_object(header)?,
+            signed,
+            payload,
+            signature,
+        })
+    }
+
+    /// Returns the claims if one of `keys` has signed them. Keys or key URLs in the token's header
+    /// are never used.
+    pub(crate) fn verify<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Key>,
+    ) -> Result<Object, TokenError> {
+        if self.header.contains_key("crit") {
+            return Err(TokenError::Invalid("critical extensions are not supported"));
+        }
+        let algorithm = self.header.get("alg").and_then(Value::as_str);
+        let algorithm = algorithm.unwrap_or_default();
+        let key_id = self.header.get("kid").and_then(Value::as_str);
+        let signature = BASE64URL_NOPAD.decode(self.signature.as_bytes());
+        let signature = signature.map_err(|_| TokenError::Invalid("malformed signature"))?;
+        let mut is_key_known = false;
+        for key in keys {
+            match key.id.as_deref().zip(key_id) {
+                Some((id, wanted)) if id != wanted => continue,
+                Some(_) => is_key_known = true,
+                None => {}
+            }
+            if key.verifies(algorithm, self.signed.as_bytes(), &signature) {
+                let claims = decode_object(self.payload);
+                return claims.ok_or(TokenError::Invalid("the payload is not a JSON object"));
+            }
+        }
+        // The names of all public-key algorithms start with one of these letters.
+        let needs_public_key = algorithm.starts_with(['R', 'P', 'E']);
+        if needs_public_key && !is_key_known {
+            Err(TokenError::UnknownKey)
+        } else {
+            Err(WRONG_SIGNATURE)
+        }
+    }
 }
 
 impl Jwt {
@@ -123,7 +172,7 @@ impl Jwt {
         if response.status() != StatusCode::OK {
             return Err(format!("unexpected status {}", response.status()));
         }
-        let keys = keys::parse_key_set(response.body()).ok_or("the response is not a key set")?;
+        let keys = parse_key_set(response.body()).ok_or("the response is not a key set")?;
         *self.fetched_keys.lock() = Arc::new(keys);
         Ok(())
     }
@@ -138,53 +187,18 @@ impl Jwt {
             TokenField::Password => str::from_utf8(login.password.as_deref()?).ok()?,
             TokenField::Username => login.user_name.as_deref()?,
         };
-        let (signed, signature) = text.rsplit_once('.')?;
-        let (header, payload) = signed.split_once('.')?;
-        Some(Token {
-            header: decode_object(header)?,
-            signed,
-            payload,
-            signature,
-        })
+        Token::parse(text)
     }
 
     pub(crate) fn verify(&self, login: &Login, now: Timestamp) -> Result<Principal, TokenError> {
         let token = self.token(login).ok_or(TokenError::Invalid("not a JWT"))?;
-        self.check_signature(&token)?;
-        let claims = decode_object(token.payload).ok_or("the payload is not a JSON object");
-        let principal = claims.and_then(|claims| self.check_claims(&claims, login, now));
-        principal.map_err(TokenError::Invalid)
-    }
-
-    /// Keys or key URLs in the token's header are never used.
-    fn check_signature(&self, token: &Token<'_>) -> Result<(), TokenError> {
-        if token.header.contains_key("crit") {
-            return Err(TokenError::Invalid("critical extensions are not supported"));
-        }
-        let algorithm = token.header.get("alg").and_then(Value::as_str);
-        let algorithm = algorithm.unwrap_or_default();
-        let key_id = token.header.get("kid").and_then(Value::as_str);
-        let signature = BASE64URL_NOPAD.decode(token.signature.as_bytes());
-        let signature = signature.map_err(|_| TokenError::Invalid("malformed signature"))?;
         let fetched = Arc::clone(&self.fetched_keys.lock());
-        let mut is_key_known = false;
-        for key in self.configured_keys.iter().chain(fetched.iter()) {
-            match key.id.as_deref().zip(key_id) {
-                Some((id, wanted)) if id != wanted => continue,
-                Some(_) => is_key_known = true,
-                None => {}
-            }
-            if key.verifies(algorithm, token.signed.as_bytes(), &signature) {
-                return Ok(());
-            }
-        }
-        // The names of all public-key algorithms start with one of these letters.
-        let needs_public_key = algorithm.starts_with(['R', 'P', 'E']);
-        if self.key_server.is_some() && needs_public_key && !is_key_known {
-            Err(TokenError::UnknownKey)
-        } else {
-            Err(TokenError::Invalid("wrong signature or algorithm"))
-        }
+        let claims = match token.verify(self.configured_keys.iter().chain(fetched.iter())) {
+            Err(TokenError::UnknownKey) if self.key_server.is_none() => Err(WRONG_SIGNATURE),
+            result => result,
+        }?;
+        let principal = self.check_claims(&claims, login, now);
+        principal.map_err(TokenError::Invalid)
     }
 
     fn check_claims(
@@ -193,20 +207,11 @@ impl Jwt {
         login: &Login,
         now: Timestamp,
     ) -> Result<Principal, &'static str> {
-        let time = |name: &str| match claims.get(name).map(Value::as_f64) {
-            Some(None) => Err("exp, nbf or iat is not a number"),
-            seconds => Ok(seconds.flatten().map(timestamp)),
-        };
-        let expires = time("exp")?;
+        let expires = time_claim(claims, "exp")?;
         if expires.is_none() && self.config.require_exp {
             return Err("no exp claim, which auth.jwt.require_exp demands");
         }
-        if expires.is_some_and(|expires| expires <= now) {
-            return Err("expired");
-        }
-        if time("nbf")?.max(time("iat")?) > Some(now.plus_millis(LEEWAY_MS)) {
-            return Err("not valid yet");
-        }
+        check_period(claims, now)?;
         if let Some(issuer) = &self.config.issuer
             && claims.get("iss").and_then(Value::as_str) != Some(issuer.as_str())
         {
@@ -231,7 +236,7 @@ impl Jwt {
             is_superuser: false,
             rules: acl::parse(claims.get("acl"))?,
             expires,
-            issued: time("iat")?,
+            issued: time_claim(claims, "iat")?,
         };
         Ok(Principal {
             name: name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?,
@@ -260,6 +265,25 @@ impl Jwt {
     }
 }
 
+fn time_claim(claims: &Object, name: &str) -> Result<Option<Timestamp>, &'static str> {
+    match claims.get(name).map(Value::as_f64) {
+        Some(None) => Err("exp, nbf or iat is not a number"),
+        seconds => Ok(seconds.flatten().map(timestamp)),
+    }
+}
+
+/// Checks those of `exp`, `nbf` and `iat` that are present.
+pub(crate) fn check_period(claims: &Object, now: Timestamp) -> Result<(), &'static str> {
+    if time_claim(claims, "exp")?.is_some_and(|expires| expires <= now) {
+        return Err("expired");
+    }
+    let start = time_claim(claims, "nbf")?.max(time_claim(claims, "iat")?);
+    if start > Some(now.plus_millis(LEEWAY_MS)) {
+        return Err("not valid yet");
+    }
+    Ok(())
+}
+
 /// Accepts both base64 alphabets, with or without padding.
 fn secret_key(text: &str, is_base64: bool) -> Result<Key, &'static str> {
     let mut bytes = text.as_bytes().to_vec();
@@ -281,7 +305,7 @@ fn decode_object(text: &str) -> Option<Object> {
 }
 
 /// Whether the claim is `expected`, or an array that contains it.
-fn has_value(claim: Option<&Value>, expected: &[u8]) -> bool {
+pub(crate) fn has_value(claim: Option<&Value>, expected: &[u8]) -> bool {
     match claim {
         Some(Value::String(text)) => text.as_bytes() == expected,
         Some(Value::Array(items)) => items.iter().any(|item| has_value(Some(item), expected)),

@@ -10,7 +10,6 @@ use super::*;
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
 const NOW: Timestamp = Timestamp::new(1_000_000);
-const WRONG_SIGNATURE: TokenError = TokenError::Invalid("wrong signature or algorithm");
 
 /// An RSA key, and two tokens for `alice` that OpenSSL signed with it.
 const RSA_PEM: &str = "\
@@ -75,7 +74,7 @@ fn with_pem(pem: &str) -> Jwt {
 fn with_key_set(keys: &Value) -> Jwt {
     let jwt = verifier(|config| config.jwks_url = Some("http://issuer/jwks".to_owned()));
     let set = json!({ "keys": keys }).to_string();
-    *jwt.fetched_keys.lock() = Arc::new(keys::parse_key_set(set.as_bytes()).unwrap());
+    *jwt.fetched_keys.lock() = Arc::new(parse_key_set(set.as_bytes()).unwrap());
     jwt
 }
 

@@ -189,15 +189,8 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
         ("auth.jwt.jwks_url", &jwt.jwks_url),
         ("auth.http.url", &config.auth_http.url),
     ] {
-        let host = url.as_deref().and_then(|url| url.strip_prefix("http://"));
-        let local_hosts = ["127.", "[::1]", "localhost:", "localhost/"];
-        if host.is_some_and(|host| !local_hosts.iter().any(|local| host.starts_with(local))) {
-            findings.warn(
-                key,
-                "anyone on the network path can forge the response",
-                "use https",
-            );
-        }
+        let message = "anyone on the network path can forge the response";
+        findings.warn_of_plain_http(key, url.as_deref(), message);
     }
     if jwt.jwks_url.is_some() && jwt.audience.is_none() && jwt.claims.is_empty() {
         findings.warn(

@@ -3,6 +3,7 @@
 mod clients;
 mod missing;
 mod node;
+mod oidc;
 mod sockets;
 
 use std::fs::File;
@@ -17,6 +18,10 @@ pub(super) fn run(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec
     let mut findings = Findings::new(origins);
     node::check(config, &mut findings);
     findings.errors.extend(sockets::collisions(config));
+    if config.node.roles.is_core() {
+        oidc::check_files(&config.admin_oidc, &mut findings);
+        oidc::check(&config.admin_oidc, &mut findings);
+    }
     clients::check_files(config, &mut findings);
     clients::check(config, &mut findings);
     (findings.errors, findings.warnings)
@@ -26,6 +31,9 @@ pub(super) fn run(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec
 /// error here: only the listener or authenticator that loads it fails.
 pub(super) fn run_live(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec<Problem>) {
     let mut findings = Findings::new(origins);
+    if config.node.roles.is_core() {
+        oidc::check(&config.admin_oidc, &mut findings);
+    }
     if config.node.roles.is_replicant() {
         findings.errors.extend(sockets::collisions(config));
         clients::check(config, &mut findings);
@@ -60,6 +68,15 @@ impl<'a> Findings<'a> {
     fn warn(&mut self, key: &str, message: &str, hint: &str) {
         let problem = Problem::new(message).with_hint(hint);
         self.warnings.push(problem.at(key, self.origins));
+    }
+
+    /// Warns of a URL without TLS, unless its host is this machine.
+    fn warn_of_plain_http(&mut self, key: &str, url: Option<&str>, message: &str) {
+        let host = url.and_then(|url| url.strip_prefix("http://"));
+        let local_hosts = ["127.", "[::1]", "localhost:", "localhost/"];
+        if host.is_some_and(|host| !local_hosts.iter().any(|local| host.starts_with(local))) {
+            self.warn(key, message, "use https");
+        }
     }
 
     fn require_both_or_neither(&mut self, first: &str, second: &str) {

@@ -2,12 +2,12 @@
 
 use crate::access::UserName;
 use crate::admin::{
-    AdminCommand, AdminRejection, ApiKey, AuditEntry, AuditRecord, Operator, PUBLISH_ACTION,
+    AdminCommand, AdminRejection, ApiKey, AuditEntry, AuditRecord, Holder, Operator, PUBLISH_ACTION,
 };
 use crate::ids::ApiKeyId;
 use crate::limits::{
     MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_AUDIT_ENTRIES, MAX_AUDIT_TEXT_BYTES,
-    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES, MAX_PUBLISH_AUDIT_ENTRIES,
+    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES, MAX_PERSON_LOGINS, MAX_PUBLISH_AUDIT_ENTRIES,
 };
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
@@ -98,6 +98,19 @@ pub(super) fn execute(
         AdminCommand::RecordBackup => {
             tx.core.rows.last_backup.insert((), tx.time);
         }
+        AdminCommand::LogInPerson(login) => {
+            if !is_valid_key_name(login.person.name()) {
+                return Err(AdminRejection::InvalidKeyName);
+            }
+            let key = login.key(tx.time);
+            let person = key.operator.clone();
+            add_key(tx, login.id, key)?;
+            let is_of_person = |key: &ApiKey| matches!(key.holder(), Holder::Person { .. });
+            trim_keys(tx, MAX_LOGINS_PER_OPERATOR, |key| {
+                is_of_person(key) && key.operator == person
+            });
+            trim_keys(tx, MAX_PERSON_LOGINS, is_of_person);
+        }
     }
     Ok(Reply::Done)
 }
@@ -136,8 +149,12 @@ fn set_operator(
 
 /// Revokes all but the newest `keep` login keys of an operator.
 fn trim_logins(tx: &mut Transaction<'_>, name: &UserName, keep: usize) {
+    trim_keys(tx, keep, |key| key.holder() == Holder::Operator(name));
+}
+
+fn trim_keys(tx: &mut Transaction<'_>, keep: usize, is_selected: impl Fn(&ApiKey) -> bool) {
     let keys = tx.view.api_keys();
-    let logins = keys.filter(|(_, key)| key.operator.as_ref() == Some(name));
+    let logins = keys.filter(|(_, key)| is_selected(key));
     let mut logins: Vec<_> = logins.map(|(id, key)| (key.created, id)).collect();
     logins.sort_unstable();
     for (_, id) in logins.into_iter().rev().skip(keep) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::access::PasswordHash;
-use crate::admin::{AdminCommand, AdminRejection, AuditRecord, PUBLISH_ACTION, Role};
+use crate::admin::{AdminCommand, AdminRejection, AuditRecord, Holder, PUBLISH_ACTION, Person, PersonLogin, Role};
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::ids::ApiKeyId;
 use crate::state::permissions::may_replicant_propose;
@@ -194,4 +194,59 @@ fn last_backup_survives_a_snapshot() {
     let mut snapshot = cluster.state.snapshot();
     let restored = ClusterState::restore(0, std::iter::from_fn(|| snapshot.next_chunk())).unwrap();
     assert_eq!(restored.last_backup(), Some(cluster.state.time()));
+}
+
+fn log_in_person(id: u64, subject: &str) -> Command {
+    admin(AdminCommand::LogInPerson(Box::new(PersonLogin {
+        person: Person::new("https://id", subject, "alice").unwrap(),
+        role: Role::Admin,
+        id: ApiKeyId::new(id),
+        hash: [0; 32],
+        expires: Timestamp::NEVER,
+    })))
+}
+
+#[test]
+fn logins_of_a_person_displace_only_that_subject() {
+    let mut cluster = TestCluster::formed();
+    assert_eq!(log_in_person(1, "a").required_version(), Some(4));
+    cluster.accepts(add_alice());
+    cluster.accepts(log_in(1, "first"));
+    cluster.accepts(log_in_person(2, "namesake"));
+    for id in 3..100 {
+        cluster.accepts(log_in_person(id, "busy"));
+    }
+    let view = cluster.state.view();
+    assert_eq!(view.api_keys().count(), 2 + crate::limits::MAX_LOGINS_PER_OPERATOR);
+    let namesake = Holder::Person {
+        issuer: "https://id",
+        subject: "namesake",
+        name: "alice",
+    };
+    assert_eq!(view.api_key(ApiKeyId::new(2)).unwrap().holder(), namesake);
+}
+
+#[test]
+fn account_with_the_id_of_a_person_does_not_own_its_logins() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(log_in_person(1, "a"));
+    let name = UserName::new("https://id#a").unwrap();
+    let operator = Operator {
+        role: Role::Viewer,
+        password: PasswordHash::new("first"),
+    };
+    cluster.accepts(admin(AdminCommand::AddOperator { name: name.clone(), operator }));
+    cluster.accepts(admin(AdminCommand::RemoveOperator { name }));
+    assert_eq!(cluster.state.view().api_keys().count(), 1);
+}
+
+#[test]
+fn name_of_a_person_is_made_to_fit() {
+    let name = |text: &str| Person::new("https://id", "a", text).unwrap().name().to_owned();
+    assert_eq!(name("al\nice"), "alice");
+    assert_eq!(name("\n"), "a");
+    assert_eq!(name(&"€".repeat(100)), "€".repeat(42));
+    for subject in ["", "a\nb", &"a".repeat(600)] {
+        assert_eq!(Person::new("https://id", subject, "alice"), None);
+    }
 }

@@ -21,7 +21,8 @@ pub struct AuditEntryInfo {
     pub id: u64,
     /// Time in RFC 3339 format, according to the leader that committed the entry.
     pub time: String,
-    /// The caller: `admin.sock`, `operator:NAME`, `key:ID (NAME)`, or a component of the node.
+    /// The caller: `admin.sock`, `operator:NAME`, `oidc:NAME (SUBJECT)`, `key:ID (NAME)`, or a
+    /// component of the node.
     pub actor: String,
     /// The caller's IP address; null unless the request arrived over TCP.
     pub address: Option<String>,

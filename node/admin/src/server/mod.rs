@@ -34,7 +34,7 @@ use self::connection::{Connection, DRAIN_TIMEOUT};
 pub use self::extract::{JsonBody, PathParam, QueryParams};
 pub use self::http_error::HttpError;
 use self::listener::Listener;
-pub use self::router::LOGIN_PATH;
+pub use self::router::{LOGIN_PATH, OIDC_PATH, is_login_path};
 use self::service::Trust;
 pub use self::service::{
     AdminService, Backend, PUBLISH_PATH, Peer, STALE_HEADER, is_open_to_members,

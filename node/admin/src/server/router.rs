@@ -14,9 +14,20 @@ use utoipa_axum::routes;
 use super::http_error::HttpError;
 use crate::problem::{Discards, Problem};
 
-/// These paths, [`LOGIN_PATH`] and the console's files are the only ones that need no key.
+/// These paths, those of logins and the console's files are the only ones that need no key.
 pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 pub const LOGIN_PATH: &str = "/api/v1/login";
+pub const OIDC_PATH: &str = "/api/v1/login/oidc";
+const LOGIN_PATHS: [&str; 4] = [
+    LOGIN_PATH,
+    OIDC_PATH,
+    "/api/v1/login/oidc/start",
+    "/api/v1/login/oidc/finish",
+];
+
+pub fn is_login_path(path: &str) -> bool {
+    LOGIN_PATHS.contains(&path)
+}
 
 #[derive(OpenApi)]
 #[openapi(
@@ -51,7 +62,7 @@ fn describe_access_control(openapi: &mut Value) {
     });
     for (path, item) in openapi["paths"].as_object_mut().into_iter().flatten() {
         let is_probe = PROBE_PATHS.contains(&path.as_str());
-        let is_login = path == LOGIN_PATH;
+        let is_login = is_login_path(path);
         let is_import = path.ends_with("/import");
         for method in ["get", "post", "put", "patch", "delete"] {
             let Some(operation) = item.get_mut(method) else {

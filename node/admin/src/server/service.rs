@@ -26,7 +26,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::body::{discard_body, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
-use super::router::{LOGIN_PATH, PROBE_PATHS, router};
+use super::router::{PROBE_PATHS, is_login_path, router};
 use crate::api::{
     AdminRole, Code, DiscardOptions, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret,
     TOPIC_TREE_PATH,
@@ -245,7 +245,7 @@ impl AdminService {
         let path = head.uri.path();
         // The console's files hold no data. It logs in and calls the API like any other client.
         let is_console = is_read(head) && (path == "/" || path.starts_with("/console/"));
-        let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH || is_console;
+        let is_public = PROBE_PATHS.contains(&path) || is_login_path(path) || is_console;
         match peer {
             Peer::Socket => self.backend.needs_key_on_socket(head),
             Peer::Tcp(_) => !is_public,

@@ -113,6 +113,13 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         ClusterHandle::Core(core) => {
             core_metrics(scrape, core);
             member_metrics(scrape, node);
+            let logins = node.oidc.counts();
+            scrape.family(
+                "quorate_oidc_logins_total",
+                "Total console logins by OpenID Connect that ended on this core, by result: \
+                 success, denied (no role), invalid, throttled or unavailable.",
+                logins.map(|(result, count)| ([("result", result)], ConstCounter::new(count))),
+            );
         }
         ClusterHandle::Replicant(replicant) => replicant_metrics(scrape, replicant),
     }

@@ -15,7 +15,10 @@ use crate::support::command::{CommandOutput, quorate, run_to_exit, words};
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
 
-const PASSWORD: &str = "correct horse";
+pub(super) const PASSWORD: &str = "correct horse";
+
+/// The only endpoints below `/api/v1` that need no key.
+const LOGIN_PATHS: [&str; 4] = ["/login", "/login/oidc", "/login/oidc/start", "/login/oidc/finish"];
 
 /// All that a key can read on a node without a quorum, below `/api/v1`.
 const HEALTH_PATHS: [&str; 8] = [
@@ -29,15 +32,15 @@ const HEALTH_PATHS: [&str; 8] = [
     "/whoami",
 ];
 
-struct Response {
-    status: u16,
+pub(super) struct Response {
+    pub(super) status: u16,
     /// In lower case.
-    head: String,
-    body: Value,
+    pub(super) head: String,
+    pub(super) body: Value,
 }
 
 /// `endpoint` is a method and a path below `/api/v1`, such as `GET /whoami`.
-fn call(node: &Node, key: Option<&str>, endpoint: &str, body: &Value) -> Response {
+pub(super) fn call(node: &Node, key: Option<&str>, endpoint: &str, body: &Value) -> Response {
     let line = endpoint.replacen(' ', " /api/v1", 1);
     let authorization = key.map_or_else(String::new, |key| {
         format!("Authorization: Bearer {key}\r\n")
@@ -59,11 +62,11 @@ fn call(node: &Node, key: Option<&str>, endpoint: &str, body: &Value) -> Respons
     }
 }
 
-fn status_of(node: &Node, key: &str, endpoint: &str) -> u16 {
+pub(super) fn status_of(node: &Node, key: &str, endpoint: &str) -> u16 {
     call(node, Some(key), endpoint, &Value::Null).status
 }
 
-fn login(node: &Node, name: &str, password: &str) -> Response {
+pub(super) fn login(node: &Node, name: &str, password: &str) -> Response {
     let request = json!({"name": name, "password": password});
     call(node, None, "POST /login", &request)
 }
@@ -81,12 +84,12 @@ fn cli_with(node: &Node, key: &str, line: &str, stdin: &str) -> CommandOutput {
     run_to_exit(command, stdin)
 }
 
-fn add_alice(core: &Node) {
+pub(super) fn add_alice(core: &Node) {
     let line = "operator add alice --role viewer --password-stdin";
     cli_with(core, "", line, PASSWORD).expect_quiet_success();
 }
 
-fn audit_log(core: &Node) -> AuditPage {
+pub(super) fn audit_log(core: &Node) -> AuditPage {
     serde_json::from_str(core.cli("audit list --json").expect_success()).unwrap()
 }
 
@@ -407,7 +410,7 @@ fn console_is_public_but_every_endpoint_needs_a_key() {
     for (path, operations) in paths {
         let Some(path) = path
             .strip_prefix("/api/v1")
-            .filter(|path| *path != "/login")
+            .filter(|path| !LOGIN_PATHS.contains(path))
         else {
             continue;
         };

@@ -2,6 +2,7 @@
 
 mod access_file;
 mod admin_api;
+mod console_login;
 mod credentials;
 mod mosquitto;
 mod mosquitto_conf;

@@ -4,6 +4,7 @@ pub(crate) mod assertions;
 pub(crate) mod mosquitto;
 pub(crate) mod mqtt;
 pub(crate) mod raw_quic;
+pub(crate) mod scripted_provider;
 pub(crate) mod scripted_node;
 pub(crate) mod stub_replicant;
 
