@@ -4,6 +4,7 @@ import { present } from './lib/assert.js';
 import { watchCluster } from './lib/cluster.js';
 import { descendant } from './lib/dom.js';
 import { watchHealth } from './lib/health.js';
+import { finishLogin, isCallback } from './lib/oidc.js';
 import { currentPath, param } from './lib/router.js';
 import { identity, logInWithKey, onSessionChange, resumeSession } from './lib/session.js';
 import { createShell } from './lib/shell.js';
@@ -56,6 +57,12 @@ function takeKeyFromUrl() {
   return key;
 }
 
+function startSession() {
+  if (isCallback()) return finishLogin();
+  const key = takeKeyFromUrl();
+  return key ? logInWithKey(key) : resumeSession();
+}
+
 window.addEventListener('hashchange', () => {
   const key = takeKeyFromUrl();
   if (key) logInWithKey(key).catch(showSession);
@@ -64,5 +71,4 @@ window.addEventListener('hashchange', () => {
 
 restoreTheme();
 onSessionChange(showSession);
-const linkedKey = takeKeyFromUrl();
-(linkedKey ? logInWithKey(linkedKey) : resumeSession()).catch(showSession);
+startSession().catch(showSession);

@@ -55,7 +55,9 @@ fn examples_show_every_key_of_their_roles() {
             let is_present = has(&path) || (section == "listeners" && is_on_any_listener);
             let expected = match roles {
                 Roles::Core => !CLIENT_SECTIONS.contains(&section),
-                Roles::Replicant => !matches!(section, "sessions" | "quotas") && !path.starts_with("admin.oidc."),
+                Roles::Replicant => {
+                    !matches!(section, "sessions" | "quotas") && !path.starts_with("admin.oidc.")
+                }
                 Roles::Both => true,
             };
             assert_eq!(is_present, expected, "{kind:?}: {path}");

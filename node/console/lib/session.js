@@ -36,7 +36,7 @@ export function onSessionChange(listener) {
  * @param {string} password
  */
 export async function logInWithPassword(name, password) {
-  const login = await withKey(null).post('login', { name, password });
+  const login = await anonymous.post('login', { name, password });
   await logInWithKey(login.key);
 }
 
@@ -142,3 +142,6 @@ function withKey(key) {
 
 /** The admin API, called with the operator's key. Paths are relative to `/api/v1/`. */
 export const api = typedClient(authenticated);
+
+/** The admin API, called without a key. Only logins accept that. */
+export const anonymous = withKey(null);

@@ -1,6 +1,7 @@
 import { errorNotice } from '../lib/components.js';
 import { h } from '../lib/dom.js';
 import { field, form, submitButton } from '../lib/form.js';
+import { findProvider, goToProvider } from '../lib/oidc.js';
 import { logInWithKey, logInWithPassword } from '../lib/session.js';
 import { logo } from '../lib/shell.js';
 
@@ -28,6 +29,11 @@ export function loginPage(error) {
     submit: ({ key }) => logInWithKey(key.trim()),
     inline: true,
   });
+  findProvider().then((provider) => {
+    if (!provider) return;
+    byPassword.before(byProvider(provider), h('p.divider', 'or'));
+    byPassword.querySelector('.primary')?.classList.remove('primary');
+  });
   return h(
     'main.login',
     logo(),
@@ -42,4 +48,15 @@ export function loginPage(error) {
     h('p.muted', 'No account yet? Create one on a core:'),
     h('code', 'quorate operator add NAME --role admin'),
   );
+}
+
+/** @param {Api.OidcProvider} provider */
+function byProvider({ label, console_url }) {
+  const title = `Log in with ${label}`;
+  // The provider returns to that URL, and another origin could not read this tab's ticket.
+  const target = new URL(console_url);
+  if (target.origin !== location.origin) {
+    return h('a', { href: `${console_url}${location.hash}` }, `${title} at ${target.host}`);
+  }
+  return form({ label: title, fields: null, buttons: submitButton(title), submit: goToProvider });
 }

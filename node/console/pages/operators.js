@@ -20,7 +20,10 @@ export function operatorsPage(signal) {
       empty: ['No operators', 'Add one to log in with a password instead of a key.', 'badge'],
       columns: [
         column('Name', ({ name }) =>
-          inline(h('strong', untrusted(name)), name === identity?.operator && badge('You')),
+          inline(
+            h('strong', untrusted(name)),
+            identity?.actor === `operator:${name}` && badge('You'),
+          ),
         ),
         column('Role', (operator) => roleBadge(operator.role)),
         actionsColumn(({ name }) => [

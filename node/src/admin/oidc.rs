@@ -122,10 +122,15 @@ async fn issue(
 
 fn provider(node: &LocalNode) -> Result<Arc<Provider>, Problem> {
     let loaded = node.live_config.get();
-    node.oidc.provider(&loaded.config.admin_oidc).ok_or_else(|| {
-        Problem::new(Code::NotAllowed, "login by OpenID Connect is not configured")
+    node.oidc
+        .provider(&loaded.config.admin_oidc)
+        .ok_or_else(|| {
+            Problem::new(
+                Code::NotAllowed,
+                "login by OpenID Connect is not configured",
+            )
             .with_hint("set the keys of [admin.oidc] on every core")
-    })
+        })
 }
 
 /// Counts a failed login, and describes it to its unauthenticated caller.

@@ -35,8 +35,8 @@ use futures::stream;
 use parking_lot::Mutex;
 use quorate_admin::api::{Code, Problem, RECOVERY_PATH, REVOCATIONS_PATH};
 use quorate_admin::{
-    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import, is_login_path,
-    read_at_least, read_small_body,
+    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
+    is_login_path, read_at_least, read_small_body,
 };
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::{Caller, KnownPeer, Serve, Service, Transport};

@@ -33,7 +33,9 @@ pub(super) fn check(claims: &Object, expected: &Expected<'_>) -> Result<(), &'st
     if !has_value(audiences, expected.client_id.as_bytes()) {
         return Err("wrong audience");
     }
-    let is_shared = audiences.and_then(Value::as_array).is_some_and(|all| all.len() > 1);
+    let is_shared = audiences
+        .and_then(Value::as_array)
+        .is_some_and(|all| all.len() > 1);
     if (is_shared || claims.contains_key("azp")) && text("azp") != Some(expected.client_id) {
         return Err("issued to another client");
     }
@@ -48,7 +50,11 @@ pub(super) fn check(claims: &Object, expected: &Expected<'_>) -> Result<(), &'st
 
 /// The claims must have passed [`check`].
 pub(super) fn authorize(claims: &Object, config: &OidcConfig) -> Result<Verified, OidcError> {
-    let text = |name: &str| find(claims, name).and_then(Value::as_str).unwrap_or_default();
+    let text = |name: &str| {
+        find(claims, name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
     let person = Person::new(text("iss"), text("sub"), text(&config.name_claim));
     let person = person.ok_or(OidcError::InvalidToken("no valid sub claim"))?;
 
@@ -58,7 +64,9 @@ pub(super) fn authorize(claims: &Object, config: &OidcConfig) -> Result<Verified
     let values = find(claims, &config.role_claim).filter(|_| !is_unverified);
     let roles = config.roles.iter();
     let grants = roles.filter(|(value, _)| has_value(values, value.as_bytes()));
-    let grant = grants.map(|(_, grant)| *grant).max_by_key(|grant| grant.role == Role::Admin);
+    let grant = grants
+        .map(|(_, grant)| *grant)
+        .max_by_key(|grant| grant.role == Role::Admin);
     match grant {
         Some(grant) => Ok(Verified { person, grant }),
         None => Err(OidcError::NoRole {
@@ -89,10 +97,16 @@ mod tests {
     use super::*;
 
     fn role(role_claim: &str, mut claims: Value) -> Option<Role> {
-        let roles = [("ops", Role::Admin), ("staff", Role::Viewer), ("a@b.c", Role::Admin)];
+        let roles = [
+            ("ops", Role::Admin),
+            ("staff", Role::Viewer),
+            ("a@b.c", Role::Admin),
+        ];
         let config = OidcConfig {
             role_claim: role_claim.to_owned(),
-            roles: roles.map(|(value, role)| (value.to_owned(), OidcGrant { role })).into(),
+            roles: roles
+                .map(|(value, role)| (value.to_owned(), OidcGrant { role }))
+                .into(),
             ..OidcConfig::default()
         };
         claims["sub"] = json!("1");
@@ -110,7 +124,11 @@ mod tests {
             (json!({"ops": true}), None),
             (Value::Null, None),
         ] {
-            assert_eq!(role("groups", json!({ "groups": groups })), expected, "{groups}");
+            assert_eq!(
+                role("groups", json!({ "groups": groups })),
+                expected,
+                "{groups}"
+            );
         }
     }
 

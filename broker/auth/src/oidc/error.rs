@@ -13,7 +13,9 @@ pub enum OidcError {
     CodeRefused,
     #[error("invalid ID token: {0}")]
     InvalidToken(&'static str),
-    #[error("{name:?} has no role: admin.oidc.roles matches nothing in the claim {claim}, which is {found}")]
+    #[error(
+        "{name:?} has no role: admin.oidc.roles matches nothing in the claim {claim}, which is {found}"
+    )]
     NoRole {
         name: String,
         claim: String,

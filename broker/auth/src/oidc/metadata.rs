@@ -98,17 +98,23 @@ impl MetadataCache {
             });
             result
         });
-        task.await.map_err(|error| OidcError::Unavailable(error.to_string()))?
+        task.await
+            .map_err(|error| OidcError::Unavailable(error.to_string()))?
     }
 }
 
 async fn fetch(issuer: &str, ca: Option<&Path>) -> Result<Metadata, String> {
-    let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+    let url = format!(
+        "{}/.well-known/openid-configuration",
+        issuer.trim_end_matches('/')
+    );
     let json = Endpoint::new(&url, ca).await?.get().await?;
     let document = parse_document(&json, issuer)?;
     let key_set = Endpoint::new(&document.jwks_uri, ca).await?.get().await?;
     let keys = parse_key_set(&key_set).ok_or("jwks_uri does not return a key set")?;
-    let methods = document.token_endpoint_auth_methods_supported.unwrap_or_default();
+    let methods = document
+        .token_endpoint_auth_methods_supported
+        .unwrap_or_default();
     let offers = |wanted: &str| methods.iter().any(|method| method == wanted);
     Ok(Metadata {
         token_endpoint: Endpoint::new(&document.token_endpoint, ca).await?,
@@ -119,17 +125,30 @@ async fn fetch(issuer: &str, ca: Option<&Path>) -> Result<Metadata, String> {
 }
 
 fn parse_document(json: &[u8], issuer: &str) -> Result<Document, String> {
-    let document: Document = serde_json::from_slice(json)
-        .map_err(|error| format!("invalid discovery document: {}", excerpt(&error.to_string())))?;
+    let document: Document = serde_json::from_slice(json).map_err(|error| {
+        format!(
+            "invalid discovery document: {}",
+            excerpt(&error.to_string())
+        )
+    })?;
     if document.issuer != issuer {
         let found = excerpt(&document.issuer);
-        return Err(format!("the provider's issuer is {found:?}; admin.oidc.issuer must equal it"));
+        return Err(format!(
+            "the provider's issuer is {found:?}; admin.oidc.issuer must equal it"
+        ));
     }
     let allows_http = issuer.starts_with("http://");
-    for url in [&document.authorization_endpoint, &document.token_endpoint, &document.jwks_uri] {
+    for url in [
+        &document.authorization_endpoint,
+        &document.token_endpoint,
+        &document.jwks_uri,
+    ] {
         let is_allowed = url.starts_with("https://") || (allows_http && url.starts_with("http://"));
         if !is_allowed {
-            return Err(format!("the provider's endpoint {:?} is not an https URL", excerpt(url)));
+            return Err(format!(
+                "the provider's endpoint {:?} is not an https URL",
+                excerpt(url)
+            ));
         }
     }
     Ok(document)
@@ -159,7 +178,9 @@ impl Endpoint {
     /// Accepts a response of any content type, because providers label key sets differently.
     async fn get(&self) -> Result<Bytes, String> {
         let request = Request::get(&self.uri).header(ACCEPT, "application/json, */*");
-        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+        let request = request
+            .body(Bytes::new())
+            .map_err(|error| error.to_string())?;
         let response = self.send(request).await?;
         if response.status() != StatusCode::OK {
             return Err(format!("{} responded with {}", self.uri, response.status()));

@@ -131,7 +131,9 @@ impl Provider {
         };
         let result = spawn_blocking(move || resolve_secret(&secret)).await;
         let result = result.map_err(|error| error.to_string())?;
-        result.map(Some).map_err(|problem| format!("admin.oidc.client_secret: {problem}"))
+        result
+            .map(Some)
+            .map_err(|problem| format!("admin.oidc.client_secret: {problem}"))
     }
 
     fn token_request(

@@ -9,7 +9,9 @@ pub(super) fn check(oidc: &OidcConfig, findings: &mut Findings<'_>) {
     if oidc.issuer.is_none() {
         if *oidc != OidcConfig::default() {
             let problem = Problem::new("there is no provider to log in with").for_key("admin.oidc");
-            findings.errors.push(problem.with_hint("set admin.oidc.issuer"));
+            findings
+                .errors
+                .push(problem.with_hint("set admin.oidc.issuer"));
         }
         return;
     }

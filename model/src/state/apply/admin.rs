@@ -7,7 +7,8 @@ use crate::admin::{
 use crate::ids::ApiKeyId;
 use crate::limits::{
     MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_AUDIT_ENTRIES, MAX_AUDIT_TEXT_BYTES,
-    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES, MAX_PERSON_LOGINS, MAX_PUBLISH_AUDIT_ENTRIES,
+    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES, MAX_PERSON_LOGINS,
+    MAX_PUBLISH_AUDIT_ENTRIES,
 };
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;

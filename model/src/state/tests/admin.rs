@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::access::PasswordHash;
-use crate::admin::{AdminCommand, AdminRejection, AuditRecord, Holder, PUBLISH_ACTION, Person, PersonLogin, Role};
+use crate::admin::{
+    AdminCommand, AdminRejection, AuditRecord, Holder, PUBLISH_ACTION, Person, PersonLogin, Role,
+};
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::ids::ApiKeyId;
 use crate::state::permissions::may_replicant_propose;
@@ -217,7 +219,10 @@ fn logins_of_a_person_displace_only_that_subject() {
         cluster.accepts(log_in_person(id, "busy"));
     }
     let view = cluster.state.view();
-    assert_eq!(view.api_keys().count(), 2 + crate::limits::MAX_LOGINS_PER_OPERATOR);
+    assert_eq!(
+        view.api_keys().count(),
+        2 + crate::limits::MAX_LOGINS_PER_OPERATOR
+    );
     let namesake = Holder::Person {
         issuer: "https://id",
         subject: "namesake",
@@ -235,14 +240,22 @@ fn account_with_the_id_of_a_person_does_not_own_its_logins() {
         role: Role::Viewer,
         password: PasswordHash::new("first"),
     };
-    cluster.accepts(admin(AdminCommand::AddOperator { name: name.clone(), operator }));
+    cluster.accepts(admin(AdminCommand::AddOperator {
+        name: name.clone(),
+        operator,
+    }));
     cluster.accepts(admin(AdminCommand::RemoveOperator { name }));
     assert_eq!(cluster.state.view().api_keys().count(), 1);
 }
 
 #[test]
 fn name_of_a_person_is_made_to_fit() {
-    let name = |text: &str| Person::new("https://id", "a", text).unwrap().name().to_owned();
+    let name = |text: &str| {
+        Person::new("https://id", "a", text)
+            .unwrap()
+            .name()
+            .to_owned()
+    };
     assert_eq!(name("al\nice"), "alice");
     assert_eq!(name("\n"), "a");
     assert_eq!(name(&"€".repeat(100)), "€".repeat(42));

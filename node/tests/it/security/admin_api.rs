@@ -18,7 +18,12 @@ use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_valu
 pub(super) const PASSWORD: &str = "correct horse";
 
 /// The only endpoints below `/api/v1` that need no key.
-const LOGIN_PATHS: [&str; 4] = ["/login", "/login/oidc", "/login/oidc/start", "/login/oidc/finish"];
+const LOGIN_PATHS: [&str; 4] = [
+    "/login",
+    "/login/oidc",
+    "/login/oidc/start",
+    "/login/oidc/finish",
+];
 
 /// All that a key can read on a node without a quorum, below `/api/v1`.
 const HEALTH_PATHS: [&str; 8] = [

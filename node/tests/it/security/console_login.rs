@@ -60,7 +60,9 @@ impl Fixture {
     }
 
     fn configure(&self, arguments: &str) {
-        self.core().cli(&format!("config {arguments}")).expect_success();
+        self.core()
+            .cli(&format!("config {arguments}"))
+            .expect_success();
     }
 
     /// The request that finishes `started` with a token that has these changes to Alice's claims.
@@ -79,7 +81,8 @@ impl Fixture {
     }
 
     fn count(&self, result: &str) -> u64 {
-        self.core().metric(&format!("quorate_oidc_logins_total{{result=\"{result}\"}}"))
+        self.core()
+            .metric(&format!("quorate_oidc_logins_total{{result=\"{result}\"}}"))
     }
 }
 
@@ -126,7 +129,11 @@ fn login_starts_on_one_node_and_finishes_on_another() {
     let replicant = &fixture.cluster.replicants[0];
     let info = call(replicant, None, "GET /login/oidc", &Value::Null);
     assert_eq!(info.body["provider"]["console_url"], CONSOLE_URL);
-    for (first, second) in [(&cores[1], &cores[2]), (replicant, &cores[1]), (&cores[2], replicant)] {
+    for (first, second) in [
+        (&cores[1], &cores[2]),
+        (replicant, &cores[1]),
+        (&cores[2], replicant),
+    ] {
         let callback = fixture.callback(&start(first), &json!({}));
         let key = key_of(&finish(second, &callback));
         let identity = call(first, Some(&key), "GET /whoami", &Value::Null).body;
@@ -143,7 +150,10 @@ fn login_starts_on_one_node_and_finishes_on_another() {
     let entries = audit_log(&cores[0]).entries;
     let own = entries.iter().filter(|entry| entry.actor == ACTOR);
     let actions = Vec::from_iter(own.map(|entry| entry.action.as_str()));
-    assert_eq!(actions, ["operator.logout", "token.create", "operator.login"].repeat(3));
+    assert_eq!(
+        actions,
+        ["operator.logout", "token.create", "operator.login"].repeat(3)
+    );
 }
 
 #[test]
@@ -154,7 +164,11 @@ fn claims_decide_the_role_at_every_login() {
     assert_eq!(status_of(core, &viewer, "GET /tokens"), 200);
     assert_eq!(status_of(core, &viewer, "POST /tokens"), 403);
     for groups in [json!(["sales", "admin"]), json!([]), Value::Null] {
-        assert_fails(&fixture.log_in(core, &json!({"groups": groups})), 403, "no role");
+        assert_fails(
+            &fixture.log_in(core, &json!({"groups": groups})),
+            403,
+            "no role",
+        );
     }
     core.wait_for_log("sales");
 
@@ -224,8 +238,14 @@ fn invalid_id_tokens_are_refused() {
     let forgeries: [(Forge, &str); 4] = [
         (unsigned, "wrong signature or algorithm"),
         (with_client_secret, "wrong signature or algorithm"),
-        (|claims| SigningKey::generate("first").sign(claims), "wrong signature"),
-        (|claims| SigningKey::generate("other").sign(claims), "unknown key"),
+        (
+            |claims| SigningKey::generate("first").sign(claims),
+            "wrong signature",
+        ),
+        (
+            |claims| SigningKey::generate("other").sign(claims),
+            "unknown key",
+        ),
     ];
     for (forge, reason) in forgeries {
         let started = start(core);
@@ -242,7 +262,10 @@ fn metadata_is_cached_until_the_provider_rotates_its_key() {
     for _ in 0..3 {
         key_of(&fixture.log_in(fixture.core(), &json!({})));
     }
-    assert_eq!([DISCOVERY, KEYS].map(|path| fixture.provider.requests(path)), [1, 1]);
+    assert_eq!(
+        [DISCOVERY, KEYS].map(|path| fixture.provider.requests(path)),
+        [1, 1]
+    );
     fixture.provider.script().key = SigningKey::generate("second");
     key_of(&fixture.log_in(fixture.core(), &json!({})));
     assert_eq!(fixture.provider.requests(KEYS), 2);
@@ -264,13 +287,21 @@ fn client_authenticates_as_the_provider_requires() {
     key_of(&log_in());
 
     let shown = core.cli("config show --running");
-    let visible = format!("{} {:?} {}", shown.expect_success(), audit_log(core), core.full_log());
+    let visible = format!(
+        "{} {:?} {}",
+        shown.expect_success(),
+        audit_log(core),
+        core.full_log()
+    );
     assert_contains(&visible, "client_secret");
     assert!(!visible.contains("hunter2"), "{visible}");
 
     let file = fixture.dir.path().join("oidc.secret");
     std::fs::write(&file, "outdated\n").unwrap();
-    fixture.configure(&format!("set admin.oidc.client_secret file://{}", file.display()));
+    fixture.configure(&format!(
+        "set admin.oidc.client_secret file://{}",
+        file.display()
+    ));
     assert_eq!(log_in().status, 503);
     std::fs::write(&file, format!("{CLIENT_SECRET}\n")).unwrap();
     key_of(&log_in());
@@ -322,7 +353,9 @@ fn flood_of_logins_spares_the_provider_and_local_accounts() {
     assert!(fixture.count("throttled") > 0);
     assert_eq!(audit_log(core).total, audited);
     key_of(&login(core, "alice", PASSWORD));
-    wait_for_value("the throttle ends", 200, || Ok(fixture.log_in(core, &json!({})).status));
+    wait_for_value("the status of a login", 200, || {
+        fixture.log_in(core, &json!({})).status
+    });
 }
 
 #[test]
@@ -338,7 +371,7 @@ fn failed_discovery_is_not_repeated_for_every_login() {
     assert!(fixture.provider.requests(DISCOVERY) as u64 <= 1 + began.elapsed().as_secs() / 5);
     core.wait_for_log("admin.oidc.issuer must equal it");
     fixture.provider.script().issuer = issuer;
-    wait_for_value("discovery succeeds", 200, || Ok(try_start(core).status));
+    wait_for_value("the status of a start", 200, || try_start(core).status);
 }
 
 #[test]

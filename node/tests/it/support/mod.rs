@@ -4,8 +4,8 @@ pub(crate) mod assertions;
 pub(crate) mod mosquitto;
 pub(crate) mod mqtt;
 pub(crate) mod raw_quic;
-pub(crate) mod scripted_provider;
 pub(crate) mod scripted_node;
+pub(crate) mod scripted_provider;
 pub(crate) mod stub_replicant;
 
 pub(crate) use quorate_test_support::{

@@ -79,7 +79,9 @@ pub(crate) fn signing_input(header: &Value, claims: &Value) -> String {
 
 pub(crate) fn query_of(url: &str) -> Params {
     let (_, query) = url.split_once('?').unwrap();
-    form_urlencoded::parse(query.as_bytes()).into_owned().collect()
+    form_urlencoded::parse(query.as_bytes())
+        .into_owned()
+        .collect()
 }
 
 impl ScriptedProvider {
@@ -116,12 +118,19 @@ impl ScriptedProvider {
     }
 
     pub(crate) fn requests(&self, path: &str) -> usize {
-        self.script().requests.get(path).copied().unwrap_or_default()
+        self.script()
+            .requests
+            .get(path)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The claims with which Alice, a member of `ops`, would log in at `url`.
     pub(crate) fn claims(&self, url: &str) -> Value {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         json!({
             "iss": self.script().issuer,
             "aud": CLIENT_ID,
@@ -185,8 +194,14 @@ fn serve(mut stream: TcpStream, script: &Mutex<Script>) -> io::Result<()> {
         TOKEN => script.redeem(headers.get("authorization"), &form),
         _ => Err("not_found"),
     };
-    let status = if result.is_ok() { "200 OK" } else { "400 Bad Request" };
-    let body = result.unwrap_or_else(|error| json!({"error": error})).to_string();
+    let status = if result.is_ok() {
+        "200 OK"
+    } else {
+        "400 Bad Request"
+    };
+    let body = result
+        .unwrap_or_else(|error| json!({"error": error}))
+        .to_string();
     let subtype = if path == KEYS { "jwk-set+json" } else { "json" };
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: application/{subtype}\r\ncache-control: max-age=0\r\n\
