@@ -46,6 +46,19 @@ async function capture(tab, folder) {
 
   await tab.visit('Retained messages');
   await save('console-retained');
+
+  // The login page does not contact the provider.
+  const values = {
+    'admin.oidc.issuer': 'https://id.example.com/realms/staff',
+    'admin.oidc.client_id': 'quorate',
+    'admin.oidc.console_url': `${tab.cluster.url}/`,
+    'admin.oidc.label': 'Example ID',
+    'admin.oidc.roles.support': 'viewer',
+  };
+  await tab.cluster.post('cluster/config', { values });
+  await tab.button('Log out').click();
+  await tab.button('Log in with Example ID').waitFor();
+  await save('console-login');
   assert.deepEqual(tab.problems, []);
 }
 

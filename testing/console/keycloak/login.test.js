@@ -119,7 +119,9 @@ test('a person reaches the requested page, and the audit log names them', async 
   await tab.button('Log out').click();
   await tab.button(BUTTON).waitFor();
   await tab.checkAccessibility();
-  await waitUntil(async () => (await cluster.request('GET', 'whoami', undefined, key)).status === 401);
+  await waitUntil(
+    async () => (await cluster.request('GET', 'whoami', undefined, key)).status === 401,
+  );
 });
 
 test('another group makes a viewer', async (tab) => {
