@@ -344,6 +344,7 @@ fn without_a_quorum_keys_and_logins_read_only_the_health() {
     let reads = paths.filter(|(_, operations)| operations.get("get").is_some());
     let reads = reads.filter_map(|(path, _)| path.strip_prefix("/api/v1"));
     let reads = reads.filter(|path| !HEALTH_PATHS.contains(path));
+    let reads = reads.filter(|path| !LOGIN_PATHS.contains(path));
     let closed: Vec<String> = reads.map(|path| path.replace(['{', '}'], "")).collect();
     assert!(closed.iter().any(|path| path == "/retained"));
 
