@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_auth::Chain;
+use quorate_auth::{Chain, Sections};
 use quorate_conf::{
-    AuthConfig, AuthMethod, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
+    AuthConfig, AuthMethod, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, PostgresAuthConfig, SessionsConfig,
 };
 use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
@@ -26,6 +26,7 @@ pub struct BrokerConfig {
     pub auth: AuthConfig,
     pub auth_jwt: JwtConfig,
     pub auth_http: HttpAuthConfig,
+    pub auth_postgres: PostgresAuthConfig,
     /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
     /// The initial value of `Descriptors::limit`. `None` for no limit.
@@ -86,6 +87,7 @@ impl BrokerConfig {
             auth: config.auth.clone(),
             auth_jwt: config.auth_jwt.clone(),
             auth_http: config.auth_http.clone(),
+            auth_postgres: config.auth_postgres.clone(),
             hash_seed,
             max_descriptors: None,
             memory_limit: None,
@@ -99,7 +101,16 @@ impl BrokerConfig {
         let mut external = Vec::new();
         external.extend(self.auth_jwt.is_enabled().then_some(AuthMethod::Jwt));
         external.extend(self.auth_http.url.is_some().then_some(AuthMethod::Http));
+        external.extend(self.auth_postgres.is_enabled().then_some(AuthMethod::Postgres));
         Chain::new(listener, &self.auth, &external)
+    }
+
+    pub(crate) const fn auth_sections(&self) -> Sections<'_> {
+        Sections {
+            jwt: &self.auth_jwt,
+            http: &self.auth_http,
+            postgres: &self.auth_postgres,
+        }
     }
 
     /// Resolves `mqtt.max_sessions = "auto"` in proportion to the memory.

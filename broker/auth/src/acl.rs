@@ -1,4 +1,5 @@
-//! Parses the `acl` of a JWT or of the HTTP backend's response, in EMQX's two forms.
+//! Parses the `acl` of a JWT or of the HTTP backend's response, in EMQX's two forms, and the rows
+//! of its table of rules.
 //!
 //! Unknown fields are errors, because ignoring a condition would widen a rule.
 
@@ -8,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// A client's rules are searched linearly for each of its messages.
-const MAX_RULES: usize = 1_000;
+pub(crate) const MAX_RULES: usize = 1_000;
 
 /// An element of the list form.
 #[derive(Deserialize)]
@@ -32,6 +33,15 @@ struct TopicLists {
     all: Vec<String>,
 }
 
+/// A row of EMQX's table, as text. NULL is empty.
+pub(crate) struct RuleRow<'a> {
+    pub(crate) permission: &'a str,
+    pub(crate) action: &'a str,
+    pub(crate) topic: &'a str,
+    pub(crate) qos: &'a str,
+    pub(crate) retain: &'a str,
+}
+
 /// Returns `Ok(None)` if there is no `acl`.
 pub(crate) fn parse(acl: Option<&Value>) -> Result<Option<Vec<Rule>>, &'static str> {
     let rules = match acl {
@@ -48,27 +58,65 @@ pub(crate) fn parse(acl: Option<&Value>) -> Result<Option<Vec<Rule>>, &'static s
 
 fn parse_entry(entry: &Value) -> Option<Rule> {
     let entry = Entry::deserialize(entry).ok()?;
-    let permission = match entry.permission.as_str() {
-        "allow" => Permission::Allow,
-        "deny" => Permission::Deny,
-        _ => return None,
-    };
-    let action = match entry.action.as_str() {
-        "publish" | "pub" => Action::Publish,
-        "subscribe" | "sub" => Action::Subscribe,
-        "all" => Action::All,
-        _ => return None,
-    };
+    let permission = parse_permission(&entry.permission)?;
+    let action = parse_action(&entry.action)?;
     let mut rule = Rule::new(permission, action, parse_topic(&entry.topic)?);
     if let Some(levels) = entry.qos {
-        let all = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-        let levels = levels
-            .into_iter()
-            .map(|qos| all.get(usize::from(qos)).copied());
-        rule.qos = levels.collect::<Option<_>>()?;
+        rule.qos = levels.into_iter().map(qos_level).collect::<Option<_>>()?;
     }
     rule.retain = entry.retain;
     Some(rule)
+}
+
+pub(crate) fn parse_row(row: &RuleRow<'_>) -> Result<Rule, &'static str> {
+    let permission = parse_permission(row.permission);
+    let permission = permission.ok_or("a rule's permission is not allow or deny")?;
+    let action = parse_action(row.action);
+    let action = action.ok_or("a rule's action is not publish, subscribe or all")?;
+    let topic = match (permission, row.topic) {
+        // `#` does not match topics that start with `$`, which a later rule could then allow.
+        (Permission::Deny, "#") => Some(RuleTopic::Any),
+        (_, topic) => parse_topic(topic),
+    };
+    let topic = topic.ok_or("a rule's topic is not a filter, or has an unknown placeholder")?;
+    let mut rule = Rule::new(permission, action, topic);
+    // A column that is an array comes in brackets.
+    let levels = row.qos.trim_matches(['[', ']', ' ']);
+    if !levels.is_empty() {
+        let levels = levels.split(',');
+        let levels = levels.map(|level| qos_level(level.trim().parse().ok()?));
+        let levels = levels.collect::<Option<_>>();
+        rule.qos = levels.ok_or("a rule's qos is not a list of 0, 1 and 2")?;
+    }
+    rule.retain = match row.retain.trim_end() {
+        "" | "all" => None,
+        "0" | "false" => Some(false),
+        "1" | "true" => Some(true),
+        _ => return Err("a rule's retain is not 0 or 1"),
+    };
+    Ok(rule)
+}
+
+fn parse_permission(text: &str) -> Option<Permission> {
+    match text {
+        "allow" => Some(Permission::Allow),
+        "deny" => Some(Permission::Deny),
+        _ => None,
+    }
+}
+
+fn parse_action(text: &str) -> Option<Action> {
+    match text {
+        "publish" | "pub" => Some(Action::Publish),
+        "subscribe" | "sub" => Some(Action::Subscribe),
+        "all" => Some(Action::All),
+        _ => None,
+    }
+}
+
+fn qos_level(level: u8) -> Option<QoS> {
+    let all = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+    all.get(usize::from(level)).copied()
 }
 
 fn parse_topic_lists(lists: &Value) -> Option<Vec<Rule>> {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_conf::{HttpAuthConfig, JwtConfig};
+use quorate_conf::{HttpAuthConfig, JwtConfig, PostgresAuthConfig};
 use quorate_model::access::Policy;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, BackendKind, Database, HttpBackend};
 use crate::chain::{Chain, Check, Plan};
 use crate::error::{Refusal, SetupError};
 use crate::jwt::Jwt;
@@ -19,9 +19,24 @@ use crate::workers::{Stats, Ticket, Workers};
 pub struct Authenticator {
     /// By the index of the listener.
     chains: RwLock<BTreeMap<usize, Chain>>,
-    /// The sections in force. One that has failed to load is at its default, which is off.
-    loaded: Mutex<(JwtConfig, HttpAuthConfig)>,
+    loaded: Mutex<Loaded>,
     workers: Arc<Workers>,
+}
+
+/// The configuration of the authenticators that have a section of their own.
+#[derive(Clone, Copy)]
+pub struct Sections<'a> {
+    pub jwt: &'a JwtConfig,
+    pub http: &'a HttpAuthConfig,
+    pub postgres: &'a PostgresAuthConfig,
+}
+
+/// The sections in force. One that has failed to load is at its default, which is off.
+#[derive(Default)]
+struct Loaded {
+    jwt: JwtConfig,
+    http: HttpAuthConfig,
+    postgres: PostgresAuthConfig,
 }
 
 #[derive(Debug)]
@@ -43,52 +58,42 @@ impl Default for Authenticator {
 
 impl Authenticator {
     /// Returns the errors that [`Self::configure`] would, and changes nothing.
-    pub fn check(&self, jwt: &JwtConfig, http: &HttpAuthConfig) -> Vec<SetupError> {
-        let (loaded_jwt, loaded_http) = &*self.loaded.lock();
+    pub fn check(&self, new: Sections<'_>) -> Vec<SetupError> {
+        let loaded = self.loaded.lock();
         let mut errors = Vec::new();
-        if jwt != loaded_jwt {
-            errors.extend(Jwt::new(jwt).err());
+        if *new.jwt != loaded.jwt {
+            errors.extend(Jwt::new(new.jwt).err());
         }
-        if http != loaded_http {
-            errors.extend(Backend::new(http).err());
+        if *new.http != loaded.http {
+            errors.extend(HttpBackend::new(new.http).err());
+        }
+        if *new.postgres != loaded.postgres {
+            errors.extend(Database::new(new.postgres).err());
         }
         errors
     }
 
     /// Loads the sections that have changed, which blocks. One that fails admits no client: its
     /// previous settings may have a key that is being retired.
-    pub fn configure(&self, jwt: &JwtConfig, http: &HttpAuthConfig) -> Vec<SetupError> {
-        let (loaded_jwt, loaded_http) = &mut *self.loaded.lock();
-        let mut errors = Vec::new();
-        if *jwt != *loaded_jwt {
-            match self.load_jwt(jwt) {
-                Ok(()) => loaded_jwt.clone_from(jwt),
-                Err(error) => {
-                    errors.push(error);
-                    *loaded_jwt = JwtConfig::default();
-                    errors.extend(self.load_jwt(loaded_jwt).err());
-                }
-            }
-        }
-        if *http != *loaded_http {
-            match self.load_backend(http) {
-                Ok(()) => loaded_http.clone_from(http),
-                Err(error) => {
-                    errors.push(error);
-                    *loaded_http = HttpAuthConfig::default();
-                    errors.extend(self.load_backend(loaded_http).err());
-                }
-            }
-        }
-        errors
+    pub fn configure(&self, new: Sections<'_>) -> Vec<SetupError> {
+        let loaded = &mut *self.loaded.lock();
+        let errors = [
+            replace(&mut loaded.jwt, new.jwt, |jwt| self.load_jwt(jwt)),
+            replace(&mut loaded.http, new.http, |http| self.load_http(http)),
+            replace(&mut loaded.postgres, new.postgres, |postgres| {
+                self.load_postgres(postgres)
+            }),
+        ];
+        errors.into_iter().flatten().collect()
     }
 
     /// Reads the keys and certificates again. A section with an invalid file keeps its old ones.
     pub fn reload_files(&self) -> Result<(), SetupError> {
-        let (jwt, http) = &*self.loaded.lock();
-        let jwt_result = self.load_jwt(jwt);
-        let http_result = self.load_backend(http);
-        jwt_result.and(http_result)
+        let loaded = self.loaded.lock();
+        let jwt_result = self.load_jwt(&loaded.jwt);
+        let http_result = self.load_http(&loaded.http);
+        let postgres_result = self.load_postgres(&loaded.postgres);
+        jwt_result.and(http_result).and(postgres_result)
     }
 
     fn load_jwt(&self, config: &JwtConfig) -> Result<(), SetupError> {
@@ -96,9 +101,16 @@ impl Authenticator {
         result.map_err(|error| SetupError::new("auth.jwt.jwks_url", error))
     }
 
-    fn load_backend(&self, config: &HttpAuthConfig) -> Result<(), SetupError> {
-        let result = self.workers.set_backend(Backend::new(config)?);
+    fn load_http(&self, config: &HttpAuthConfig) -> Result<(), SetupError> {
+        let backend = HttpBackend::new(config)?.map(Box::new).map(Backend::Http);
+        let result = self.workers.set_backend(BackendKind::Http, backend);
         result.map_err(|error| SetupError::new("auth.http.url", error))
+    }
+
+    fn load_postgres(&self, config: &PostgresAuthConfig) -> Result<(), SetupError> {
+        let backend = Database::new(config)?.map(Box::new).map(Backend::Postgres);
+        let result = self.workers.set_backend(BackendKind::Postgres, backend);
+        result.map_err(|error| SetupError::new("auth.postgres.servers", error))
     }
 
     /// Returns whether that has changed the listener's chain.
@@ -131,9 +143,9 @@ impl Authenticator {
         let has_token = self.workers.jwt().is_some_and(|jwt| jwt.has_token(&login));
         match chain.plan(&login, has_token, policy) {
             Plan {
-                asks_backend: false,
+                backends,
                 check: Check::Done(verdict),
-            } => Progress::Done(verdict),
+            } if backends.is_empty() => Progress::Done(verdict),
             plan => Progress::Pending(self.workers.submit(login, plan, Box::new(reply))),
         }
     }
@@ -170,6 +182,25 @@ impl Authenticator {
     pub fn close(&self) {
         self.workers.close();
     }
+}
+
+/// Loads one section if it has changed, and turns it off if that fails.
+fn replace<C: Clone + Default + PartialEq>(
+    loaded: &mut C,
+    new: &C,
+    load: impl Fn(&C) -> Result<(), SetupError>,
+) -> Vec<SetupError> {
+    if new == loaded {
+        return Vec::new();
+    }
+    let Err(error) = load(new) else {
+        loaded.clone_from(new);
+        return Vec::new();
+    };
+    *loaded = C::default();
+    let mut errors = vec![error];
+    errors.extend(load(loaded).err());
+    errors
 }
 
 impl Drop for Authenticator {

@@ -4,6 +4,7 @@
 use quorate_conf::{AuthConfig, AuthMethod, Listener, Verify};
 use quorate_model::access::{Method, PasswordHash, Policy, Principal, UserName};
 
+use crate::backend::BackendKind;
 use crate::error::Refusal;
 use crate::login::{Login, Verdict};
 use crate::password;
@@ -16,12 +17,12 @@ pub struct Chain {
     is_protected: bool,
 }
 
-/// What the chain comes to for one login. Only the HTTP backend can pass on after a slow step:
+/// What the chain comes to for one login. Only a backend can pass on after a slow step:
 /// whether any other authenticator applies is evident from the login.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// The backend goes first, and `check` applies only if it passes on.
-    pub(crate) asks_backend: bool,
+    /// These go first, in order, and `check` applies only if they all pass on.
+    pub(crate) backends: Vec<BackendKind>,
     pub(crate) check: Check,
 }
 
@@ -33,11 +34,13 @@ pub(crate) enum Check {
     /// Computes another user's hashes and then denies, so that an unknown user takes as long to
     /// refuse as a known one.
     Decoy(Vec<PasswordHash>),
+    /// The verdict applies if the password matches the hash. Both come from a backend.
+    Fetched(PasswordHash, Verdict),
     Token,
 }
 
 impl Chain {
-    /// `external` lists which of JWT and HTTP are configured.
+    /// `external` lists which of JWT, HTTP and PostgreSQL are configured.
     pub fn new(listener: &Listener, auth: &AuthConfig, external: &[AuthMethod]) -> Self {
         let tls = listener.tls.as_ref();
         let verifies_clients = tls.is_some_and(|tls| tls.verify != Verify::None);
@@ -72,11 +75,11 @@ impl Chain {
         let mut steps = self
             .steps
             .iter()
-            .take_while(|step| **step != AuthMethod::Http);
+            .take_while(|step| !matches!(step, AuthMethod::Http | AuthMethod::Postgres));
         steps.any(|step| *step == AuthMethod::Password) && policy.settings().has_had_users
     }
 
-    /// Keeps a certificate from naming a client through the HTTP backend on a listener that does
+    /// Keeps a certificate from naming a client through a backend on a listener that does
     /// not identify clients by certificate.
     pub(crate) fn drop_untrusted_name(&self, login: &mut Login) {
         if let Some(certificate) = &mut login.certificate
@@ -88,11 +91,11 @@ impl Chain {
 
     /// `has_token` says whether the login carries something in the form of a JWT.
     pub(crate) fn plan(&self, login: &Login, has_token: bool, policy: &Policy) -> Plan {
-        let mut asks_backend = false;
+        let mut backends = Vec::new();
         if self.admits_as_anonymous(login, policy) {
             let check = Check::Done(Ok(None));
             return Plan {
-                asks_backend,
+                backends,
                 check,
             };
         }
@@ -134,13 +137,17 @@ impl Chain {
                 }
                 AuthMethod::Jwt => has_token.then_some(Check::Token),
                 AuthMethod::Http => {
-                    asks_backend = true;
+                    backends.push(BackendKind::Http);
+                    None
+                }
+                AuthMethod::Postgres => {
+                    backends.extend(could_match.then_some(BackendKind::Postgres));
                     None
                 }
             });
         let check = decisive.or_else(|| decoy.map(Check::Decoy));
         Plan {
-            asks_backend,
+            backends,
             check: check.unwrap_or_else(|| Check::Done(Err(login.denial()))),
         }
     }
@@ -161,7 +168,7 @@ fn can_check(steps: &[AuthMethod], policy: &Policy) -> bool {
     steps.iter().any(|step| match step {
         AuthMethod::Certificate => false,
         AuthMethod::Password => policy.settings().has_had_users,
-        AuthMethod::Jwt | AuthMethod::Http => true,
+        AuthMethod::Jwt | AuthMethod::Http | AuthMethod::Postgres => true,
     })
 }
 
@@ -175,7 +182,7 @@ fn neighbours_hashes(name: &UserName, policy: &Policy) -> Option<Vec<PasswordHas
 
 #[cfg(test)]
 mod tests {
-    use AuthMethod::{Certificate, Http, Jwt, Password};
+    use AuthMethod::{Certificate, Http, Jwt, Password, Postgres};
     use quorate_conf::ListenerTls;
 
     use super::*;
@@ -267,7 +274,22 @@ mod tests {
         let offers = |steps: &[AuthMethod]| chain(steps, false).offers_scram(&with_alice());
         assert!(offers(&[Certificate, Password, Http]));
         assert!(!offers(&[Http, Password]));
+        assert!(!offers(&[Postgres, Password]));
         assert!(!offers(&[Jwt]));
+    }
+
+    #[test]
+    fn database_is_asked_in_its_turn_if_there_is_a_password() {
+        let backends = |steps: &[AuthMethod], user: &str, password: Option<&str>| {
+            let login = Login::sample(Some(user), password);
+            let plan = chain(steps, true).plan(&login, false, &with_alice());
+            plan.backends
+        };
+        let steps = [Password, Postgres, Http];
+        let both = [BackendKind::Postgres, BackendKind::Http];
+        assert_eq!(backends(&steps, "zoe", Some("pencil")), both);
+        assert_eq!(backends(&steps, "zoe", None), [BackendKind::Http]);
+        assert_eq!(backends(&steps, "alice", Some("pencil")), []);
     }
 
     #[test]
@@ -286,7 +308,7 @@ mod tests {
         let plan = |steps: &[AuthMethod], user: &str, has_token: bool| {
             let login = Login::sample(Some(user), Some("secret"));
             let plan = chain(steps, false).plan(&login, has_token, &with_alice());
-            (plan.asks_backend, plan.check)
+            (plan.backends == [BackendKind::Http], plan.check)
         };
         let all = [Password, Jwt, Http];
         let alice = || Check::Password(name("alice"), vec![hash()]);

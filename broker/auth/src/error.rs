@@ -18,6 +18,10 @@ pub enum Refusal {
     Busy,
     #[error("the HTTP backend or the JWKS server failed")]
     Unavailable,
+    #[error("the query to PostgreSQL failed; the node's log has the error")]
+    DatabaseUnavailable,
+    #[error("PostgreSQL has an unusable row for this client: {0}")]
+    InvalidRow(&'static str),
     #[error("unknown authentication method")]
     UnknownMethod,
     #[error("malformed authentication data: {0}")]
@@ -33,7 +37,7 @@ pub enum Refusal {
 impl Refusal {
     /// False if the credentials could not be checked, and so may be valid.
     pub const fn is_clients_fault(self) -> bool {
-        !matches!(self, Self::Busy | Self::Unavailable)
+        !matches!(self, Self::Busy | Self::Unavailable | Self::DatabaseUnavailable | Self::InvalidRow(_))
     }
 }
 

@@ -1,12 +1,13 @@
 //! Authenticates MQTT clients, and imports the users and rules of other brokers.
 //!
 //! An [`Authenticator`] turns a [`Login`] into a principal. It never blocks its caller: hashes and
-//! signatures are checked on a pool of threads, and HTTP requests are made on one more thread.
+//! signatures are checked on a pool of threads, and backends are asked from one more thread.
 //! The crate knows nothing of MQTT packets, and does not evaluate ACL rules; `quorate-model` does.
 //!
 //! ```text
 //! Login --> chain --> verdict, if nothing slow is needed
 //!             |-----> queue --> HTTP backend --> verdict, or on to the rest of the chain
+//!             |-----> queue --> PostgreSQL --> a hash to check, or on to the rest of the chain
 //!             `-----> queue --> password hash or JWT signature --> verdict
 //!                                 `-- unknown key --> queue --> JWKS fetch --> checked again
 //! ```
@@ -18,7 +19,7 @@
 //! | `scheduler` | The order in which waiting logins are served. |
 //! | `chain` | Which checks a login needs on its listener. |
 //! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
-//! | `acl`, `template`, `server` | Rules in JSON, placeholders and HTTP requests. |
+//! | `acl`, `template`, `server` | Rules in JSON and in rows, placeholders and HTTP requests. |
 //! | `login`, `error` | The input and the results. |
 //! | [`import`] | Parsers for users and rules in files. |
 
@@ -40,7 +41,7 @@ mod server;
 mod template;
 mod workers;
 
-pub use authenticator::{Authenticator, Progress};
+pub use authenticator::{Authenticator, Progress, Sections};
 pub use chain::Chain;
 pub use error::{Refusal, SetupError};
 pub use login::{Certificate, Login, Verdict};

@@ -51,6 +51,19 @@ impl Login {
         UserName::new(format!("{}{id}", UserName::CLIENT_ID_PREFIX)).ok()
     }
 
+    /// The name of the principal if a backend admits this login. A user name that the backend
+    /// never sees is unverified, and must not name the principal.
+    pub(crate) fn name_for_backend(&self, sees_user_name: bool) -> Option<UserName> {
+        let user_name = self.user_name.as_deref();
+        let user_name = user_name.filter(|name| sees_user_name && !name.is_empty());
+        let certificate = self.certificate.as_ref();
+        match (user_name, certificate.and_then(|names| names.name.clone())) {
+            (Some(name), _) => UserName::external(name),
+            (None, Some(name)) => Some(name),
+            (None, None) => self.name_from_client_id(),
+        }
+    }
+
     /// Approximate memory use while the login waits.
     pub(crate) fn bytes(&self) -> usize {
         let certificate = self.certificate.as_ref();

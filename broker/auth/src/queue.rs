@@ -1,12 +1,12 @@
 //! A [`Scheduler`] that threads or tasks can wait on.
 
 use std::iter;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-use crate::scheduler::{ActiveJob, Entry, Outcome, Scheduler, SourceNetwork};
+use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome, Scheduler, SourceNetwork};
 
 /// Enough for about 120,000 logins with passwords, or 25,000 with tokens of 2 KB.
 const CAPACITY_BYTES: usize = 64 << 20;
@@ -43,7 +43,7 @@ impl<T> Queue<T> {
     pub(crate) fn pop_blocking(&self) -> Option<(ActiveJob, T)> {
         let mut scheduler = self.scheduler.lock();
         loop {
-            if let Some(next) = scheduler.as_mut()?.pop() {
+            if let Some(next) = scheduler.as_mut()?.pop(Eligible::All) {
                 return Some(next);
             }
             self.idle_threads.wait(&mut scheduler);
@@ -52,27 +52,26 @@ impl<T> Queue<T> {
 
     /// Cancel-safe. All callers must share one thread: `Notify` stores only one wake-up, so at
     /// most one task may be between its check and its wait.
-    pub(crate) async fn pop(&self) -> (ActiveJob, T) {
+    pub(crate) async fn pop(&self, eligible: Eligible) -> (ActiveJob, T) {
         loop {
-            if let Some(next) = self.try_pop() {
+            if let Some(next) = self.try_pop(eligible) {
                 return next;
             }
             self.idle_tasks.notified().await;
         }
     }
 
-    pub(crate) fn try_pop(&self) -> Option<(ActiveJob, T)> {
-        self.scheduler.lock().as_mut()?.pop()
+    pub(crate) fn try_pop(&self, eligible: Eligible) -> Option<(ActiveJob, T)> {
+        self.scheduler.lock().as_mut()?.pop(eligible)
     }
 
     pub(crate) fn take_all(&self) -> Vec<T> {
         let mut scheduler = self.scheduler.lock();
-        let jobs = iter::from_fn(|| scheduler.as_mut()?.pop());
+        let jobs = iter::from_fn(|| scheduler.as_mut()?.pop(Eligible::All));
         jobs.map(|(_, job)| job).collect()
     }
 
-    pub(crate) fn finish(&self, active: ActiveJob, outcome: Outcome, started: Instant) {
-        let cost = started.elapsed();
+    pub(crate) fn finish(&self, active: ActiveJob, outcome: Outcome, cost: Duration) {
         if let Some(scheduler) = self.scheduler.lock().as_mut() {
             scheduler.finish(active, outcome, cost);
         }

@@ -5,7 +5,8 @@
 //!   a source.
 //! - A source with recent failures is *suspect*. While other sources wait, all suspects together
 //!   get one part in [`SUSPECT_SHARE`] of the workers' time. They are slowed but never locked out,
-//!   because many clients can share an address.
+//!   because many clients can share an address. A caller can also keep workers free for the other
+//!   sources, with [`Eligible::Trusted`].
 //! - When the queue is full, the source with the most queued bytes loses the login at the back of
 //!   its queue. A suspect's bytes count [`SUSPECT_SHARE`] times.
 
@@ -47,7 +48,15 @@ pub(crate) struct Entry<T> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ActiveJob {
     source: SourceNetwork,
-    is_suspect: bool,
+    pub(crate) is_suspect: bool,
+}
+
+/// The sources from which the next job may come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Eligible {
+    All,
+    /// Those that are not suspect.
+    Trusted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,9 +133,10 @@ impl<T> Scheduler<T> {
         shed
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(ActiveJob, T)> {
+    pub(crate) fn pop(&mut self, eligible: Eligible) -> Option<(ActiveJob, T)> {
         let trusted = self.order.range(..(true, 0)).next();
         let suspect = self.order.range((true, 0)..).next();
+        let suspect = suspect.filter(|_| eligible == Eligible::All);
         let (&(is_suspect, _), &source) = match (trusted, suspect) {
             (Some(_), Some(suspect)) if self.suspect_debt.is_zero() => suspect,
             // Keep the debt even if no suspect is waiting. Otherwise a suspect could clear it by
@@ -304,7 +314,7 @@ mod tests {
     }
 
     fn serve(scheduler: &mut Jobs, outcome: Outcome) -> (u8, u64) {
-        let (active, job) = scheduler.pop().unwrap();
+        let (active, job) = scheduler.pop(Eligible::All).unwrap();
         scheduler.finish(active, outcome, COST);
         job
     }
@@ -317,7 +327,7 @@ mod tests {
         push_many(&mut scheduler, 2, 7, 2);
         let order = [(); 6].map(|()| serve(&mut scheduler, Outcome::Success));
         assert_eq!(order, [(1, 7), (2, 7), (1, 8), (2, 7), (1, 7), (1, 7)]);
-        assert!(scheduler.pop().is_none());
+        assert!(scheduler.pop(Eligible::All).is_none());
     }
 
     #[test]
@@ -340,7 +350,7 @@ mod tests {
             let mut wrong = 0;
             let mut valid = 0;
             while valid < 700 {
-                let (active, (host, _)) = scheduler.pop().unwrap();
+                let (active, (host, _)) = scheduler.pop(Eligible::All).unwrap();
                 if host == 1 {
                     wrong += 1;
                     scheduler.finish(active, Outcome::Failure, COST * factor);
@@ -360,7 +370,7 @@ mod tests {
         push_many(&mut scheduler, 2, 0, 700);
         let mut wrong = 0;
         for _ in 0..300 {
-            let (active, (host, _)) = scheduler.pop().unwrap();
+            let (active, (host, _)) = scheduler.pop(Eligible::All).unwrap();
             if host == 1 {
                 wrong += 1;
                 scheduler.finish(active, Outcome::Failure, COST * 20);
@@ -371,6 +381,17 @@ mod tests {
             }
         }
         assert!((2..=5).contains(&wrong), "{wrong}");
+    }
+
+    #[test]
+    fn suspect_waits_while_only_trusted_sources_are_eligible() {
+        let mut scheduler = Jobs::new(100);
+        push_many(&mut scheduler, 1, 0, 2);
+        serve(&mut scheduler, Outcome::Failure);
+        push_many(&mut scheduler, 2, 0, 1);
+        assert_eq!(scheduler.pop(Eligible::Trusted).unwrap().1, (2, 0));
+        assert!(scheduler.pop(Eligible::Trusted).is_none());
+        assert_eq!(serve(&mut scheduler, Outcome::Failure), (1, 0));
     }
 
     #[test]
@@ -432,7 +453,7 @@ mod tests {
                 }
                 prop_assert!(scheduler.bytes <= 8);
             }
-            while let Some((_, job)) = scheduler.pop() {
+            while let Some((_, job)) = scheduler.pop(Eligible::All) {
                 left.push(job);
             }
             pushed.sort_unstable();

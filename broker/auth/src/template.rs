@@ -58,6 +58,12 @@ impl Template {
         self.0.iter().any(|part| part.1 == Some(field))
     }
 
+    /// Each literal, with the placeholder that follows it.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (&str, Option<Field>)> {
+        let parts = self.0.iter();
+        parts.map(|(literal, field)| (literal.as_str(), *field))
+    }
+
     /// A field that the login lacks is empty.
     pub(crate) fn render(&self, login: &Login) -> Vec<u8> {
         let text = self.render_with(login, |value| Some(value.to_vec()));
@@ -82,7 +88,7 @@ impl Template {
 }
 
 impl Field {
-    fn value(self, login: &Login) -> Cow<'_, [u8]> {
+    pub(crate) fn value(self, login: &Login) -> Cow<'_, [u8]> {
         let mut peer = login.address;
         peer.set_ip(peer.ip().to_canonical());
         let certificate: Option<&Certificate> = login.certificate.as_ref();

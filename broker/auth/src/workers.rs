@@ -1,6 +1,7 @@
 //! Runs the slow steps of logins: hashes and signatures on a pool with one thread per CPU, and
-//! HTTP requests on a thread of their own.
+//! requests to other servers on a thread of their own.
 
+use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,20 +10,20 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_model::access::{Method, Principal};
+use quorate_model::access::{Method, Principal, Rule};
 use quorate_model::stable_hash::stable_hash;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::backend::{Answer, Backend};
+use crate::backend::{Answer, Backend, BackendKind, Failure};
 use crate::chain::{Check, Plan};
 use crate::error::Refusal;
 use crate::jwt::{Jwt, TokenError};
 use crate::login::{Login, Verdict, wall_clock};
 use crate::password;
 use crate::queue::Queue;
-use crate::scheduler::{ActiveJob, Entry, Outcome};
+use crate::scheduler::{ActiveJob, Eligible, Entry, Outcome};
 
 /// The pause after each fetch of the key set, however many tokens name unknown keys.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +34,9 @@ const POOL_NICENESS: i32 = 2;
 /// While more logins wait, a thread collects verdicts for this long before it reports them. Their
 /// claims then share one Raft entry, which costs more than a cheap hash.
 const BATCH_TIME: Duration = Duration::from_millis(2);
+/// Suspect sources leave one in this many of a backend's requests to the others, which therefore do
+/// not wait for a flood's slow requests to end.
+const RESERVED_SHARE: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct Stats {
@@ -40,6 +44,8 @@ pub struct Stats {
     pub pending: AtomicUsize,
     /// Failed requests to the HTTP backend.
     pub http_errors: AtomicU64,
+    /// Failed lookups in PostgreSQL, and those that found an unusable row.
+    pub postgres_errors: AtomicU64,
     /// Failed fetches of the key set.
     pub jwks_errors: AtomicU64,
 }
@@ -61,7 +67,12 @@ pub(crate) type Reply = Box<dyn FnOnce(Verdict) + Send>;
 
 struct Job {
     login: Login,
+    /// The backends that have yet to be asked. The job waits in the queue of the first.
+    backends: VecDeque<BackendKind>,
     check: Check,
+    /// The request that has fetched the hash in `check`. Its queue must learn whether the password
+    /// was right, or it would not recognise a flood of wrong ones.
+    lookup: Option<(BackendKind, ActiveJob)>,
     /// Set once the job has waited for a fetch of the key set: the result if its key is still
     /// unknown.
     if_key_unknown: Option<Refusal>,
@@ -69,21 +80,27 @@ struct Job {
     reply: Reply,
 }
 
+/// Each backend has its own queue, so that an outage of one does not delay logins with the other.
+struct BackendSlot {
+    backend: Mutex<Option<Arc<Backend>>>,
+    queue: Queue<Box<Job>>,
+    last_warning: Mutex<Option<Instant>>,
+}
+
 pub(crate) struct Workers {
     /// A job uses the verifier and the backend that are in force when its turn comes.
     jwt: Mutex<Option<Arc<Jwt>>>,
-    backend: Mutex<Option<Arc<Backend>>>,
+    http: BackendSlot,
+    postgres: BackendSlot,
     jwt_changed: Notify,
     pub(crate) stats: Arc<Stats>,
     for_pool: Queue<Box<Job>>,
-    for_backend: Queue<Box<Job>>,
     for_keys: Queue<Box<Job>>,
     /// Set by the first job for the pool. False if no thread could be started.
     has_pool: OnceLock<bool>,
     has_network_thread: Mutex<bool>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     stop: Notify,
-    last_warning: Mutex<Option<Instant>>,
 }
 
 impl Workers {
@@ -91,17 +108,16 @@ impl Workers {
     pub(crate) fn new() -> Self {
         Self {
             jwt: Mutex::default(),
-            backend: Mutex::default(),
+            http: BackendSlot::new(),
+            postgres: BackendSlot::new(),
             jwt_changed: Notify::new(),
             stats: Arc::default(),
             for_pool: Queue::new(),
-            for_backend: Queue::new(),
             for_keys: Queue::new(),
             has_pool: OnceLock::new(),
             has_network_thread: Mutex::new(false),
             threads: Mutex::default(),
             stop: Notify::new(),
-            last_warning: Mutex::default(),
         }
     }
 
@@ -109,8 +125,11 @@ impl Workers {
         self.jwt.lock().clone()
     }
 
-    fn backend(&self) -> Option<Arc<Backend>> {
-        self.backend.lock().clone()
+    const fn slot(&self, kind: BackendKind) -> &BackendSlot {
+        match kind {
+            BackendKind::Http => &self.http,
+            BackendKind::Postgres => &self.postgres,
+        }
     }
 
     pub(crate) fn set_jwt(self: &Arc<Self>, mut jwt: Option<Jwt>) -> io::Result<()> {
@@ -127,11 +146,11 @@ impl Workers {
         Ok(())
     }
 
-    pub(crate) fn set_backend(self: &Arc<Self>, backend: Option<Backend>) -> io::Result<()> {
+    pub(crate) fn set_backend(self: &Arc<Self>, kind: BackendKind, backend: Option<Backend>) -> io::Result<()> {
         if backend.is_some() {
             self.start_network()?;
         }
-        *self.backend.lock() = backend.map(Arc::new);
+        *self.slot(kind).backend.lock() = backend.map(Arc::new);
         Ok(())
     }
 
@@ -139,22 +158,30 @@ impl Workers {
         let is_wanted = Arc::new(());
         let job = Box::new(Job {
             login,
+            backends: plan.backends.into(),
             check: plan.check,
+            lookup: None,
             if_key_unknown: None,
             is_wanted: Arc::downgrade(&is_wanted),
             reply,
         });
         self.stats.pending.fetch_add(1, Ordering::Relaxed);
-        if !plan.asks_backend {
-            self.start_check(job);
-        } else if self.backend().is_some() {
-            enqueue(&self.for_backend, job);
-        } else {
-            (job.reply)(Err(Refusal::Unavailable));
-        }
+        self.start_next_step(job);
         Ticket {
             stats: Arc::clone(&self.stats),
             _is_wanted: is_wanted,
+        }
+    }
+
+    fn start_next_step(self: &Arc<Self>, job: Box<Job>) {
+        let Some(&kind) = job.backends.front() else {
+            return self.start_check(job);
+        };
+        let slot = self.slot(kind);
+        if slot.backend().is_some() {
+            enqueue(&slot.queue, job);
+        } else {
+            (job.reply)(Err(kind.unavailable()));
         }
     }
 
@@ -165,7 +192,7 @@ impl Workers {
 
     /// Drops the waiting jobs, and waits for the hashes in progress.
     pub(crate) fn close(&self) {
-        for queue in [&self.for_pool, &self.for_backend, &self.for_keys] {
+        for queue in [&self.for_pool, &self.http.queue, &self.postgres.queue, &self.for_keys] {
             queue.close();
         }
         self.stop.notify_one();
@@ -215,7 +242,7 @@ impl Workers {
         let mut verdicts = Vec::<(Reply, Verdict)>::new();
         let mut batch_time = Duration::ZERO;
         loop {
-            let next = (batch_time < BATCH_TIME).then(|| self.for_pool.try_pop());
+            let next = (batch_time < BATCH_TIME).then(|| self.for_pool.try_pop(Eligible::All));
             let next = next.flatten().or_else(|| {
                 batch_time = Duration::ZERO;
                 verdicts
@@ -236,7 +263,10 @@ impl Workers {
                 Some(Err(refusal)) if refusal.is_clients_fault() => Outcome::Failure,
                 Some(Err(_)) | None => Outcome::Undecided,
             };
-            self.for_pool.finish(active, outcome, started);
+            self.for_pool.finish(active, outcome, started.elapsed());
+            if let Some((kind, lookup)) = job.lookup {
+                self.slot(kind).queue.finish(lookup, outcome, Duration::ZERO);
+            }
             batch_time += started.elapsed();
             match verdict {
                 Some(verdict) => verdicts.push((job.reply, verdict)),
@@ -256,6 +286,9 @@ impl Workers {
                 }),
                 None => Err(Refusal::WrongCredentials),
             },
+            (Check::Fetched(hash, verdict), _) if password::verify(hash, password) => {
+                return Some(verdict.clone());
+            }
             (Check::Decoy(hashes), _) => {
                 for hash in hashes {
                     std::hint::black_box(password::verify(hash, password));
@@ -272,7 +305,7 @@ impl Workers {
         Some(principal.map(|principal| Some(Box::new(principal))))
     }
 
-    // Requests to the HTTP backend and for the key set, which run on the network thread.
+    // Requests to the backends and for the key set, which run on the network thread.
 
     /// Does nothing if the thread is running.
     fn start_network(self: &Arc<Self>) -> io::Result<()> {
@@ -282,15 +315,17 @@ impl Workers {
         }
         let workers = Arc::clone(self);
         // The runtime is created on its thread, because an async caller must not drop one.
-        self.spawn("auth-http", move || {
+        self.spawn("auth-network", move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             let runtime = match builder.enable_all().build() {
                 Ok(runtime) => runtime,
-                Err(error) => return tracing::error!(%error, "cannot start the HTTP client"),
+                Err(error) => return tracing::error!(%error, "cannot start the client of the authentication backends"),
             };
             runtime.block_on(async {
                 let mut tasks = JoinSet::new();
-                tasks.spawn(Arc::clone(&workers).serve_backend_queue());
+                for kind in BackendKind::ALL {
+                    tasks.spawn(Arc::clone(&workers).serve_backend_queue(kind));
+                }
                 tasks.spawn(Arc::clone(&workers).refresh_keys());
                 tokio::select! {
                     () = workers.stop.notified() => {}
@@ -305,62 +340,111 @@ impl Workers {
         Ok(())
     }
 
-    /// Keeps up to `auth.http.max_requests` requests in progress.
-    async fn serve_backend_queue(self: Arc<Self>) {
-        let mut requests = JoinSet::<()>::new();
+    /// Keeps as many requests in progress as the backend allows.
+    async fn serve_backend_queue(self: Arc<Self>, kind: BackendKind) {
+        let slot = self.slot(kind);
+        let mut requests = JoinSet::<ActiveJob>::new();
+        let mut suspect_requests = 0;
         loop {
-            let limit = self.backend().map_or(1, |backend| backend.max_requests);
+            let limit = slot.backend().map_or(1, |backend| backend.max_requests());
             let has_room = requests.len() < limit;
+            let eligible = if suspect_requests < limit - limit / RESERVED_SHARE {
+                Eligible::All
+            } else {
+                Eligible::Trusted
+            };
             tokio::select! {
                 Some(result) = requests.join_next() => {
-                    if result.is_err() {
+                    let Ok(finished) = result else {
                         return;
-                    }
+                    };
+                    suspect_requests -= usize::from(finished.is_suspect);
                 }
-                (active, job) = self.for_backend.pop(), if has_room => {
-                    requests.spawn(Arc::clone(&self).ask_backend(active, job));
+                (active, job) = slot.queue.pop(eligible), if has_room => {
+                    suspect_requests += usize::from(active.is_suspect);
+                    let workers = Arc::clone(&self);
+                    requests.spawn(async move {
+                        workers.ask_backend(kind, active, job).await;
+                        active
+                    });
                 }
             }
         }
     }
 
-    async fn ask_backend(self: Arc<Self>, active: ActiveJob, job: Box<Job>) {
+    async fn ask_backend(self: Arc<Self>, kind: BackendKind, active: ActiveJob, mut job: Box<Job>) {
         if job.is_cancelled() {
             return;
         }
-        let Some(backend) = self.backend() else {
-            return (job.reply)(Err(Refusal::Unavailable));
+        let slot = self.slot(kind);
+        let Some(backend) = slot.backend() else {
+            return (job.reply)(Err(kind.unavailable()));
         };
         let started = Instant::now();
         let answer = backend.ask(&job.login).await;
-        let is_next_to_deny = matches!(job.check, Check::Done(Err(_)) | Check::Decoy(_));
         let outcome = match &answer {
             Ok(Answer::Allow(_)) => Outcome::Success,
-            Ok(Answer::Deny) => Outcome::Failure,
-            Ok(Answer::Pass) if is_next_to_deny => Outcome::Failure,
-            Ok(Answer::Pass) | Err(_) => Outcome::Undecided,
+            Ok(Answer::Deny) | Err(Failure::SlowQuery(_)) => Outcome::Failure,
+            Ok(Answer::Pass) if job.is_denied_if_passed_on() => Outcome::Failure,
+            Ok(Answer::Pass | Answer::Verify(..)) | Err(_) => Outcome::Undecided,
         };
-        self.for_backend.finish(active, outcome, started);
+        slot.queue.finish(active, outcome, started.elapsed());
         match answer {
             Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
-            Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
-            Ok(Answer::Pass) => self.start_check(job),
-            Err(error) => {
-                self.report_backend_error(&error);
-                (job.reply)(Err(Refusal::Unavailable));
+            Ok(Answer::Verify(hash, verdict)) => {
+                if let Err(refusal) = &verdict {
+                    self.report_backend_error(kind, &job.login, &refusal.to_string());
+                }
+                job.check = Check::Fetched(hash, verdict);
+                job.lookup = Some((kind, active));
+                self.start_check(job);
             }
+            Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
+            Ok(Answer::Pass) => {
+                if job.is_denied_if_passed_on()
+                    && let Some(hash) = backend.decoy()
+                {
+                    job.check = Check::Decoy(vec![hash]);
+                }
+                job.backends.pop_front();
+                self.start_next_step(job);
+            }
+            Err(failure) => self.on_backend_failure(kind, job, failure),
         }
     }
 
-    fn report_backend_error(&self, error: &str) {
-        let total = self.stats.http_errors.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut last_warning = self.last_warning.lock();
+    fn on_backend_failure(&self, kind: BackendKind, job: Box<Job>, failure: Failure) {
+        let queue = &self.slot(kind).queue;
+        let (refusal, error) = match failure {
+            Failure::NoConnection => return enqueue(queue, job),
+            Failure::InvalidRow(reason) => (Refusal::InvalidRow(reason), reason.to_owned()),
+            Failure::SlowQuery(error) | Failure::Other(error) => (kind.unavailable(), error),
+            Failure::Stalled(error) => {
+                for waiting in queue.take_all() {
+                    (waiting.reply)(Err(kind.unavailable()));
+                }
+                (kind.unavailable(), error)
+            }
+        };
+        self.report_backend_error(kind, &job.login, &error);
+        (job.reply)(Err(refusal));
+    }
+
+    fn report_backend_error(&self, kind: BackendKind, login: &Login, error: &str) {
+        let errors = match kind {
+            BackendKind::Http => &self.stats.http_errors,
+            BackendKind::Postgres => &self.stats.postgres_errors,
+        };
+        let total = errors.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut last_warning = self.slot(kind).last_warning.lock();
         if last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
             *last_warning = Some(Instant::now());
             tracing::warn!(
+                client = login.client_id.as_str(),
                 error,
                 total,
-                "auth.http backend failed; refusing the client"
+                "{} backend failed; refusing the client",
+                kind.section()
             );
         }
     }
@@ -381,7 +465,7 @@ impl Workers {
                 }
                 tokio::select! {
                     () = changed => {}
-                    (_, job) = self.for_keys.pop() => waiting.push(job),
+                    (_, job) = self.for_keys.pop(Eligible::All) => waiting.push(job),
                 }
                 continue;
             };
@@ -406,9 +490,23 @@ impl Workers {
             tokio::select! {
                 () = sleep(pause) => {}
                 () = changed => {}
-                (_, job) = self.for_keys.pop() => waiting.push(job),
+                (_, job) = self.for_keys.pop(Eligible::All) => waiting.push(job),
             }
         }
+    }
+}
+
+impl BackendSlot {
+    fn new() -> Self {
+        Self {
+            backend: Mutex::default(),
+            queue: Queue::new(),
+            last_warning: Mutex::default(),
+        }
+    }
+
+    fn backend(&self) -> Option<Arc<Backend>> {
+        self.backend.lock().clone()
     }
 }
 
@@ -416,12 +514,28 @@ impl Job {
     fn is_cancelled(&self) -> bool {
         self.is_wanted.strong_count() == 0
     }
+
+    /// Whether nothing that follows the current backend could admit the client.
+    fn is_denied_if_passed_on(&self) -> bool {
+        self.backends.len() == 1 && matches!(self.check, Check::Done(Err(_)) | Check::Decoy(_))
+    }
+
+    /// Approximate memory use while the job waits.
+    fn bytes(&self) -> usize {
+        let Check::Fetched(hash, Ok(Some(principal))) = &self.check else {
+            return self.login.bytes();
+        };
+        let rules = principal.grant().and_then(|grant| grant.rules.as_deref());
+        let rules = rules.unwrap_or_default().iter();
+        let rule_bytes = |rule: &Rule| size_of::<Rule>() + rule.topic.as_str().map_or(0, str::len);
+        self.login.bytes() + hash.reveal().len() + rules.map(rule_bytes).sum::<usize>()
+    }
 }
 
 fn enqueue(queue: &Queue<Box<Job>>, job: Box<Job>) {
     let name = job.login.user_name.as_deref().unwrap_or_default();
     let name = stable_hash(0, name.as_bytes());
-    let bytes = job.login.bytes();
+    let bytes = job.bytes();
     let source = job.login.address.ip().into();
     for shed in queue.push(source, Entry { name, bytes, job }) {
         (shed.reply)(Err(Refusal::Busy));
@@ -458,7 +572,7 @@ mod tests {
                 ..Login::sample(Some(user), Some(password))
             };
             let plan = Plan {
-                asks_backend: false,
+                backends: Vec::new(),
                 check: Check::Password(UserName::new(user).unwrap(), vec![self.hash.clone()]),
             };
             self.workers.submit(login, plan, reply)

@@ -103,7 +103,7 @@ impl Configurator {
         let _turn = self.quic_listeners.lock();
         let mut errors = self.plan(config).errors;
         let authenticator = &self.shared.authenticator;
-        let unusable = authenticator.check(&config.auth_jwt, &config.auth_http);
+        let unusable = authenticator.check(config.auth_sections());
         errors.extend(unusable.into_iter().map(StartError::from));
         errors
     }
@@ -166,7 +166,7 @@ impl Configurator {
         *shared.auth.write() = config.auth.clone();
         shared.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
         let authenticator = &shared.authenticator;
-        let unusable = authenticator.configure(&config.auth_jwt, &config.auth_http);
+        let unusable = authenticator.configure(config.auth_sections());
         errors.extend(unusable.into_iter().map(StartError::from));
 
         self.free_ports(&closed, &changes, quic);

@@ -41,7 +41,7 @@ pub struct Broker {
 impl Broker {
     /// Checks that the keys and certificates named in `config` can be loaded. Binds nothing.
     pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
-        first_error(Authenticator::default().check(&config.auth_jwt, &config.auth_http))?;
+        first_error(Authenticator::default().check(config.auth_sections()))?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
         }

@@ -175,7 +175,7 @@ impl SteppedReactor {
 pub(super) fn open_without_sockets(shared: &Shared) -> Result<(), StartError> {
     let config = &shared.config;
     let authenticator = &shared.authenticator;
-    first_error(authenticator.configure(&config.auth_jwt, &config.auth_http))?;
+    first_error(authenticator.configure(config.auth_sections()))?;
     for listener in &config.listeners {
         let index = shared.listeners.add(Listener::new(listener.clone())?);
         authenticator.set_chain(index, config.chain(listener));

@@ -145,6 +145,7 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         auth: layers.extract("auth")?,
         auth_jwt: layers.extract("auth.jwt")?,
         auth_http: layers.extract("auth.http")?,
+        auth_postgres: layers.extract("auth.postgres")?,
         admin: layers.extract("admin")?,
         log: layers.extract("log")?,
     })

@@ -1,4 +1,4 @@
-//! The `[auth]`, `[auth.jwt]` and `[auth.http]` sections.
+//! The `[auth]`, `[auth.jwt]`, `[auth.http]` and `[auth.postgres]` sections.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use toml::{Table, Value};
 
 use super::declare::section;
 use crate::diagnostics::{ConfigError, Problem};
+use crate::value::host_port::HostPort;
 use crate::value::human_duration::HumanDuration;
 use crate::value::secret::{REDACTED, Secret};
 use crate::value::server_url::ServerUrl;
@@ -22,9 +23,9 @@ section! {
     #[derive(PartialEq, Eq)]
     pub struct AuthConfig {
         /// Whether clients may connect without credentials: true, false or "auto". With "auto",
-        /// they may until the cluster's first user is added, and not at all if auth.file, auth.jwt
-        /// or auth.http is configured, or on a listener that verifies client certificates or names
-        /// its authenticators.
+        /// they may until the cluster's first user is added, and not at all if auth.file, auth.jwt,
+        /// auth.http or auth.postgres is configured, or on a listener that verifies client
+        /// certificates or names its authenticators.
         #[key(boolean_or_auto(), default = "auto", live = true)]
         pub allow_anonymous: Option<bool>,
 
@@ -202,6 +203,95 @@ section! {
     }
 }
 
+section! {
+    /// Users and ACL rules in PostgreSQL, compatible with EMQX's tables. Setting servers enables
+    /// it. The queries run at each login, and may use the placeholders of auth.http, which are
+    /// sent as bound parameters.
+    #[derive(PartialEq, Eq)]
+    pub struct PostgresAuthConfig {
+        /// Addresses of the database, as HOST:PORT, which are tried in order. A standby or a
+        /// pooler in transaction mode will do. Empty by default.
+        #[key(list("server", parsed::<HostPort>()), example = ["db.example.com:5432"])]
+        pub servers: Vec<HostPort>,
+
+        /// Name of the database. By default, it is the user name.
+        #[key(string(non_empty).optional(), example = "mqtt")]
+        pub database: Option<String>,
+
+        /// The role with which the node logs in to the database.
+        #[key(string(non_empty), default = "quorate")]
+        pub username: String,
+
+        /// Password of that role, or file:///path to read it from a file. Unset by default.
+        #[key(secret().optional(), example = "file:///etc/quorate/db.password", sealed = true)]
+        pub password: Option<Secret>,
+
+        /// Query for a client's password_hash, and optionally its salt and is_superuser. Only the
+        /// first row counts. Without a row, the next authenticator decides.
+        #[key(
+            string(non_empty).optional(),
+            example = "SELECT password_hash, salt FROM mqtt_user WHERE username = ${username}"
+        )]
+        pub user_query: Option<String>,
+
+        /// Query for a client's rules, as rows of permission, action and topic, and optionally qos
+        /// and retain. They come before the cluster's rules, and what neither allows is denied. By
+        /// default, only the cluster's rules apply.
+        #[key(
+            string(non_empty).optional(),
+            example = "SELECT * FROM mqtt_acl WHERE username = ${username} ORDER BY id"
+        )]
+        pub acl_query: Option<String>,
+
+        /// How password_hash was computed: "plain", "md5", "sha", "sha256", "sha512", "pbkdf2" or
+        /// "bcrypt". Required.
+        #[key(one_of(HashAlgorithm::ALL, HashAlgorithm::as_str).optional(), example = "sha256")]
+        pub algorithm: Option<HashAlgorithm>,
+
+        /// Whether the salt is a "prefix" or a "suffix" of the password, or "disable". Required
+        /// unless the algorithm is "pbkdf2" or "bcrypt".
+        #[key(one_of(SaltPosition::ALL, SaltPosition::as_str).optional(), example = "suffix")]
+        pub salt_position: Option<SaltPosition>,
+
+        /// The hash function of "pbkdf2", which requires it: "md5", "sha", "sha224", "sha256",
+        /// "sha384" or "sha512".
+        #[key(one_of(Pbkdf2Mac::ALL, Pbkdf2Mac::as_str).optional(), example = "sha256")]
+        pub mac: Option<Pbkdf2Mac>,
+
+        /// The iteration count of "pbkdf2", which requires it.
+        #[key(integer(1..=2_000_000).optional(), example = 4096)]
+        pub iterations: Option<u32>,
+
+        /// Time allowed for both queries, including connecting. After it, the client is refused.
+        #[key(duration(), default = "5s")]
+        pub timeout: HumanDuration,
+
+        /// Maximum number of connections from this node. Each serves one login per round trip, and
+        /// further logins wait.
+        #[key(integer(1..=1024), default = 24)]
+        pub max_connections: u16,
+
+        /// Whether to use TLS: "disable", "prefer", "require" or "verify-full". Only the last
+        /// verifies the server. Setting ca implies it.
+        #[key(one_of(SslMode::ALL, SslMode::as_str), default = "prefer")]
+        pub sslmode: SslMode,
+
+        /// PEM file with the CA certificates that verify the database. By default, "verify-full"
+        /// uses the system's root certificates.
+        #[key(path().optional(), example = "/etc/quorate/db-ca.pem")]
+        pub ca: Option<PathBuf>,
+
+        /// PEM file with the client certificate to present to the database. Requires
+        /// auth.postgres.key. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/db-client.pem")]
+        pub cert: Option<PathBuf>,
+
+        /// PEM file with the private key of auth.postgres.cert. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/db-client.key")]
+        pub key: Option<PathBuf>,
+    }
+}
+
 keywords! {
     pub enum DenyAction {
         Ignore = "ignore",
@@ -216,6 +306,7 @@ keywords! {
         Password = "password",
         Jwt = "jwt",
         Http = "http",
+        Postgres = "postgres",
     }
 }
 
@@ -230,6 +321,53 @@ keywords! {
     pub enum HttpMethod {
         Get = "get",
         Post = "post",
+    }
+}
+
+keywords! {
+    /// The `name` in EMQX's `password_hash_algorithm`.
+    pub enum HashAlgorithm {
+        Plain = "plain",
+        Md5 = "md5",
+        Sha1 = "sha",
+        Sha256 = "sha256",
+        Sha512 = "sha512",
+        Pbkdf2 = "pbkdf2",
+        Bcrypt = "bcrypt",
+    }
+}
+
+keywords! {
+    pub enum SaltPosition {
+        Prefix = "prefix",
+        Suffix = "suffix",
+        Disable = "disable",
+    }
+}
+
+keywords! {
+    pub enum Pbkdf2Mac {
+        Md5 = "md5",
+        Sha1 = "sha",
+        Sha224 = "sha224",
+        Sha256 = "sha256",
+        Sha384 = "sha384",
+        Sha512 = "sha512",
+    }
+}
+
+keywords! {
+    pub enum SslMode {
+        Disable = "disable",
+        Prefer = "prefer",
+        Require = "require",
+        VerifyFull = "verify-full",
+    }
+}
+
+impl PostgresAuthConfig {
+    pub const fn is_enabled(&self) -> bool {
+        !self.servers.is_empty()
     }
 }
 

@@ -94,8 +94,9 @@ section! {
         pub proxy_protocol: bool,
 
         /// The authenticators that a client's credentials pass through, in order: any of
-        /// "certificate", "password", "jwt" and "http". By default, these are certificate if the
-        /// listener verifies client certificates, password, and jwt and http if configured.
+        /// "certificate", "password", "jwt", "http" and "postgres". By default, these are
+        /// certificate if the listener verifies client certificates, password, and the other three
+        /// if configured.
         #[key(
             list("authenticator", one_of(AuthMethod::ALL, AuthMethod::as_str)),
             example = ["jwt", "password"]

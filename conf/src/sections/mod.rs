@@ -35,6 +35,7 @@ pub struct Config {
     pub auth: auth::AuthConfig,
     pub auth_jwt: auth::JwtConfig,
     pub auth_http: auth::HttpAuthConfig,
+    pub auth_postgres: auth::PostgresAuthConfig,
     pub admin: admin::AdminConfig,
     pub log: log::LogConfig,
 }
@@ -56,6 +57,11 @@ impl Config {
         for file in [
             &jwt.ca, &jwt.cert, &jwt.key, &http.ca, &http.cert, &http.key,
         ] {
+            files.extend(file.as_deref());
+        }
+        let postgres = &self.auth_postgres;
+        files.extend(postgres.password.iter().filter_map(|secret| secret.file()));
+        for file in [&postgres.ca, &postgres.cert, &postgres.key] {
             files.extend(file.as_deref());
         }
         files

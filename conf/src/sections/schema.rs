@@ -34,6 +34,7 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of::<auth::AuthConfig>("auth", Roles::Replicant),
         Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant).live(),
         Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant).live(),
+        Section::of::<auth::PostgresAuthConfig>("auth.postgres", Roles::Replicant).live(),
         Section::of::<admin::AdminConfig>("admin", Roles::Both),
         Section::of::<log::LogConfig>("log", Roles::Both),
     ]

@@ -94,6 +94,51 @@ fn secrets_are_redacted() {
     assert!(fixture.warnings()[0].contains("a short secret"));
 }
 
+const POSTGRES: [&str; 3] = [
+    "auth.postgres.servers=localhost:5432",
+    "auth.postgres.user_query=SELECT 1",
+    "auth.postgres.algorithm=bcrypt",
+];
+
+#[test]
+fn incomplete_database_settings_are_rejected() {
+    for (settings, expected) in [
+        (&POSTGRES[1..], "set auth.postgres.servers"),
+        (&POSTGRES[..1], "requires auth.postgres.user_query"),
+        (&POSTGRES[..2], "requires auth.postgres.algorithm"),
+    ] {
+        let problems = with_flags(settings).problems().join("\n");
+        assert!(problems.contains(expected), "{problems}");
+    }
+    for (algorithm, key) in [
+        ("sha256", "salt_position"),
+        ("pbkdf2", "mac"),
+        ("pbkdf2", "iterations"),
+    ] {
+        let setting = format!("auth.postgres.algorithm={algorithm}");
+        let problems = with_flags(&POSTGRES[..2]).set(&setting).problems().concat();
+        let expected = format!("requires auth.postgres.{key}");
+        assert!(problems.contains(&expected), "{problems}");
+    }
+    let named = fixture().set("listeners.tcp.default.authenticators=postgres");
+    assert!(named.problems()[0].contains("set auth.postgres.servers"));
+}
+
+#[test]
+fn unverified_remote_database_causes_a_warning() {
+    for (server, sslmode, expected) in [
+        ("db:5432", "require", true),
+        ("db:5432", "verify-full", false),
+        ("[::1]:5432", "disable", false),
+    ] {
+        let fixture = with_flags(&POSTGRES[1..])
+            .set(&format!("auth.postgres.servers={server}"))
+            .set(&format!("auth.postgres.sslmode={sslmode}"));
+        let warnings = fixture.warnings().concat();
+        assert_eq!(warnings.contains("forge"), expected, "{server} {sslmode}");
+    }
+}
+
 #[test]
 fn origins_are_normalised() {
     let setting = "listeners.ws.a.allowed_origins=https://App.Example:443/,http://a:8080";

@@ -24,6 +24,7 @@ export const AUTHENTICATOR_LABELS = {
   password: 'Password',
   jwt: 'JWT',
   http: 'HTTP backend',
+  postgres: 'PostgreSQL',
 };
 
 /**
@@ -77,14 +78,15 @@ function parse(value) {
 }
 
 /**
- * Returns which of `jwt` and `http` are configured.
+ * Returns which of `jwt`, `http` and `postgres` are configured.
  *
  * @param {Section} auth
  */
 export function externalAuthenticators(auth) {
   const sources = ['secret', 'extra_secrets', 'public_key', 'extra_public_keys', 'jwks_url'];
   const hasJwtKey = sources.some((key) => auth[`jwt.${key}`]?.length > 0);
-  return [hasJwtKey && 'jwt', auth['http.url'] && 'http'].filter(Boolean);
+  const hasDatabase = auth['postgres.servers']?.length > 0;
+  return [hasJwtKey && 'jwt', auth['http.url'] && 'http', hasDatabase && 'postgres'].filter(Boolean);
 }
 
 /**

@@ -42,7 +42,7 @@ const AUTHENTICATORS = {
   },
   password: {
     purpose:
-      'Checks the password of a user that the cluster stores, and leaves an unknown name to the next authenticator. It also offers SCRAM-SHA-256, unless the HTTP backend comes before it.',
+      'Checks the password of a user that the cluster stores, and leaves an unknown name to the next authenticator. It also offers SCRAM-SHA-256, unless the HTTP backend or PostgreSQL comes before it.',
     setup: 'To enable it, add a user on the Users page, or run `quorate user add NAME`.',
     keys: { file: 'Access file' },
   },
@@ -74,6 +74,22 @@ const AUTHENTICATORS = {
       'http.max_requests': 'Concurrent requests',
     },
   },
+  postgres: {
+    purpose:
+      'Looks up the password hash and the rules of a client in your database, and leaves an unknown name to the next authenticator. If the database fails, the client is refused.',
+    setup: 'To enable it, set `servers`, `user_query` and `algorithm` in `[auth.postgres]`.',
+    keys: {
+      'postgres.servers': 'Servers',
+      'postgres.database': 'Database',
+      'postgres.username': 'Role',
+      'postgres.user_query': 'User query',
+      'postgres.acl_query': 'Rule query',
+      'postgres.algorithm': 'Hash algorithm',
+      'postgres.salt_position': 'Salt position',
+      'postgres.timeout': 'Timeout',
+      'postgres.max_connections': 'Connections',
+    },
+  },
 };
 
 /**
@@ -93,6 +109,18 @@ const OPTIONAL_KEYS = {
     'claims',
   ],
   http: ['url', 'headers', 'body', 'ca', 'cert', 'key'],
+  postgres: [
+    'servers',
+    'database',
+    'password',
+    'user_query',
+    'acl_query',
+    'algorithm',
+    'salt_position',
+    'mac',
+    'iterations',
+    'ca',
+  ],
 };
 
 /** @type {TableSpec<Listener & {node: string}>} */
@@ -127,6 +155,7 @@ const LOGINS = {
     loginColumn('Failed', 'failed'),
     loginColumn('Being checked', 'pending'),
     loginColumn('HTTP backend errors', 'http_errors'),
+    loginColumn('PostgreSQL errors', 'postgres_errors'),
     loginColumn('Key set errors', 'jwks_errors'),
   ],
 };

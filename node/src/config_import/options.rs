@@ -100,7 +100,7 @@ const GROUPS: &[OptionGroup] = &[
     optional(
         General,
         "auth_opt_* plugin_opt_* auth_plugin_deny_special_chars plugin_load",
-        "Quorate has no plugins",
+        "Quorate has no plugins; see auth.http and auth.postgres",
     ),
     optional(
         General,

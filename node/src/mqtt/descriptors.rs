@@ -96,6 +96,9 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
     if config.auth_http.url.is_some() {
         reserve += u64::from(config.auth_http.max_requests);
     }
+    if config.auth_postgres.is_enabled() {
+        reserve += u64::from(config.auth_postgres.max_connections);
+    }
     if config.node.roles.is_core() {
         reserve += PER_SHARD * u64::from(shards);
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
-use quorate_conf::{Config, HttpAuthConfig, JwtConfig};
+use quorate_conf::{Config, HttpAuthConfig, JwtConfig, PostgresAuthConfig};
 use quorate_transport::sleep_aligned;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
@@ -67,6 +67,7 @@ pub(crate) async fn serve(
         listeners: Vec::new(),
         auth_jwt: JwtConfig::default(),
         auth_http: HttpAuthConfig::default(),
+        auth_postgres: PostgresAuthConfig::default(),
         ..BrokerConfig::new(&live_config.get().config, random_seed())
     };
     tracing::info!(max_descriptors, "file descriptors available to clients");

@@ -10,14 +10,15 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("model", ""),
     ("sync", ""),
     ("outbound", ""),
+    ("postgres", ""),
     ("mqtt", "model"),
     ("client", "model mqtt"),
     ("rules", "model"),
-    ("connectors", "model mqtt conf client rules"),
+    ("connectors", "model postgres mqtt conf client rules"),
     ("raft-store", "model"),
     ("transport", "model"),
     ("conf", "model"),
-    ("auth", "model conf"),
+    ("auth", "model postgres conf"),
     ("listener", "model mqtt conf"),
     ("admin", ""),
     ("discovery", "model conf"),
@@ -70,6 +71,8 @@ const CONFINED: &[(&str, &str)] = &[
     // Only `outbound` has an HTTP client; the others have servers.
     ("hyper", "outbound admin test-support"),
     ("rustls-native-certs", "outbound"),
+    // Only `postgres` opens connections to PostgreSQL.
+    ("tokio-postgres-rustls", "postgres"),
 ];
 
 /// Crates without clocks, randomness, I/O or tasks, and the external crates that provide those.

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use csv::{Position, ReaderBuilder, StringRecord, Trim};
-use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use data_encoding::HEXLOWER_PERMISSIVE;
+use quorate_conf::SaltPosition;
 use serde_json::Value;
 
 use super::{ImportError, ImportedSecret, ImportedUser, UserList, without_bom};
+use crate::password::{encode_digest, encode_pbkdf2};
 
 const FIELDS: &str =
     "`user_id`, either `password` or `password_hash` and `salt`, and optionally `is_superuser`";
@@ -21,13 +23,6 @@ enum Algorithm {
     Digest(&'static str, Option<SaltPosition>),
     Pbkdf2 { mac: &'static str, iterations: u32 },
     Bcrypt,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SaltPosition {
-    Prefix,
-    Suffix,
-    Disable,
 }
 
 /// One user as the file has it. A missing field is empty.
@@ -90,10 +85,15 @@ impl EmqxHashing {
             "pbkdf2" => Algorithm::Pbkdf2 {
                 mac: match mac {
                     Some("sha" | "sha1") => "sha1",
+                    Some("md5") => "md5",
+                    Some("sha224") => "sha224",
                     Some("sha256") => "sha256",
                     Some("sha384") => "sha384",
                     Some("sha512") => "sha512",
-                    _ => return Err("pbkdf2 needs --mac sha, sha256, sha384 or sha512".to_owned()),
+                    _ => {
+                        let names = "md5, sha, sha224, sha256, sha384 or sha512";
+                        return Err(format!("pbkdf2 needs --mac {names}"));
+                    }
                 },
                 iterations: iterations
                     .filter(|count| *count > 0)
@@ -133,11 +133,9 @@ impl<'a> Record<'a> {
             _ => return Err("a user cannot have both `password` and `password_hash`".to_owned()),
         };
         let is_bcrypt = hash.starts_with("$2");
-        // EMQX hashes the salt as text, although it looks like hex.
-        let base64 = |salt: &str| BASE64.encode(salt.as_bytes());
-        let digest = || match HEXLOWER_PERMISSIVE.decode(hash.as_bytes()) {
-            Ok(bytes) => Ok(BASE64.encode(&bytes)),
-            Err(_) => Err("`password_hash` is not hexadecimal; check --algorithm"),
+        let digest = || {
+            let bytes = HEXLOWER_PERMISSIVE.decode(hash.as_bytes());
+            bytes.map_err(|_| "`password_hash` is not hexadecimal; check --algorithm")
         };
         let encoded = match hashing.map(|hashing| hashing.0) {
             None | Some(Algorithm::Bcrypt) if is_bcrypt => return ImportedSecret::hash(hash),
@@ -149,38 +147,32 @@ impl<'a> Record<'a> {
                 return Err("`password_hash` is not a bcrypt hash; check --algorithm".to_owned());
             }
             Some(Algorithm::Plain(position)) => {
-                let (prefix, suffix) = self.salts(position)?;
-                let password = hash.strip_prefix(prefix);
-                let password = password.and_then(|rest| rest.strip_suffix(suffix));
+                let password = match self.salt_position(position)? {
+                    SaltPosition::Prefix => hash.strip_prefix(self.salt),
+                    SaltPosition::Suffix => hash.strip_suffix(self.salt),
+                    SaltPosition::Disable => Some(hash),
+                };
                 let password =
                     password.ok_or("the password lacks its salt; check --salt-position")?;
                 return ImportedSecret::cleartext(password);
             }
-            Some(Algorithm::Digest(name, position)) => match self.salts(position)? {
-                (salt, "") => format!("$digest${name}$prefix${}${}", base64(salt), digest()?),
-                (_, salt) => format!("$digest${name}$suffix${}${}", base64(salt), digest()?),
-            },
+            Some(Algorithm::Digest(name, position)) => {
+                encode_digest(name, self.salt_position(position)?, self.salt, &digest()?)
+            }
             Some(Algorithm::Pbkdf2 { mac, iterations }) => {
-                format!(
-                    "$pbkdf2${mac}${iterations}${}${}",
-                    base64(self.salt),
-                    digest()?
-                )
+                encode_pbkdf2(mac, iterations, self.salt, &digest()?)
             }
         };
         ImportedSecret::hash(&encoded).map_err(|error| format!("{error} (is --algorithm correct?)"))
     }
 
-    /// The text before and after the password. The position has no default, because EMQX's
-    /// configuration file and its dashboard have different ones.
-    fn salts(&self, position: Option<SaltPosition>) -> Result<(&'a str, &'a str), &'static str> {
+    /// The position has no default, because EMQX's configuration file and its dashboard have
+    /// different ones.
+    fn salt_position(&self, position: Option<SaltPosition>) -> Result<SaltPosition, &'static str> {
         match position {
-            Some(SaltPosition::Prefix) => Ok((self.salt, "")),
-            Some(SaltPosition::Suffix) => Ok(("", self.salt)),
-            None if !self.salt.is_empty() => {
-                Err("the user has a salt; pass --salt-position prefix, suffix or disable")
-            }
-            Some(SaltPosition::Disable) | None => Ok(("", "")),
+            Some(position) => Ok(position),
+            None if self.salt.is_empty() => Ok(SaltPosition::Disable),
+            None => Err("the user has a salt; pass --salt-position prefix, suffix or disable"),
         }
     }
 }

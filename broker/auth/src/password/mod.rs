@@ -16,7 +16,9 @@ mod schemes;
 #[cfg(test)]
 mod tests;
 
+use data_encoding::BASE64;
 pub(crate) use keys::{Digest, ScramKeys};
+use quorate_conf::SaltPosition;
 use quorate_model::access::{PasswordHash, UserName};
 use quorate_model::ids::ClusterId;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -76,6 +78,30 @@ pub fn hash_like(previous: &PasswordHash, password: &[u8]) -> Result<PasswordHas
 /// Validates an encoded hash, including its cost: any client can make a node compute it.
 pub fn parse(text: &str) -> Result<PasswordHash, HashError> {
     Hash::parse(text).map(|_| PasswordHash::new(text))
+}
+
+/// Encodes one of EMQX's digests for [`parse`].
+pub(crate) fn encode_digest(
+    algorithm: &str,
+    position: SaltPosition,
+    salt: &str,
+    digest: &[u8],
+) -> String {
+    let (position, salt) = match position {
+        SaltPosition::Suffix if !salt.is_empty() => ("suffix", salt),
+        SaltPosition::Prefix | SaltPosition::Suffix => ("prefix", salt),
+        SaltPosition::Disable => ("prefix", ""),
+    };
+    let salt = BASE64.encode(salt.as_bytes());
+    let digest = BASE64.encode(digest);
+    format!("$digest${algorithm}${position}${salt}${digest}")
+}
+
+/// Encodes one of EMQX's derived keys for [`parse`].
+pub(crate) fn encode_pbkdf2(mac: &str, iterations: u32, salt: &str, key: &[u8]) -> String {
+    let salt = BASE64.encode(salt.as_bytes());
+    let key = BASE64.encode(key);
+    format!("$pbkdf2${mac}${iterations}${salt}${key}")
 }
 
 /// Whether `password` matches. An invalid hash matches nothing. This can block for seconds.

@@ -3,12 +3,14 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
+use ::pbkdf2::pbkdf2_hmac;
 use argon2::Argon2;
 use data_encoding::{BASE64, BASE64_NOPAD, Encoding};
 use md5::{Digest as _, Md5};
 use parking_lot::{Condvar, Mutex};
 use quorate_model::limits::MAX_PASSWORD_HASH_BYTES;
 use ring::{digest, pbkdf2};
+use sha2::Sha224;
 use thiserror::Error;
 
 use super::keys::{Digest, ITERATIONS, ScramKeys, is_equal};
@@ -60,7 +62,7 @@ pub(super) enum Hash<'a> {
     },
     Pbkdf2 {
         name: &'static str,
-        algorithm: pbkdf2::Algorithm,
+        prf: Prf,
         iterations: NonZeroU32,
         salt: Vec<u8>,
         expected: Vec<u8>,
@@ -71,6 +73,14 @@ pub(super) enum Hash<'a> {
         expected: Vec<u8>,
     },
     Bcrypt(&'a str),
+}
+
+/// The pseudorandom function of PBKDF2.
+#[derive(Clone, Copy)]
+pub(super) enum Prf {
+    Ring(pbkdf2::Algorithm),
+    HmacMd5,
+    HmacSha224,
 }
 
 impl<'a> Hash<'a> {
@@ -137,16 +147,18 @@ impl<'a> Hash<'a> {
         key: &str,
         key_bytes: RangeInclusive<usize>,
     ) -> Result<Self, HashError> {
-        let (name, algorithm) = match mac {
-            "sha1" => ("pbkdf2-sha1", pbkdf2::PBKDF2_HMAC_SHA1),
-            "sha256" => ("pbkdf2-sha256", pbkdf2::PBKDF2_HMAC_SHA256),
-            "sha384" => ("pbkdf2-sha384", pbkdf2::PBKDF2_HMAC_SHA384),
-            "sha512" => ("pbkdf2-sha512", pbkdf2::PBKDF2_HMAC_SHA512),
+        let (name, prf) = match mac {
+            "md5" => ("pbkdf2-md5", Prf::HmacMd5),
+            "sha224" => ("pbkdf2-sha224", Prf::HmacSha224),
+            "sha1" => ("pbkdf2-sha1", Prf::Ring(pbkdf2::PBKDF2_HMAC_SHA1)),
+            "sha256" => ("pbkdf2-sha256", Prf::Ring(pbkdf2::PBKDF2_HMAC_SHA256)),
+            "sha384" => ("pbkdf2-sha384", Prf::Ring(pbkdf2::PBKDF2_HMAC_SHA384)),
+            "sha512" => ("pbkdf2-sha512", Prf::Ring(pbkdf2::PBKDF2_HMAC_SHA512)),
             _ => return Err(HashError::UnknownFormat),
         };
         Ok(Self::Pbkdf2 {
             name,
-            algorithm,
+            prf,
             iterations: iterations(count, 1)?,
             salt: decode("salt", &BASE64, salt, 0..=MAX_PASSWORD_HASH_BYTES)?,
             expected: decode("digest", &BASE64, key, key_bytes)?,
@@ -202,18 +214,32 @@ impl<'a> Hash<'a> {
                 }
             }
             Self::Pbkdf2 {
-                algorithm,
+                prf,
                 iterations,
                 salt,
                 expected,
                 ..
-            } => pbkdf2::verify(algorithm, iterations, &salt, password, &expected).is_ok(),
+            } => {
+                let mut key = vec![0; expected.len()];
+                prf.derive(iterations, &salt, password, &mut key);
+                is_equal(&key, &expected)
+            }
             Self::Argon2 {
                 params,
                 salt,
                 expected,
             } => verify_argon2(params, password, &salt, &expected),
             Self::Bcrypt(text) => bcrypt::verify(password, text).unwrap_or(false),
+        }
+    }
+}
+
+impl Prf {
+    fn derive(self, iterations: NonZeroU32, salt: &[u8], password: &[u8], key: &mut [u8]) {
+        match self {
+            Self::Ring(algorithm) => pbkdf2::derive(algorithm, iterations, salt, password, key),
+            Self::HmacMd5 => pbkdf2_hmac::<Md5>(password, salt, iterations.get(), key),
+            Self::HmacSha224 => pbkdf2_hmac::<Sha224>(password, salt, iterations.get(), key),
         }
     }
 }

@@ -6,15 +6,17 @@ use super::Findings;
 use crate::diagnostics::Problem;
 use crate::load::secrets::{read_secret, resolve_secret};
 use crate::sections::Config;
-use crate::sections::auth::AuthMethod;
+use crate::sections::auth::{AuthMethod, HashAlgorithm, PostgresAuthConfig, SslMode};
 use crate::sections::listeners::{Listener, Verify};
 use crate::sections::mqtt::MqttConfig;
+use crate::value::host_port::HostPort;
 use crate::value::listener_id::ListenerKind;
 
 /// The minimum of RFC 7518 for HS256.
 const MIN_JWT_SECRET_BYTES: usize = 32;
 const JWT_KEY_HINT: &str = "set auth.jwt.secret, auth.jwt.public_key or auth.jwt.jwks_url";
 const HTTP_URL_HINT: &str = "set auth.http.url";
+const POSTGRES_SERVERS_HINT: &str = "set auth.postgres.servers";
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_mqtt(&config.mqtt, findings);
@@ -23,6 +25,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
         check_authenticators(config, listener, findings);
     }
     check_authentication(config, findings);
+    check_postgres(&config.auth_postgres, findings);
     check_implicit_plaintext(&config.listeners.enabled, findings);
 }
 
@@ -43,6 +46,7 @@ pub(super) fn check_files(config: &Config, findings: &mut Findings<'_>) {
     }
     let jwt = &config.auth_jwt;
     let http = &config.auth_http;
+    let postgres = &config.auth_postgres;
     for (key, file) in [
         ("auth.file", &config.auth.file),
         ("auth.jwt.ca", &jwt.ca),
@@ -51,6 +55,9 @@ pub(super) fn check_files(config: &Config, findings: &mut Findings<'_>) {
         ("auth.http.ca", &http.ca),
         ("auth.http.cert", &http.cert),
         ("auth.http.key", &http.key),
+        ("auth.postgres.ca", &postgres.ca),
+        ("auth.postgres.cert", &postgres.cert),
+        ("auth.postgres.key", &postgres.key),
     ] {
         if let Some(file) = file {
             findings.require_readable(key, file);
@@ -59,7 +66,9 @@ pub(super) fn check_files(config: &Config, findings: &mut Findings<'_>) {
     for (key, file) in jwt.public_keys() {
         findings.require_readable(key, file);
     }
-    for (key, secret) in jwt.secrets() {
+    let password = postgres.password.iter();
+    let password = password.map(|secret| ("auth.postgres.password", secret));
+    for (key, secret) in jwt.secrets().chain(password) {
         match read_secret("secret", secret.reveal()) {
             Ok((_, warning)) => findings.warnings.extend(warning),
             Err(problem) => findings.errors.push(problem.at(key, findings.origins)),
@@ -147,6 +156,7 @@ fn check_authenticators(config: &Config, listener: &Listener, findings: &mut Fin
             AuthMethod::Certificate if !gets_certificates => "set client_ca on a TLS listener",
             AuthMethod::Jwt if !config.auth_jwt.is_enabled() => JWT_KEY_HINT,
             AuthMethod::Http if config.auth_http.url.is_none() => HTTP_URL_HINT,
+            AuthMethod::Postgres if !config.auth_postgres.is_enabled() => POSTGRES_SERVERS_HINT,
             _ => continue,
         };
         let message = format!("the authenticator `{}` is not configured", method.as_str());
@@ -204,6 +214,49 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
             "auth.jwt.jwks_url",
             "tokens that the provider issued for other applications are accepted too",
             "set auth.jwt.audience",
+        );
+    }
+}
+
+fn check_postgres(postgres: &PostgresAuthConfig, findings: &mut Findings<'_>) {
+    findings.require_both_or_neither("auth.postgres.cert", "auth.postgres.key");
+    if !postgres.is_enabled() {
+        if *postgres != PostgresAuthConfig::default() {
+            let problem = Problem::new("there is no database to ask").for_key("auth.postgres");
+            findings.errors.push(problem.with_hint(POSTGRES_SERVERS_HINT));
+        }
+        return;
+    }
+    // The hashes do not say how they were computed. EMQX's configuration file and its dashboard
+    // have different defaults, so any default here would refuse some operator's clients.
+    let mut required = vec![
+        ("user_query", postgres.user_query.is_some()),
+        ("algorithm", postgres.algorithm.is_some()),
+    ];
+    match postgres.algorithm {
+        None | Some(HashAlgorithm::Bcrypt) => {}
+        Some(HashAlgorithm::Pbkdf2) => required.extend([
+            ("mac", postgres.mac.is_some()),
+            ("iterations", postgres.iterations.is_some()),
+        ]),
+        Some(_) => required.push(("salt_position", postgres.salt_position.is_some())),
+    }
+    for (name, _) in required.into_iter().filter(|(_, is_set)| !is_set) {
+        let message = format!("also requires auth.postgres.{name}");
+        let hint = "EMQX's authenticator has these in `query` and `password_hash_algorithm`";
+        findings.reject("auth.postgres.servers", &message, hint);
+    }
+    let has_tls_files = postgres.ca.is_some() || postgres.cert.is_some();
+    if postgres.sslmode == SslMode::Disable && has_tls_files {
+        let message = "`disable` contradicts auth.postgres.ca and auth.postgres.cert";
+        findings.reject("auth.postgres.sslmode", message, "remove one or the other");
+    }
+    let is_verified = postgres.sslmode == SslMode::VerifyFull || postgres.ca.is_some();
+    if !is_verified && !postgres.servers.iter().all(HostPort::is_loopback) {
+        findings.warn(
+            "auth.postgres.servers",
+            "anyone on the network path can forge users and rules",
+            "set auth.postgres.ca, or auth.postgres.sslmode to verify-full",
         );
     }
 }

@@ -228,6 +228,7 @@ fn check_secret_files(config: &Config, findings: &mut Findings<'_>) {
     let mut files: BTreeSet<_> = tls.map(|tls| &tls.key).collect();
     files.extend(config.transport.key.iter().chain(&config.auth.file));
     files.extend(config.auth_jwt.key.iter().chain(&config.auth_http.key));
+    files.extend(&config.auth_postgres.key);
     if let Discovery::Etcd(etcd) = &config.discovery {
         files.extend(etcd.key.iter());
     }

@@ -1,5 +1,6 @@
 //! Decides by its SQLSTATE what an error blames.
 
+use quorate_postgres::is_out_of_connections;
 use tokio_postgres::Error;
 use tokio_postgres::error::DbError;
 
@@ -54,8 +55,7 @@ fn reason(code: &str, message: &str) -> String {
 fn fault_of(error: &DbError) -> Fault {
     match error.code().code() {
         NO_PRIVILEGE if error.routine() == Some("ExecWithCheckOptions") => Fault::Rejected,
-        // PgBouncer has one code for all its errors.
-        "08P01" if error.message().contains("no more connections") => Fault::Overloaded,
+        _ if is_out_of_connections(error) => Fault::Overloaded,
         code => fault_of_code(code),
     }
 }

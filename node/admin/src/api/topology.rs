@@ -134,6 +134,9 @@ pub struct LoginCounts {
     pub http_errors: u64,
     /// Failed fetches of the JWT key set.
     pub jwks_errors: u64,
+    /// Failed lookups of users in PostgreSQL.
+    #[serde(default)]
+    pub postgres_errors: u64,
 }
 
 /// An MQTT listener.

@@ -702,15 +702,16 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
     );
     scrape.gauge(
         "quorate_authentication_pending",
-        "Logins that are waiting for a password check, a token check or the HTTP backend.",
+        "Logins that are waiting for a password check, a token check or a backend.",
         broker.logins.pending.load(Relaxed),
     );
     scrape.family(
         "quorate_authentication_backend_errors_total",
-        "Total failed requests to the HTTP backend and to the JWKS server, by backend.",
+        "Total failed requests to the HTTP backend, PostgreSQL and the JWKS server, by backend.",
         [
             ("http", broker.logins.http_errors.load(Relaxed)),
             ("jwks", broker.logins.jwks_errors.load(Relaxed)),
+            ("postgres", broker.logins.postgres_errors.load(Relaxed)),
         ]
         .map(|(backend, count)| ([("backend", backend)], ConstCounter::new(count))),
     );

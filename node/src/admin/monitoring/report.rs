@@ -211,6 +211,7 @@ fn broker_details(broker: &BrokerAdmin) -> BrokerDetails {
             failed: metrics.unauthenticated.load(Relaxed),
             http_errors: metrics.logins.http_errors.load(Relaxed),
             jwks_errors: metrics.logins.jwks_errors.load(Relaxed),
+            postgres_errors: metrics.logins.postgres_errors.load(Relaxed),
         },
     }
 }

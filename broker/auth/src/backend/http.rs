@@ -17,6 +17,7 @@ use quorate_model::ids::Timestamp;
 use quorate_outbound::TlsOptions;
 use serde_json::{Map, Value};
 
+use super::Answer;
 use crate::acl;
 use crate::error::SetupError;
 use crate::login::{Login, timestamp, wall_clock};
@@ -38,15 +39,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-pub(crate) struct Backend {
+pub(crate) struct HttpBackend {
     server: Server,
     url: Template,
     headers: Vec<(HeaderName, Template)>,
     fields: Vec<(String, Template)>,
     encoding: Encoding,
-    /// A user name that the backend never sees is unverified, and must not name the principal.
     sees_user_name: bool,
-    pub(crate) max_requests: usize,
+    pub(super) max_requests: usize,
 }
 
 /// How the fields are sent.
@@ -57,14 +57,7 @@ enum Encoding {
     Json,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Allow(Principal),
-    Deny,
-    Pass,
-}
-
-impl Backend {
+impl HttpBackend {
     /// Returns `None` if no backend is configured.
     pub(crate) fn new(config: &HttpAuthConfig) -> Result<Option<Self>, SetupError> {
         let Some(url) = &config.url else {
@@ -123,7 +116,7 @@ impl Backend {
     }
 
     /// Asks the backend about `login`. An error describes the failure for the log.
-    pub(crate) async fn ask(&self, login: &Login) -> Result<Answer, String> {
+    pub(super) async fn ask(&self, login: &Login) -> Result<Answer, String> {
         let (Some(name), Some(request)) = (self.principal_name(login), self.request(login)) else {
             return Ok(Answer::Pass);
         };
@@ -132,14 +125,7 @@ impl Backend {
     }
 
     fn principal_name(&self, login: &Login) -> Option<UserName> {
-        let user_name = login.user_name.as_deref();
-        let user_name = user_name.filter(|name| self.sees_user_name && !name.is_empty());
-        let certificate = login.certificate.as_ref();
-        match (user_name, certificate.and_then(|names| names.name.clone())) {
-            (Some(name), _) => UserName::external(name),
-            (None, Some(name)) => Some(name),
-            (None, None) => login.name_from_client_id(),
-        }
+        login.name_for_backend(self.sees_user_name)
     }
 
     /// Returns `None` if a value would not reach the backend unchanged, such as a line break in a
@@ -270,16 +256,16 @@ mod tests {
     use super::*;
     use crate::login::Certificate;
 
-    fn backend(configure: impl FnOnce(&mut HttpAuthConfig)) -> Backend {
+    fn backend(configure: impl FnOnce(&mut HttpAuthConfig)) -> HttpBackend {
         let mut config = HttpAuthConfig {
             url: Some("http://backend/auth".to_owned()),
             ..HttpAuthConfig::default()
         };
         configure(&mut config);
-        Backend::new(&config).unwrap().unwrap()
+        HttpBackend::new(&config).unwrap().unwrap()
     }
 
-    fn with_header(name: &str, value: &str) -> Backend {
+    fn with_header(name: &str, value: &str) -> HttpBackend {
         backend(|config| config.headers = [(name.to_owned(), Secret::new(value))].into())
     }
 
@@ -316,7 +302,7 @@ mod tests {
                 key,
                 ..HttpAuthConfig::default()
             };
-            assert_eq!(Backend::new(&config).err().map(|error| error.key), expected);
+            assert_eq!(HttpBackend::new(&config).err().map(|error| error.key), expected);
         }
     }
 
@@ -359,7 +345,7 @@ mod tests {
 
     #[test]
     fn principal_has_a_name_that_was_verified() {
-        let name = |backend: &Backend, login: &Login| {
+        let name = |backend: &HttpBackend, login: &Login| {
             let name = backend.principal_name(login);
             name.map(|name| name.to_string())
         };

@@ -1,0 +1,299 @@
+//! Looks up a login's password hash and rules in PostgreSQL, with queries and tables as in EMQX.
+//!
+//! Both queries are sent at once, in one read-only transaction, so a login takes one round trip.
+//! The hash is checked afterwards on the thread pool, and holds no connection meanwhile.
+//!
+//! - `query`: turns the operator's query into a statement with bound parameters.
+//! - `hashing`: converts the hashes of a table.
+
+mod hashing;
+mod query;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error as _;
+use std::time::{Duration, Instant};
+
+use futures::future::join;
+use parking_lot::Mutex;
+use quorate_conf::{PostgresAuthConfig, Secret, SslMode, resolve_secret};
+use quorate_model::access::{Grant, Method, PasswordHash, Principal, Rule, UserName};
+use quorate_outbound::{TlsOptions, TlsPart};
+use quorate_postgres::{Access, Connection, Pool, PoolOptions, is_out_of_connections};
+use tokio::time::timeout;
+use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
+
+use self::hashing::Hashing;
+use self::query::{Parameters, Query, Row, Shape};
+use super::{Answer, Failure};
+use crate::acl::{self, MAX_RULES, RuleRow};
+use crate::error::{Refusal, SetupError};
+use crate::login::Login;
+use crate::template::Field;
+
+const USER: Shape = Shape {
+    key: "auth.postgres.user_query",
+    required: &["password_hash"],
+    optional: &["salt", "is_superuser"],
+    max_rows: 1,
+};
+const ACL: Shape = Shape {
+    key: "auth.postgres.acl_query",
+    required: &["permission", "action", "topic"],
+    optional: &["qos", "retain"],
+    // The extra row reveals that there are too many.
+    max_rows: MAX_RULES + 1,
+};
+
+pub(crate) struct Database {
+    pool: Pool,
+    user_query: Query,
+    acl_query: Option<Query>,
+    hashing: Hashing,
+    timeout: Duration,
+    /// When a lookup last succeeded.
+    answered_at: Mutex<Option<Instant>>,
+    latest_hash: Mutex<Option<PasswordHash>>,
+}
+
+/// The parameters of both queries for one login.
+struct Lookup {
+    user: Parameters,
+    acl: Parameters,
+}
+
+/// What the queries have returned. Without a query for rules, `acl` is empty.
+#[derive(Default)]
+struct Rows {
+    user: Option<Row>,
+    acl: Vec<Row>,
+}
+
+impl Database {
+    /// Returns `None` if no database is configured. Opens no connection.
+    pub(crate) fn new(config: &PostgresAuthConfig) -> Result<Option<Self>, SetupError> {
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let user_query = Query::parse(&USER, config.user_query.as_deref().unwrap_or_default())?;
+        let acl_query = config.acl_query.as_deref();
+        let acl_query = acl_query.map(|text| Query::parse(&ACL, text)).transpose()?;
+        let has_rules_by_name = acl_query.iter().any(|query| query.uses(Field::UserName));
+        if has_rules_by_name && !user_query.uses(Field::UserName) {
+            let reason = "it uses ${username}, which user_query does not verify, so a client \
+                          could choose its rules; use the same placeholder in both";
+            return Err(SetupError::new(ACL.key, reason));
+        }
+        Ok(Some(Self {
+            pool: new_pool(config)?,
+            user_query,
+            acl_query,
+            hashing: Hashing::new(config)?,
+            timeout: config.timeout.get(),
+            answered_at: Mutex::default(),
+            latest_hash: Mutex::default(),
+        }))
+    }
+
+    pub(super) fn max_requests(&self) -> usize {
+        self.pool.limit()
+    }
+
+    pub(super) fn latest_hash(&self) -> Option<PasswordHash> {
+        self.latest_hash.lock().clone()
+    }
+
+    pub(super) async fn ask(&self, login: &Login) -> Result<Answer, Failure> {
+        let name = login.name_for_backend(self.user_query.uses(Field::UserName));
+        let (Some(name), Some(lookup)) = (name, self.lookup(login)) else {
+            return Ok(Answer::Pass);
+        };
+        let started = Instant::now();
+        match timeout(self.timeout, self.fetch(&lookup)).await {
+            Ok(Ok(rows)) => {
+                *self.answered_at.lock() = Some(Instant::now());
+                self.interpret(name, &rows)
+            }
+            Ok(Err(error)) => Err(self.classify(&error, started)),
+            Err(_) => {
+                // After a failover or a change of a firewall, the others are silent too, and each
+                // would cost a further login.
+                self.pool.close_idle();
+                let reason = format!("no response within {:?}", self.timeout);
+                Err(self.failure(reason, started))
+            }
+        }
+    }
+
+    /// Returns `None` if one of the login's values is not text, so that no row can match it.
+    fn lookup(&self, login: &Login) -> Option<Lookup> {
+        let acl = match &self.acl_query {
+            Some(query) => query.bind(login)?,
+            None => Parameters::new(),
+        };
+        let user = self.user_query.bind(login)?;
+        Some(Lookup { user, acl })
+    }
+
+    async fn fetch(&self, lookup: &Lookup) -> Result<Rows, Error> {
+        if let Some(connection) = self.pool.take_idle() {
+            match self.fetch_on(connection, lookup).await {
+                // The server may have restarted since, and reading again is harmless.
+                Err(error) if is_connection_lost(&error) => {}
+                result => return result,
+            }
+        }
+        let connection = self.pool.open(()).await?;
+        self.fetch_on(connection, lookup).await
+    }
+
+    async fn fetch_on(&self, connection: Connection, lookup: &Lookup) -> Result<Rows, Error> {
+        let client = &connection.client;
+        let user = self.user_query.run(client, &lookup.user);
+        let acl = async {
+            match &self.acl_query {
+                Some(query) => query.run(client, &lookup.acl).await,
+                None => Ok(Vec::new()),
+            }
+        };
+        let both = async {
+            let (user, acl) = join(user, acl).await;
+            // An error in the first query is the cause of one in the second.
+            let user = user?.pop();
+            Ok(Rows { user, acl: acl? })
+        };
+        let result = connection.transaction(both).await;
+        if !result.as_ref().is_err_and(is_connection_lost) {
+            self.pool.put_back(connection);
+        }
+        match result {
+            // Any client can cause this, for example with a name that is not a UUID. The message
+            // would quote the value, which may be a password.
+            Err(error) if sqlstate_class(&error) == Some("22") => {
+                let code = error.code().map(SqlState::code);
+                tracing::debug!(code, "auth.postgres: data exception; the user is unknown");
+                Ok(Rows::default())
+            }
+            result => result,
+        }
+    }
+
+    fn classify(&self, error: &Error, started: Instant) -> Failure {
+        if error.as_db_error().is_some_and(is_out_of_connections) && self.pool.size() > 0 {
+            self.pool.stop_growing();
+            return Failure::NoConnection;
+        }
+        let reason = describe(error);
+        if error.code() == Some(&SqlState::QUERY_CANCELED) {
+            return Failure::SlowQuery(reason);
+        }
+        self.failure(reason, started)
+    }
+
+    /// Failures that come quickly empty the queue by themselves. The shortest of the timeouts,
+    /// that for locks, is half of the whole.
+    fn failure(&self, reason: String, started: Instant) -> Failure {
+        let has_answered_since = self.answered_at.lock().is_some_and(|time| time > started);
+        if started.elapsed() >= self.timeout / 2 && !has_answered_since {
+            Failure::Stalled(reason)
+        } else {
+            Failure::Other(reason)
+        }
+    }
+
+    fn interpret(&self, name: UserName, rows: &Rows) -> Result<Answer, Failure> {
+        let Some(user) = &rows.user else {
+            return Ok(Answer::Pass);
+        };
+        let [hash, salt, is_superuser] = user.values().map_err(Failure::InvalidRow)?;
+        if hash.is_empty() {
+            return Ok(Answer::Deny);
+        }
+        let hash = self.hashing.convert(hash, salt);
+        let hash = hash.map_err(Failure::InvalidRow)?;
+        *self.latest_hash.lock() = Some(hash.clone());
+        let is_superuser = matches!(is_superuser.trim_end(), "true" | "1");
+        let has_rules = self.acl_query.is_some() && !is_superuser;
+        let rules = has_rules.then(|| parse_rules(&rows.acl)).transpose();
+        // Only a client that knows the password learns of a bad rule.
+        let verdict = rules.map_err(Refusal::InvalidRow).map(|rules| {
+            let grant = Grant {
+                is_superuser,
+                rules,
+                ..Grant::default()
+            };
+            let method = Method::Http(Box::new(grant));
+            Some(Box::new(Principal { name, method }))
+        });
+        Ok(Answer::Verify(hash, verdict))
+    }
+}
+
+fn new_pool(config: &PostgresAuthConfig) -> Result<Pool, SetupError> {
+    let password = config.password.as_ref().map(resolve_secret).transpose();
+    let password = password.map_err(|error| SetupError::new("auth.postgres.password", error))?;
+    let identity = config.cert.as_deref().zip(config.key.as_deref());
+    let servers = config.servers.iter();
+    let options = PoolOptions {
+        servers: Vec::from_iter(servers.map(|server| (server.host(), server.port()))),
+        database: config.database.as_deref().unwrap_or(&config.username),
+        user: &config.username,
+        password: password.as_ref().map(Secret::reveal),
+        ssl_mode: match config.sslmode {
+            SslMode::Disable => quorate_postgres::SslMode::Disable,
+            SslMode::Prefer => quorate_postgres::SslMode::Prefer,
+            SslMode::Require => quorate_postgres::SslMode::Require,
+            SslMode::VerifyFull => quorate_postgres::SslMode::VerifyFull,
+        },
+        tls: TlsOptions::from_files(config.ca.as_deref(), identity),
+        access: Access::ReadOnly,
+        timeout: config.timeout.get(),
+        max_size: usize::from(config.max_connections),
+    };
+    Pool::new(&options).map_err(|error| {
+        let key = match error.part {
+            TlsPart::Ca => "auth.postgres.ca",
+            TlsPart::Cert => "auth.postgres.cert",
+            TlsPart::Key => "auth.postgres.key",
+        };
+        SetupError::new(key, error)
+    })
+}
+
+/// One bad row spoils all, because leaving out a denial would widen the client's rights.
+fn parse_rules(rows: &[Row]) -> Result<Vec<Rule>, &'static str> {
+    if rows.len() > MAX_RULES {
+        return Err("acl_query returns too many rules");
+    }
+    let rules = rows.iter().map(|row| {
+        let [permission, action, topic, qos, retain] = row.values()?;
+        acl::parse_row(&RuleRow {
+            permission,
+            action,
+            topic,
+            qos,
+            retain,
+        })
+    });
+    rules.collect()
+}
+
+fn sqlstate_class(error: &Error) -> Option<&str> {
+    error.code()?.code().get(..2)
+}
+
+/// Whether the error ends the connection: it comes from the socket, a pooler or a shutdown.
+fn is_connection_lost(error: &Error) -> bool {
+    let code = error.code().map(SqlState::code);
+    code.is_none_or(|code| code.starts_with("08") || code.starts_with("57P"))
+}
+
+/// Leaves out the details and the context of a server's error, which can quote parameters.
+fn describe(error: &Error) -> String {
+    match (error.as_db_error(), error.source()) {
+        (Some(error), _) => format!("PostgreSQL {}: {}", error.code().code(), error.message()),
+        (None, Some(cause)) => format!("{error}: {cause}"),
+        (None, None) => error.to_string(),
+    }
+}
