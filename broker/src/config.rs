@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use quorate_auth::{Chain, Sections};
 use quorate_conf::{
-    AuthConfig, AuthMethod, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, PostgresAuthConfig, SessionsConfig,
+    AuthConfig, AuthMethod, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig,
+    PostgresAuthConfig, SessionsConfig,
 };
 use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
@@ -101,7 +102,11 @@ impl BrokerConfig {
         let mut external = Vec::new();
         external.extend(self.auth_jwt.is_enabled().then_some(AuthMethod::Jwt));
         external.extend(self.auth_http.url.is_some().then_some(AuthMethod::Http));
-        external.extend(self.auth_postgres.is_enabled().then_some(AuthMethod::Postgres));
+        external.extend(
+            self.auth_postgres
+                .is_enabled()
+                .then_some(AuthMethod::Postgres),
+        );
         Chain::new(listener, &self.auth, &external)
     }
 

@@ -30,7 +30,8 @@ pub use load::{LoadedConfig, Sources, is_sealed, load, masked, resolve_secret};
 pub use sections::Config;
 pub use sections::admin::AdminConfig;
 pub use sections::auth::{
-    AuthConfig, AuthMethod, DenyAction, HashAlgorithm, HttpAuthConfig, HttpMethod, JwtConfig, Pbkdf2Mac, PostgresAuthConfig, SaltPosition, SslMode, TokenField,
+    AuthConfig, AuthMethod, DenyAction, HashAlgorithm, HttpAuthConfig, HttpMethod, JwtConfig,
+    Pbkdf2Mac, PostgresAuthConfig, SaltPosition, SslMode, TokenField,
 };
 pub use sections::broker::BrokerConfig;
 pub use sections::cluster::{ClusterConfig, DiscoveryStrategy, Isolation};

@@ -94,10 +94,7 @@ impl Chain {
         let mut backends = Vec::new();
         if self.admits_as_anonymous(login, policy) {
             let check = Check::Done(Ok(None));
-            return Plan {
-                backends,
-                check,
-            };
+            return Plan { backends, check };
         }
         let password = login.password.as_deref().unwrap_or_default();
         let has_secret = has_token || !password.is_empty();

@@ -37,7 +37,10 @@ pub enum Refusal {
 impl Refusal {
     /// False if the credentials could not be checked, and so may be valid.
     pub const fn is_clients_fault(self) -> bool {
-        !matches!(self, Self::Busy | Self::Unavailable | Self::DatabaseUnavailable | Self::InvalidRow(_))
+        !matches!(
+            self,
+            Self::Busy | Self::Unavailable | Self::DatabaseUnavailable | Self::InvalidRow(_)
+        )
     }
 }
 

@@ -146,7 +146,11 @@ impl Workers {
         Ok(())
     }
 
-    pub(crate) fn set_backend(self: &Arc<Self>, kind: BackendKind, backend: Option<Backend>) -> io::Result<()> {
+    pub(crate) fn set_backend(
+        self: &Arc<Self>,
+        kind: BackendKind,
+        backend: Option<Backend>,
+    ) -> io::Result<()> {
         if backend.is_some() {
             self.start_network()?;
         }
@@ -192,7 +196,12 @@ impl Workers {
 
     /// Drops the waiting jobs, and waits for the hashes in progress.
     pub(crate) fn close(&self) {
-        for queue in [&self.for_pool, &self.http.queue, &self.postgres.queue, &self.for_keys] {
+        for queue in [
+            &self.for_pool,
+            &self.http.queue,
+            &self.postgres.queue,
+            &self.for_keys,
+        ] {
             queue.close();
         }
         self.stop.notify_one();
@@ -265,7 +274,9 @@ impl Workers {
             };
             self.for_pool.finish(active, outcome, started.elapsed());
             if let Some((kind, lookup)) = job.lookup {
-                self.slot(kind).queue.finish(lookup, outcome, Duration::ZERO);
+                self.slot(kind)
+                    .queue
+                    .finish(lookup, outcome, Duration::ZERO);
             }
             batch_time += started.elapsed();
             match verdict {

@@ -129,6 +129,13 @@ class ServerProcess:
         self.spawner.shutdown()
         self.temporary.cleanup()
 
+    def drop_root(self):
+        """For a server that refuses to run as root."""
+        if os.geteuid() == 0:
+            self.wrapper += ["--reuid=nobody", "--regid=nogroup", "--clear-groups"]
+            for path in [self.directory, *self.directory.iterdir()]:
+                shutil.chown(path, "nobody")
+
     def start(self):
         """Returns when the server is ready."""
         assert self.process is None, f"{self.name} is already running"
@@ -229,11 +236,7 @@ class Postgres(ServerProcess):
             "ssl_key_file": shutil.copy(self.pki.server_key, self.directory),
             **self.extra_settings,
         }
-        # PostgreSQL refuses to run as root.
-        if os.geteuid() == 0:
-            self.wrapper += ["--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-            for path in [self.directory, *self.directory.iterdir()]:
-                shutil.chown(path, "nobody")
+        self.drop_root()
         initdb = [self.programs / "initdb", "data", "--no-sync", "--no-locale", "--encoding=UTF8"]
         initdb += ["--auth=scram-sha-256", "--username", self.username, "--pwfile=password"]
         run(self.wrapper + initdb, cwd=self.directory)
@@ -250,6 +253,40 @@ class Postgres(ServerProcess):
         output = run([*command, "--set=ON_ERROR_STOP=1", self.url], input=sql)
         csv.field_size_limit(sys.maxsize)
         return [row or [""] for row in csv.reader(io.StringIO(output))]
+
+
+class PgBouncer(ServerProcess):
+    """PgBouncer in transaction mode, with fewer sessions than it has clients."""
+
+    READY_TEXT = b"process up"
+
+    def __init__(self, postgres, settings=None):
+        super().__init__(postgres.pki, settings)
+        self.postgres = postgres
+        self.password = postgres.password
+        self.url = f"postgresql://{self.username}:{self.password}@{HOST}:{self.port}/postgres"
+
+    def prepare(self):
+        (self.directory / "users").write_text(f'"{self.username}" "{self.password}"\n')
+        settings = {
+            "listen_addr": HOST,
+            "listen_port": self.port,
+            "unix_socket_dir": "",
+            "auth_type": "scram-sha-256",
+            "auth_file": "users",
+            "pool_mode": "transaction",
+            "default_pool_size": 2,
+            "server_round_robin": 1,
+            "server_login_retry": 1,
+            **self.extra_settings,
+        }
+        lines = ["[databases]", f"postgres = host={HOST} port={self.postgres.port}", "[pgbouncer]"]
+        lines += [f"{key} = {value}" for key, value in settings.items()]
+        self.config_file.write_text("\n".join(lines) + "\n")
+        self.drop_root()
+
+    def command(self):
+        return ["pgbouncer", self.config_file]
 
 
 def java(*arguments):

@@ -25,8 +25,9 @@ def undelivered_bytes(stream):
 
 
 class Connection:
-    def __init__(self, device, port, tls):
+    def __init__(self, device, port, tls, logs_in):
         self.device = device
+        self.logs_in = logs_in
         self.started = time.monotonic()
         self.has_sent = False
         self.is_pending = True
@@ -45,7 +46,8 @@ class Connection:
             if not isinstance(self.socket, ssl.SSLSocket):
                 self.socket = self.tls.wrap_socket(self.socket, do_handshake_on_connect=False)
             self.socket.do_handshake()
-        self.socket.send(mqtt.encode_connect(f"device-{self.device}", persistent=True))
+        name = f"device-{self.device}"
+        self.socket.send(mqtt.encode_connect(name, self.logs_in and name, persistent=True))
         self.has_sent = True
 
     def read_connack(self):
@@ -74,16 +76,27 @@ class Connection:
 class Storm:
     """Each device retries until it is connected. Each attempt goes to a random one of `ports`.
 
-    At most `concurrency` devices try at a time. `timeout` and `backoff` are in seconds.
+    At most `concurrency` devices try at a time. `timeout` and `backoff` are in seconds. With
+    `logs_in`, a device sends its client ID as its user name.
     """
 
-    def __init__(self, ports, devices, tls=None, concurrency=math.inf, timeout=math.inf, backoff=0):
+    def __init__(
+        self,
+        ports,
+        devices,
+        tls=None,
+        concurrency=math.inf,
+        timeout=math.inf,
+        backoff=0,
+        logs_in=False,
+    ):
         self.ports = ports
         self.devices = devices
         self.tls = tls
         self.concurrency = concurrency
         self.timeout = timeout
         self.backoff = backoff
+        self.logs_in = logs_in
         self.epoll = select.epoll()
         self.connections = {}
         # Connections, oldest first, that may still time out.
@@ -131,7 +144,7 @@ class Storm:
             if not self.is_dial_due():
                 return
             _, device = self.waiting.popleft()
-            connection = Connection(device, random.choice(self.ports), self.tls)
+            connection = Connection(device, random.choice(self.ports), self.tls, self.logs_in)
             self.connections[connection.descriptor] = connection
             self.epoll.register(connection.descriptor, select.EPOLLOUT)
             self.dialled.append(connection)

@@ -302,7 +302,10 @@ mod tests {
                 key,
                 ..HttpAuthConfig::default()
             };
-            assert_eq!(HttpBackend::new(&config).err().map(|error| error.key), expected);
+            assert_eq!(
+                HttpBackend::new(&config).err().map(|error| error.key),
+                expected
+            );
         }
     }
 

@@ -638,7 +638,9 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
     match refusal {
         Refusal::WrongCredentials | Refusal::InvalidToken(_) => ReasonCode::BadUserNameOrPassword,
         Refusal::Busy => ReasonCode::ServerBusy,
-        Refusal::Unavailable | Refusal::DatabaseUnavailable | Refusal::InvalidRow(_) => ReasonCode::ServerUnavailable,
+        Refusal::Unavailable | Refusal::DatabaseUnavailable | Refusal::InvalidRow(_) => {
+            ReasonCode::ServerUnavailable
+        }
         Refusal::UnknownMethod => ReasonCode::BadAuthenticationMethod,
         Refusal::ClientIdNotAllowed => ReasonCode::ClientIdentifierNotValid,
         Refusal::MissingCredentials

@@ -223,7 +223,9 @@ fn check_postgres(postgres: &PostgresAuthConfig, findings: &mut Findings<'_>) {
     if !postgres.is_enabled() {
         if *postgres != PostgresAuthConfig::default() {
             let problem = Problem::new("there is no database to ask").for_key("auth.postgres");
-            findings.errors.push(problem.with_hint(POSTGRES_SERVERS_HINT));
+            findings
+                .errors
+                .push(problem.with_hint(POSTGRES_SERVERS_HINT));
         }
         return;
     }

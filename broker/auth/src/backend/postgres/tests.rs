@@ -36,7 +36,11 @@ fn answer(config: &PostgresAuthConfig, user: [&str; 3], acl: &[[&str; 5]]) -> An
     database(config).interpret(name, &rows).unwrap()
 }
 
-fn grant(config: &PostgresAuthConfig, superuser: &str, acl: &[[&str; 5]]) -> Result<Grant, Refusal> {
+fn grant(
+    config: &PostgresAuthConfig,
+    superuser: &str,
+    acl: &[[&str; 5]],
+) -> Result<Grant, Refusal> {
     let Answer::Verify(_, verdict) = answer(config, ["pencil", "", superuser], acl) else {
         panic!("the password is not checked");
     };
@@ -47,12 +51,18 @@ fn grant(config: &PostgresAuthConfig, superuser: &str, acl: &[[&str; 5]]) -> Res
 fn placeholders_become_parameters() {
     for (text, expected) in [
         ("a = ${username} OR b = ${username};\n", "a = $1 OR b = $2"),
-        ("a = '${username}' OR b = \"${clientid}\"", "a = $1 OR b = $2"),
+        (
+            "a = '${username}' OR b = \"${clientid}\"",
+            "a = $1 OR b = $2",
+        ),
         ("a = 'x'||${username}||'${$}'", "a = 'x'||$1||'$'"),
         ("'${username}'${clientid}'", "$1$2'"),
     ] {
         let statement = Query::parse(&USER, text).unwrap().statement;
-        assert!(statement.contains(&format!("({expected}\n)")), "{statement}");
+        assert!(
+            statement.contains(&format!("({expected}\n)")),
+            "{statement}"
+        );
     }
     for text in [" ;", "${client_attrs.a}", "a\0"] {
         assert!(Query::parse(&USER, text).is_err(), "{text}");
@@ -85,7 +95,10 @@ fn hashes_match_only_their_password() {
     use SaltPosition::{Disable, Prefix, Suffix};
 
     let check = |config: PostgresAuthConfig, hash: &str| {
-        let hash = Hashing::new(&config).unwrap().convert(hash, "a1b2").unwrap();
+        let hash = Hashing::new(&config)
+            .unwrap()
+            .convert(hash, "a1b2")
+            .unwrap();
         assert!(password::verify(&hash, b"pencil"), "{config:?}");
         assert!(!password::verify(&hash, b"a1b2pencil"), "{config:?}");
     };
@@ -126,7 +139,10 @@ fn hash_of_another_algorithm_or_an_excessive_cost_is_unusable() {
     for (hashing, hash) in [
         (sha256, "pencil"),
         (sha256, "abcd"),
-        (Hashing::Bcrypt, "$digest$md5$prefix$c2FsdA==$eG9bmVGHsFgFAnTTiKPGYg=="),
+        (
+            Hashing::Bcrypt,
+            "$digest$md5$prefix$c2FsdA==$eG9bmVGHsFgFAnTTiKPGYg==",
+        ),
         (Hashing::Bcrypt, &costly),
     ] {
         assert!(hashing.convert(hash, "").is_err(), "{hash}");
@@ -184,7 +200,12 @@ fn bad_rule_refuses_all_but_a_superuser() {
 #[test]
 fn slow_failure_is_a_stall_only_if_nothing_else_was_answered() {
     let database = database(&config());
-    let is_stall = |started| matches!(database.failure(String::new(), started), Failure::Stalled(_));
+    let is_stall = |started| {
+        matches!(
+            database.failure(String::new(), started),
+            Failure::Stalled(_)
+        )
+    };
     let long_ago = Instant::now() - database.timeout;
     assert!(is_stall(long_ago));
     assert!(!is_stall(Instant::now()));

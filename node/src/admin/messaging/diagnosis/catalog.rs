@@ -39,7 +39,7 @@ pub(super) fn refusal(cause: RefusalCause) -> Finding {
         RefusalCause::BadCredentials => (
             "A login was refused for bad credentials",
             "Correct the device's user name, password or token, or run `quorate user passwd \
-             NAME`.",
+             NAME`. For a user in PostgreSQL, check its row and `auth.postgres.salt_position`.",
         ),
         RefusalCause::NotAuthorized => (
             "A login was refused as not authorised",
@@ -85,7 +85,8 @@ pub(super) fn refusal(cause: RefusalCause) -> Finding {
         ),
         RefusalCause::ServerBusy => (
             "A connection was refused because the node was busy or unavailable",
-            CHECK_CLUSTER,
+            "If a backend or database has failed, find the error in the node's log. Otherwise run \
+             `quorate cluster alarms`, and `quorate node health` on that node.",
         ),
         RefusalCause::Redirected => (
             "A login was refused because the node was being drained",
