@@ -13,7 +13,7 @@ import { toast } from './toast.js';
 /** @import { Section } from './listeners.js' */
 
 const SCOPE = 'This applies to all nodes, and overrides their files. If one fails, none changes.';
-const SECRET_KEY = /^(secret|extra_secrets|headers(\..*)?)$/;
+const SECRET_KEY = /^(secret|extra_secrets|password|headers(\..*)?)$/;
 
 /** @type {Record<string, string>} */
 const PLACEHOLDERS = {

@@ -143,7 +143,7 @@ fn hash_of_another_algorithm_or_an_excessive_cost_is_unusable() {
             Hashing::Bcrypt,
             "$digest$md5$prefix$c2FsdA==$eG9bmVGHsFgFAnTTiKPGYg==",
         ),
-        (Hashing::Bcrypt, &costly),
+        (Hashing::Bcrypt, costly.as_str()),
     ] {
         assert!(hashing.convert(hash, "").is_err(), "{hash}");
     }
