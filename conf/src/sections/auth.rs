@@ -269,7 +269,7 @@ section! {
         /// Maximum number of connections from this node. Each serves one login per round trip, and
         /// further logins wait.
         #[key(integer(1..=1024), default = 24)]
-        pub max_connections: u16,
+        pub pool_size: u16,
 
         /// Whether to use TLS: "disable", "prefer", "require" or "verify-full". Only the last
         /// verifies the server. Setting ca implies it.

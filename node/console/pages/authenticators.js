@@ -87,7 +87,7 @@ const AUTHENTICATORS = {
       'postgres.algorithm': 'Hash algorithm',
       'postgres.salt_position': 'Salt position',
       'postgres.timeout': 'Timeout',
-      'postgres.max_connections': 'Connections',
+      'postgres.pool_size': 'Connections',
     },
   },
 };

@@ -97,7 +97,7 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
         reserve += u64::from(config.auth_http.max_requests);
     }
     if config.auth_postgres.is_enabled() {
-        reserve += u64::from(config.auth_postgres.max_connections);
+        reserve += u64::from(config.auth_postgres.pool_size);
     }
     if config.node.roles.is_core() {
         reserve += PER_SHARD * u64::from(shards);

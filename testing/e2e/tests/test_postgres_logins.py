@@ -266,7 +266,7 @@ def test_nothing_stays_in_a_shared_session(node, postgres):
 def test_waiting_logins_learn_of_a_stall_in_time(node, postgres):
     """One at a time, these logins would wait for minutes."""
     run(node.command("user", "add", "stored", "--password-stdin"), input=mqtt.PASSWORD)
-    use(node, postgres, timeout="2s", max_connections=1)
+    use(node, postgres, timeout="2s", pool_size=1)
     with locked_table(postgres):
         assert log_in_at_once(node, 200) == {UNAVAILABLE}
         assert login(node, "stored") == ACCEPTED
@@ -277,7 +277,7 @@ def test_waiting_logins_learn_of_a_stall_in_time(node, postgres):
 
 
 def test_pool_keeps_to_its_own_limit_and_to_that_of_the_server(node, postgres):
-    use(node, postgres, max_connections=5)
+    use(node, postgres, pool_size=5)
     assert log_in_at_once(node, 200) == {ACCEPTED}
     assert 1 <= connections(postgres) <= 5
 
@@ -285,7 +285,7 @@ def test_pool_keeps_to_its_own_limit_and_to_that_of_the_server(node, postgres):
         f"CREATE ROLE limited LOGIN PASSWORD '{postgres.password}' CONNECTION LIMIT 3;"
         "GRANT SELECT ON mqtt_user, mqtt_acl TO limited"
     )
-    configure(node, username="limited", max_connections=24)
+    configure(node, username="limited", pool_size=24)
     assert log_in_at_once(node, 200) == {ACCEPTED}
 
 

@@ -249,7 +249,7 @@ fn new_pool(config: &PostgresAuthConfig) -> Result<Pool, SetupError> {
         tls: TlsOptions::from_files(config.ca.as_deref(), identity),
         access: Access::ReadOnly,
         timeout: config.timeout.get(),
-        max_size: usize::from(config.max_connections),
+        max_size: usize::from(config.pool_size),
     };
     Pool::new(&options).map_err(|error| {
         let key = match error.part {
