@@ -1,9 +1,10 @@
 //! What a kind of connector implements. It only encodes, talks to its server and classifies errors.
 //! The worker reads, batches, keeps the order, retries, enforces the timeout and commits.
 
+use std::borrow::Cow;
 use std::error::Error;
 use std::fmt::Display;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -67,7 +68,8 @@ pub struct PresenceRow {
 
 pub type Sending<'a> = BoxFuture<'a, Result<(), SendError>>;
 
-/// What a sink's requests may be like. Each number is at least 1.
+/// What a sink's requests may be like. Each number is at least 1. Each output of a `FOREACH` rule
+/// counts as a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// In one request, which also ends once it has 1 MiB of stored messages.
@@ -230,15 +232,17 @@ impl<E: Error> From<E> for Unavailable {
     }
 }
 
-/// One message on its way to a sink's target.
+/// One message on its way to a sink's target, or one of its outputs under a `FOREACH` rule.
 #[derive(Debug)]
 pub struct Delivery<'a> {
     pub message: &'a Message<'a>,
     /// Ascends in the order in which the messages were stored.
     pub(crate) offset: Offset,
+    /// The output's index in the array of a `FOREACH` rule. `None` with any other rule.
+    pub(crate) element: Option<u32>,
     /// Selects the rule and templates that apply to the message.
     pub(crate) edition: EditionId,
-    pub(crate) fields: Value<'a>,
+    pub(crate) fields: Arc<Value<'a>>,
     /// `None` without a rule.
     pub(crate) selected: Option<Value<'a>>,
     /// The end of its Message Expiry Interval.
@@ -258,9 +262,17 @@ pub enum Outcome {
 }
 
 impl<'a> Delivery<'a> {
+    /// The same in every attempt, and different for each output of a message.
+    pub fn id(&self) -> Cow<'a, str> {
+        match self.element {
+            Some(index) => self.message.element_id(index).into(),
+            None => self.message.id.as_str().into(),
+        }
+    }
+
     /// The rule's output, or all fields without a rule.
     pub fn output(&self) -> &Value<'a> {
-        self.selected.as_ref().unwrap_or(&self.fields)
+        self.selected.as_ref().unwrap_or(&*self.fields)
     }
 
     pub fn settle(&self, outcome: Outcome) {
@@ -277,7 +289,7 @@ impl<'a> Delivery<'a> {
     }
 
     pub(crate) fn render(&self, template: &Template) -> Result<Vec<u8>, Outcome> {
-        let rendered = template.render(&[self.output(), &self.fields]);
+        let rendered = self.message.render(template, self.element, self.output(), &self.fields);
         rendered.map_err(|error| Outcome::Invalid(format!("template: {error}")))
     }
 
@@ -287,7 +299,10 @@ impl<'a> Delivery<'a> {
     }
 
     pub(crate) fn json(&self) -> Vec<u8> {
-        let mut json = Vec::with_capacity(512 + self.message.record.payload.len());
+        let mut json = Vec::with_capacity(512);
+        if self.element.is_none() {
+            json.reserve(512 + self.message.record.payload.len());
+        }
         self.output().write_json(&mut json);
         json
     }

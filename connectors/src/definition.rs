@@ -5,17 +5,19 @@
 //! secrets out of it.
 
 use quorate_model::ids::Offset;
-use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options};
+use quorate_model::object::{ConnectorSpec, Edition, ObjectKind, ObjectSpec, Options, SchemaId};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::contract::{Kind, Open, Order};
-use crate::kinds::find_kind;
+use crate::kinds::{REPUBLISH_URL, find_kind};
 use crate::message::{parse_rule, rule_filters};
+use crate::schemas::compile;
 use crate::settings::{
     BATCH_DELAY, Context, InvalidSetting, MAX_BACKOFF, OptionSpec, PASSWORD, QUERY, SKIP_REJECTED,
     Settings, TIMEOUT, USERNAME, Url,
 };
 use crate::sockets::Sockets;
+use crate::sparkplug::add_birth_filters;
 
 /// Stands for the value of a secret.
 pub const MASK: &str = "***";
@@ -64,7 +66,33 @@ pub fn set_option(draft: &mut ConnectorSpec, name: &str, value: &str) {
 pub fn rule_topics(sql: &str) -> Result<Vec<TopicFilter>, InvalidSetting> {
     let rule =
         parse_rule(sql).map_err(|error| InvalidSetting::new(format!("invalid rule: {error}")))?;
-    Ok(rule_filters(&rule))
+    let mut filters = rule_filters(&rule);
+    if rule.decodes_sparkplug() {
+        add_birth_filters(&mut filters);
+    }
+    Ok(filters)
+}
+
+/// Refuses a draft that a node of release 0.3 could not run, until the upgrade is finalized.
+pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), InvalidSetting> {
+    let Some(connector) = draft.connector().filter(|_| cluster_version < 4) else {
+        return Ok(());
+    };
+    let rule = connector.sql.as_deref().and_then(|sql| parse_rule(sql).ok());
+    let feature = if rule.is_some_and(|rule| {
+        rule.is_foreach() || rule.decodes_sparkplug() || !rule.schema_uses().is_empty()
+    }) {
+        "this rule"
+    } else if connector.url == REPUBLISH_URL {
+        "republishing"
+    } else if connector.options.get("format").is_some() {
+        "`format`"
+    } else {
+        return Ok(());
+    };
+    Err(InvalidSetting::new(format!(
+        "{feature} needs cluster version 4; finalize the upgrade first"
+    )))
 }
 
 /// Whether the draft refers to stored secrets.
@@ -157,16 +185,25 @@ pub(crate) fn load(
         .connector()
         .ok_or_else(|| InvalidSetting::new("not a sink or source"))?;
     let mut settings = Settings::new(connector, secrets, &spec.topics, context.clone())?;
+    bind_schemas(&mut settings, spec.schemas())?;
     settings.reads_stream = spec.input().is_some();
     let mut end = Offset::default();
     for edition in spec.earlier_editions() {
         // One that only other partitions need has no offsets here.
         end = edition.end_in(context.share.partition).unwrap_or(end);
         let connector = connector_of(edition, connector)?;
-        let earlier = Settings::new(&connector, secrets, &edition.topics, context.clone())?;
+        let mut earlier = Settings::new(&connector, secrets, &edition.topics, context.clone())?;
+        bind_schemas(&mut earlier, &edition.schemas)?;
         settings.add_earlier(end, earlier);
     }
     Ok(settings)
+}
+
+fn bind_schemas(settings: &mut Settings, ids: &[SchemaId]) -> Result<(), InvalidSetting> {
+    if let Some((rule, registry)) = settings.rule.as_ref().zip(settings.context.schemas.as_ref()) {
+        settings.schemas = compile(rule, ids, registry)?;
+    }
+    Ok(())
 }
 
 /// Combines an earlier edition with the current server, credentials and tuning.

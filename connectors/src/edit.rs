@@ -4,13 +4,14 @@
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::FetchedMessage;
-use quorate_model::object::{Edition, ObjectKind, ObjectSpec, Options, PartitionOffset};
+use quorate_model::object::{Edition, ObjectKind, ObjectSpec, Options, PartitionOffset, SchemaRegistry};
 use quorate_rules::Escape;
 
 use crate::contract::Kind;
 use crate::definition::{check, connector_of, load};
 use crate::kinds::find_kind;
-use crate::message::{Message, RuleOutcome};
+use crate::message::Message;
+use crate::rule_test::RuleOutcome;
 use crate::settings::escaping::{self, ESCAPE};
 use crate::settings::{Context, InvalidSetting, Settings, Url};
 use crate::sockets::Sockets;
@@ -31,6 +32,7 @@ impl Shape {
         let mut edition = Edition {
             topics: spec.topics.clone(),
             sql: connector.sql.clone(),
+            schemas: spec.schemas().to_vec(),
             ..Edition::default()
         };
         for option in kind.options().filter(|option| option.is_shaping) {
@@ -152,6 +154,7 @@ impl<'a> Preview<'a> {
     /// `spec` is sealed, and `now` is in cluster time.
     pub fn new(
         spec: &ObjectSpec,
+        schemas: &SchemaRegistry,
         partition: u8,
         node: &'a str,
         clock: ClockOffset,
@@ -159,6 +162,7 @@ impl<'a> Preview<'a> {
     ) -> Result<Self, InvalidSetting> {
         let mut context = Context::for_connection_test(Sockets::new(0));
         context.share.partition = partition;
+        context.schemas = Some(schemas.clone());
         Ok(Self {
             kind: Shape::of(spec)?.kind,
             settings: load(spec, &Options::default(), context)?,
@@ -168,7 +172,7 @@ impl<'a> Preview<'a> {
         })
     }
 
-    /// The output is the body if the sink has a template for that. A long one is cut.
+    /// Each output is the body if the sink has a template for that. A long result is cut.
     pub fn outcome(&self, stored: &FetchedMessage<'_>, is_retry: bool) -> RuleOutcome {
         let edition = self.settings.edition_of(stored, is_retry);
         let outcome = self.evaluate(self.settings.edition(edition), stored);
@@ -186,27 +190,38 @@ impl<'a> Preview<'a> {
         edition.check_topic(stored.topic)?;
         let message = Message::decode(stored, self.clock).ok_or("the record is malformed")?;
         let fields = message.fields(self.node);
-        let mut selected = None;
+        let mut outputs = vec![(None, fields.clone())];
         if let Some(rule) = &edition.rule {
-            let result = message.evaluate(rule, &fields, self.clock.to_wall(self.now));
-            selected = result.map_err(|error| format!("rule: {error}"))?;
-            if selected.is_none() {
-                return Ok(RuleOutcome::Filtered);
+            let now = self.clock.to_wall(self.now);
+            let result = message.evaluate(rule, &fields, now, &edition.schemas, None);
+            let selected = result.map_err(|error| format!("rule: {error}"))?;
+            if selected.is_empty() {
+                return Ok(RuleOutcome::without_output(rule));
             }
+            outputs = selected
+                .into_iter()
+                .map(|output| (rule.is_foreach().then_some(output.index), output.value))
+                .collect();
         }
-        let output = selected.as_ref().unwrap_or(&fields);
         let mut body = None;
         if let Some(option) = self.kind.options().find(|option| option.name == "body") {
             let parsed = edition.template(option, Escape::Body);
             body = parsed.map_err(|error| error.to_string())?;
         }
         let mut bytes = Vec::new();
-        if let Some(body) = body {
-            let rendered = body.render(&[output, &fields]);
-            bytes = rendered.map_err(|error| format!("template: {error}"))?;
-        } else {
-            output.write_json(&mut bytes);
+        for (element, output) in &outputs {
+            if bytes.len() > MAX_PREVIEW_BYTES {
+                break;
+            }
+            if let Some(body) = &body {
+                let rendered = message.render(body, *element, output, &fields);
+                bytes.extend(rendered.map_err(|error| format!("template: {error}"))?);
+            } else {
+                output.write_json(&mut bytes);
+            }
+            bytes.push(b'\n');
         }
+        bytes.pop();
         if bytes.len() > MAX_PREVIEW_BYTES {
             bytes.truncate(MAX_PREVIEW_BYTES);
             bytes.extend_from_slice(b"...");
@@ -266,7 +281,7 @@ mod tests {
             addressees: Addressees::default(),
             body: &record.to_bytes(),
         };
-        let preview = Preview::new(spec, 0, "node", ClockOffset::default(), stored.time).unwrap();
+        let preview = Preview::new(spec, &SchemaRegistry::default(), 0, "node", ClockOffset::default(), stored.time).unwrap();
         match preview.outcome(&stored, is_retry) {
             RuleOutcome::Output(body) => body,
             RuleOutcome::DeadLetter(_) => String::from("dead"),

@@ -7,11 +7,15 @@
 //! - `worker`: runs this node's connectors, with their retries and checkpoints.
 //! - `definition`: validates what operators write, and separates the secrets from it.
 //! - `edit`: what an edit of a sink means for its waiting messages.
-//! - `kinds`: HTTP, PostgreSQL, Kafka and MQTT.
+//! - `rule_test`: tries a rule on a sample.
+//! - `kinds`: HTTP, PostgreSQL, Kafka, MQTT and this cluster.
+//! - `schemas`: binds rules to Protobuf schemas.
+//! - `publisher`, `local_broker`: publish into this cluster.
 //! - `contract`: the traits that a kind implements.
 //! - `loop_guard`: keeps a message from returning to where it has been.
 //! - `settings`: typed access to a connector's URL and options.
 //! - `message`: the fields that rules and templates see.
+//! - `sparkplug`: the topics and the standard rule for Sparkplug B.
 //! - `message_id`: a message's stable ID, and how it crosses bridges.
 //! - `sockets`: the node's budget of connections.
 
@@ -19,11 +23,16 @@ mod contract;
 pub mod definition;
 pub mod edit;
 mod kinds;
+mod local_broker;
 mod loop_guard;
 mod message;
 mod message_id;
+mod publisher;
+mod rule_test;
+pub mod schemas;
 mod settings;
 mod sockets;
+pub mod sparkplug;
 mod worker;
 
 pub use contract::{
@@ -31,9 +40,11 @@ pub use contract::{
     Opener, Order, Outcome, PresenceRow, PresenceTable, SendError, Sending, Sink, Source,
     Unavailable,
 };
-pub use kinds::{KINDS, NetworkOpener};
-pub use message::{Message, RuleOutcome, Sample, captured_filters, test_rule};
+pub use kinds::{KINDS, NetworkOpener, REPUBLISH_URL};
+pub use local_broker::LocalBroker;
+pub use message::{Message, captured_filters};
+pub use rule_test::{RuleOutcome, Sample, test_rule};
 pub use settings::{Input, InvalidSetting, OptionSpec, Settings, escaping};
 pub use worker::{
-    ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status, Workers,
+    BirthStore, ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status, Workers,
 };

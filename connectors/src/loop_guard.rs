@@ -142,7 +142,7 @@ impl LoopGuard {
 
     fn is_connector(&self, author: Author<'_>, history: History<'_>, here: Mark) -> bool {
         let user = author.principal;
-        if user.is_some_and(|user| user.starts_with(UserName::SOURCE_PREFIX)) {
+        if user.is_some_and(UserName::names_connector) {
             return true;
         }
         if let Some(users) = &self.bridge_users {

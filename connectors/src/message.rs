@@ -4,15 +4,15 @@ use std::borrow::Cow;
 
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
-use quorate_model::message_log::{Author, FetchedMessage, Record};
-use quorate_model::retained::QoS;
+use quorate_model::message_log::{FetchedMessage, Record};
 use quorate_model::session::event::{
-    CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
+    CONNECTED_PATTERN, DISCONNECTED_PATTERN,
 };
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
-use quorate_rules::{Environment, EvalError, Rule, Schema, SyntaxError, Value};
+use quorate_rules::sparkplug::Aliases;
+use quorate_rules::{Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, Template, Value};
 
 use crate::message_id::MessageId;
 
@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
         })
     }
 
-    fn new(id: MessageId, topic: &'a str, record: Record<'a>, received: Timestamp) -> Self {
+    pub(crate) fn new(id: MessageId, topic: &'a str, record: Record<'a>, received: Timestamp) -> Self {
         Self {
             id: id.to_string(),
             id_bits: id.bits(),
@@ -103,6 +103,11 @@ impl<'a> Message<'a> {
             record,
             received_ms: received.get(),
         }
+    }
+
+    /// The ID of a `FOREACH` rule's output for the element with this index. These sort by index.
+    pub(crate) fn element_id(&self, index: u32) -> String {
+        format!("{}-{index:04}", self.id)
     }
 
     /// Equal for the messages that must stay in order.
@@ -151,18 +156,40 @@ impl<'a> Message<'a> {
             && record.author.client_id.is_none_or(has_event_hash)
     }
 
-    /// `None` if the rule's condition does not hold. `now` is the time of day.
+    /// Empty if the rule's conditions do not hold. `now` is the time of day.
     pub(crate) fn evaluate(
         &self,
         rule: &'a Rule,
         fields: &Value<'a>,
         now: Timestamp,
-    ) -> Result<Option<Value<'a>>, EvalError> {
+        schemas: &'a Schemas,
+        aliases: Option<&Aliases>,
+    ) -> Result<Vec<Output<'a>>, EvalError> {
         let environment = Environment {
             now_ms: now.get(),
             seed: self.id_bits,
         };
-        rule.evaluate(fields, &environment)
+        let context = Context {
+            schemas: Some(schemas),
+            aliases,
+            element_id: Some(&|index| self.element_id(index)),
+        };
+        rule.outputs(fields, &environment, context)
+    }
+
+    /// Renders a template for one output, in which `${id}` is that output's ID.
+    pub(crate) fn render(
+        &self,
+        template: &Template,
+        element: Option<u32>,
+        output: &Value<'_>,
+        fields: &Value<'_>,
+    ) -> Result<Vec<u8>, EvalError> {
+        let Some(index) = element else {
+            return template.render(&[output, fields]);
+        };
+        let id = Value::Object(vec![("id".into(), self.element_id(index).into())]);
+        template.render(&[output, &id, fields])
     }
 }
 
@@ -295,152 +322,4 @@ pub(crate) fn rule_filters(rule: &Rule) -> Vec<TopicFilter> {
     topics
         .flat_map(|topic| captured_filters(topic).unwrap_or_default())
         .collect()
-}
-
-/// A message to try a rule on.
-#[derive(Clone, Copy, Debug)]
-pub struct Sample<'a> {
-    pub topic: &'a str,
-    pub payload: &'a [u8],
-    pub qos: QoS,
-    pub author: Author<'a>,
-    /// The time of day.
-    pub time: Timestamp,
-    pub node: &'a str,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum RuleOutcome {
-    /// As JSON.
-    Output(String),
-    OtherTopic,
-    Filtered,
-    DeadLetter(String),
-}
-
-/// A sample whose topic names an event stands for such an event of its author.
-pub fn test_rule(sql: &str, sample: Sample<'_>) -> Result<RuleOutcome, SyntaxError> {
-    let rule = parse_rule(sql)?;
-    let event = sample_event(sample);
-    let mut sample = sample;
-    if let Some((topic, payload)) = &event {
-        sample.topic = topic;
-        sample.payload = payload;
-        sample.author = Author::default();
-    }
-    if !rule_filters(&rule)
-        .iter()
-        .any(|filter| filter.overlaps(sample.topic))
-    {
-        return Ok(RuleOutcome::OtherTopic);
-    }
-    let record = Record {
-        qos: sample.qos,
-        retain: false,
-        publisher: None,
-        expires: None,
-        author: sample.author,
-        delay: None,
-        properties: &[],
-        payload: sample.payload,
-    };
-    let id = MessageId::new(sample.time, 0, 0);
-    let message = Message::new(id, sample.topic, record, sample.time);
-    let fields = message.fields(sample.node);
-    let output = match message.evaluate(&rule, &fields, sample.time) {
-        Ok(Some(output)) => output,
-        Ok(None) => return Ok(RuleOutcome::Filtered),
-        Err(error) => return Ok(RuleOutcome::DeadLetter(error.to_string())),
-    };
-    let mut json = Vec::new();
-    output.write_json(&mut json);
-    Ok(RuleOutcome::Output(
-        String::from_utf8_lossy(&json).into_owned(),
-    ))
-}
-
-/// The topic and payload of the event that the sample's topic names, if any.
-fn sample_event(sample: Sample<'_>) -> Option<(String, Vec<u8>)> {
-    let now = sample.time.get();
-    let filters = captured_filters(sample.topic).ok()?;
-    let transition = match filters.first()?.as_str() {
-        CONNECTED_PATTERN => Transition::Connected {
-            keepalive: 60,
-            clean_start: true,
-            expiry_interval: 0,
-            connack: 0,
-        },
-        DISCONNECTED_PATTERN => Transition::Disconnected {
-            disconnected_at: now,
-            reason: "normal",
-        },
-        _ => return None,
-    };
-    let event = ClientEvent {
-        clientid: sample.author.client_id.unwrap_or_default(),
-        username: sample.author.principal,
-        node: sample.node,
-        epoch: 1,
-        ts: now,
-        connection: Some(ConnectionFields {
-            ipaddress: [192, 0, 2, 1].into(),
-            sockport: 1883,
-            proto_name: "MQTT",
-            proto_ver: 5,
-            connected_at: now,
-        }),
-        transition,
-    };
-    Some((event.topic().to_string(), event.payload()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn outcome(sql: &str, topic: &str, payload: &[u8]) -> RuleOutcome {
-        let sample = Sample {
-            topic,
-            payload,
-            qos: QoS::AtLeastOnce,
-            author: Author {
-                client_id: Some("c"),
-                principal: None,
-            },
-            time: Timestamp::new(1_000),
-            node: "n",
-        };
-        test_rule(sql, sample).unwrap()
-    }
-
-    #[test]
-    fn binary_payload_is_marked_as_base64() {
-        let sql = r#"SELECT payload, payload_encoding FROM "t""#;
-        let expected = r#"{"payload":"/w==","payload_encoding":"base64"}"#;
-        assert_eq!(
-            outcome(sql, "t", &[0xff]),
-            RuleOutcome::Output(expected.into())
-        );
-        assert_eq!(outcome(sql, "u", b""), RuleOutcome::OtherTopic);
-    }
-
-    #[test]
-    fn disconnect_has_a_higher_version_than_the_connect_of_its_epoch() {
-        let sql = r#"SELECT clientid, connected, version FROM "$events/client/+""#;
-        for (topic, expected) in [
-            (
-                "$events/client/connected",
-                r#"{"clientid":"c","connected":true,"version":2}"#,
-            ),
-            (
-                "$events/client_disconnected",
-                r#"{"clientid":"c","connected":false,"version":3}"#,
-            ),
-        ] {
-            assert_eq!(
-                outcome(sql, topic, b""),
-                RuleOutcome::Output(expected.into())
-            );
-        }
-    }
 }

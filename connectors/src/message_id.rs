@@ -121,11 +121,11 @@ impl MessageId {
         self.0
     }
 
-    const fn time(self) -> Timestamp {
+    pub(crate) const fn time(self) -> Timestamp {
         Timestamp::new((self.0 >> 80) as u64)
     }
 
-    const fn offset(self) -> u64 {
+    pub(crate) const fn offset(self) -> u64 {
         (self.0 << 48 >> 88) as u64
     }
 }

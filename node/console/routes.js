@@ -27,6 +27,7 @@ import { revocationsPage } from './pages/revocations.js';
 import { routesPage } from './pages/routes.js';
 import { ruleTesterPage } from './pages/rule-tester.js';
 import { rulesPage } from './pages/rules.js';
+import { schemasPage } from './pages/schemas.js';
 import { sessionsPage } from './pages/sessions.js';
 import { shardsPage } from './pages/shards.js';
 import { sinkPage } from './pages/sink.js';
@@ -113,6 +114,7 @@ export const NAVIGATION = [
     routes: [
       { path: '/sinks', title: 'Sinks', icon: 'sink', page: sinksPage },
       { path: '/sources', title: 'Sources', icon: 'source', page: sourcesPage },
+      { path: '/schemas', title: 'Schemas', icon: 'layers', page: schemasPage },
       { path: '/rule-tester', title: 'SQL rule tester', icon: 'funnel', page: ruleTesterPage },
     ],
   },

@@ -7,14 +7,16 @@ mod postgres;
 
 use quorate_model::object::ObjectKind;
 
+pub use self::mqtt::republish::REPUBLISH_URL;
 use crate::contract::{Kind, Open, OpenedSink, OpenedSource, Opener};
 use crate::settings::{InvalidSetting, Settings};
 
-pub static KINDS: [Kind; 6] = [
+pub static KINDS: [Kind; 7] = [
     http::SINK,
     postgres::SINK,
     kafka::SINK,
     mqtt::SINK,
+    mqtt::republish::SINK,
     kafka::SOURCE,
     mqtt::SOURCE,
 ];

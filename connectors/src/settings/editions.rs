@@ -76,8 +76,13 @@ impl Settings {
         self.reads_stream || self.matches(topic)
     }
 
-    /// False for the messages of a sink's stream that this edition skips by their topic.
+    /// False for the messages that this edition skips by their topic: others in a sink's stream, and
+    /// the Sparkplug births that it captures only for their aliases.
     pub(crate) fn selects(&self, topic: &str) -> bool {
+        if self.decodes_sparkplug() && self.matches(topic) {
+            let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), topic);
+            return self.rule_filters.iter().any(matches);
+        }
         !self.reads_stream || self.matches(topic)
     }
 

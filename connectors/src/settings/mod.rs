@@ -4,7 +4,6 @@ mod editions;
 pub mod escaping;
 mod url;
 
-use quorate_model::object::{Partition, Phase};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,17 +12,19 @@ use std::time::Duration;
 use http::uri::Authority;
 use quorate_client::Endpoint;
 use quorate_conf::HumanDuration;
-use quorate_model::object::{ConnectorSpec, Options};
+use quorate_model::access::UserName;
+use quorate_model::object::{ConnectorSpec, Options, Partition, Phase, SchemaRegistry};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_outbound::{Identity, Pem, TlsError, TlsOptions, TlsPart, Trust};
-use quorate_rules::{Escape, Rule, Template};
+use quorate_rules::{Escape, Rule, Schemas, Template};
 use rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 
 use self::editions::Earlier;
 pub(crate) use self::editions::{EditionId, PerEdition};
 pub(crate) use self::url::Url;
-use crate::message::{parse_rule, schema};
+use crate::local_broker::LocalBroker;
+use crate::message::{parse_rule, rule_filters, schema};
 use crate::sockets::Sockets;
 
 pub(crate) const USERNAME: OptionSpec =
@@ -187,6 +188,10 @@ pub(crate) struct Context {
     pub(crate) stop: CancellationToken,
     /// The connection is only a test, and must not consume messages or leave a session behind.
     pub(crate) is_connection_test: bool,
+    /// `None` outside a worker.
+    pub(crate) broker: Option<Arc<dyn LocalBroker>>,
+    /// `None` if no message is going to be evaluated.
+    pub(crate) schemas: Option<SchemaRegistry>,
 }
 
 /// Which of a sink's messages a worker delivers.
@@ -237,7 +242,14 @@ impl Context {
             sockets,
             stop: CancellationToken::new(),
             is_connection_test: true,
+            broker: None,
+            schemas: None,
         }
+    }
+
+    /// The user name and client ID with which a source publishes.
+    pub(crate) fn source_principal(&self) -> String {
+        format!("{}{}", UserName::SOURCE_PREFIX, self.name)
     }
 }
 
@@ -245,6 +257,9 @@ pub struct Settings {
     pub(crate) url: Url,
     pub(crate) topics: Vec<TopicFilter>,
     pub(crate) rule: Option<Rule>,
+    /// The filters after `FROM`. `topics` can have Sparkplug births besides.
+    rule_filters: Vec<TopicFilter>,
+    pub(crate) schemas: Schemas,
     pub(crate) context: Context,
     /// Includes the values of the secrets.
     options: Options,
@@ -266,10 +281,13 @@ impl Settings {
             options.set(name, value);
         }
         let rule = spec.sql.as_deref().map(parse_rule).transpose();
+        let rule = rule.map_err(InvalidSetting::new)?;
         Ok(Self {
             url: Url::parse(&spec.url).map_err(InvalidSetting::new)?,
             topics: topics.to_vec(),
-            rule: rule.map_err(InvalidSetting::new)?,
+            rule_filters: rule.as_ref().map(rule_filters).unwrap_or_default(),
+            rule,
+            schemas: Schemas::default(),
             context,
             options,
             earlier: Vec::new(),
@@ -359,6 +377,10 @@ impl Settings {
     /// The fields of the sink's messages, before its rule.
     pub(crate) fn input_fields(&self) -> &'static [&'static str] {
         schema(self.topics.iter().map(TopicFilter::as_str)).fields
+    }
+
+    pub(crate) fn decodes_sparkplug(&self) -> bool {
+        self.rule.as_ref().is_some_and(Rule::decodes_sparkplug)
     }
 
     /// False without a rule, or if that only filters.

@@ -23,6 +23,7 @@ use tokio::time::sleep;
 
 use super::host::Host;
 use crate::contract::Attempt;
+use crate::local_broker::LocalBroker;
 
 const BATCH_MESSAGES: usize = 500;
 
@@ -171,7 +172,9 @@ impl Host for MemoryHost {
     fn save_position(&self, _: ObjectId, _: String) -> Attempt<'_, ()> {
         unreachable!("these tests have no source")
     }
+}
 
+impl LocalBroker for MemoryHost {
     fn publish<'a>(
         &'a self,
         _: &'a str,

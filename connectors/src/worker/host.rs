@@ -5,14 +5,14 @@ use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
 use quorate_model::state::view::ClusterView;
-use quorate_mqtt::packet::Publication;
-use quorate_mqtt::reason::ReasonCode;
 use tokio::task::JoinHandle;
 
+use super::birth_store::BirthStore;
 use super::directory::ClientDirectory;
 use crate::contract::Unavailable;
+use crate::local_broker::LocalBroker;
 
-pub trait Host: Send + Sync + 'static {
+pub trait Host: LocalBroker + 'static {
     fn spawn(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()>;
 
     /// The workers' only source of randomness.
@@ -29,6 +29,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// `None` if the node cannot query other members. Its sinks then take no roll calls.
     fn clients(&self) -> Option<&dyn ClientDirectory> {
+        None
+    }
+
+    /// `None` if the node cannot query other members. Its sinks then cannot decode Sparkplug.
+    fn births(&self) -> Option<&dyn BirthStore> {
         None
     }
 
@@ -50,12 +55,4 @@ pub trait Host: Send + Sync + 'static {
         source: ObjectId,
         position: String,
     ) -> BoxFuture<'_, Result<(), Unavailable>>;
-
-    /// Completes when Quorate has acknowledged the messages, or fails with the index of the first that
-    /// it has not.
-    fn publish<'a>(
-        &'a self,
-        principal: &'a str,
-        messages: &'a [Publication<'a>],
-    ) -> BoxFuture<'a, Result<(), (usize, ReasonCode)>>;
 }

@@ -9,8 +9,9 @@
 //! - `sink_log`: the requests to the object shard, which all sinks of the node share.
 //! - `retry`: a worker's status and backoff.
 //! - `roll_call`: makes up for the client events that a sink has missed.
-//! - `host`, `directory`: what the node provides.
+//! - `host`, `directory`, `birth_store`: what the node provides.
 
+mod birth_store;
 mod directory;
 #[cfg(test)]
 mod fixture;
@@ -22,6 +23,7 @@ mod sink_log;
 mod source;
 mod supervisor;
 
+pub use birth_store::BirthStore;
 pub use directory::{ClientDirectory, ClientEpochs, ClientPage, ConnectedClient};
 pub use host::Host;
 pub use retry::{State, Status};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId};
-use quorate_model::object::{ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options};
+use quorate_model::object::{ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, SchemaRegistry};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
 use tokio::task::JoinHandle;
@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::host::Host;
 use super::retry::{MAX_ERROR_BYTES, Retrier, State, Status, sanitize, within};
 use super::roll_call;
-use super::sink::{self, SinkReader};
+use super::sink::{self, Births, SinkReader};
 use super::sink_log::SinkLog;
 use super::source::SourceWorker;
 use crate::contract::{Opener, Unavailable};
 use crate::definition;
+use crate::local_broker::LocalBroker;
 use crate::settings::{Context, MAX_BACKOFF, Share, escaping};
 use crate::sockets::Sockets;
 
@@ -62,6 +63,8 @@ struct Assignment {
     cluster_version: u16,
     /// A new incarnation may follow a recovery, which can have rolled the connector back.
     incarnation: Incarnation,
+    /// Has the versions that `object` names. Those never change, so this is not compared.
+    schemas: SchemaRegistry,
 }
 
 impl PartialEq for Assignment {
@@ -72,6 +75,7 @@ impl PartialEq for Assignment {
             cluster_id,
             cluster_version,
             incarnation,
+            schemas: _,
         } = self;
         let is_same_object = object.id == other.object.id
             && object.created == other.object.created
@@ -230,6 +234,7 @@ impl Workers {
                     cluster_id: placement.cluster_id.clone(),
                     cluster_version: placement.cluster_version,
                     incarnation: placement.incarnation,
+                    schemas: placement.connectors.catalog().schemas().clone(),
                 };
                 assignments.insert(object.id, assignment);
             }
@@ -364,6 +369,7 @@ impl Task {
             .connector()
             .map_or(0, |connector| connector.secrets_version);
         let state = host.load_state(*id, secrets_version).await?;
+        let broker: Arc<dyn LocalBroker> = self.shared.host.clone();
         let context = Context {
             name: name.to_string(),
             fingerprint: stable_hash(created.get(), format!("{}/{name}", id.object()).as_bytes()),
@@ -373,6 +379,8 @@ impl Task {
             sockets: self.shared.sockets.clone(),
             stop: self.stop.clone(),
             is_connection_test: false,
+            broker: Some(broker),
+            schemas: Some(self.assignment.schemas.clone()),
         };
         let settings = definition::load(spec, &state.secrets, context)?;
         retrier.secrets = state.secrets;
@@ -388,6 +396,7 @@ impl Task {
                 settings: &settings,
                 host,
                 log: &self.shared.log,
+                births: &Births::new(self.assignment.share),
             };
             let target = opener.open_sink(&settings)?;
             tokio::select! {

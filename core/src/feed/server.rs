@@ -201,8 +201,10 @@ impl FeedServer {
     ) -> Result<(), FeedRefusal> {
         let mut sources = Vec::new();
         for command in commands {
-            if let Command::SaveSourcePosition { source, .. } = command {
-                sources.push(*source);
+            match command {
+                Command::SaveSourcePosition { source, .. } => sources.push(*source),
+                Command::RecordBirths(batch) => sources.push(batch.partition),
+                _ => {}
             }
         }
         if sources.is_empty() {
@@ -212,7 +214,7 @@ impl FeedServer {
         if foreign.is_empty() {
             Ok(())
         } else {
-            let detail = String::from("the source is assigned to another node");
+            let detail = String::from("the sink or source is assigned to another node");
             Err(FeedRefusal::NotAllowed { detail })
         }
     }

@@ -192,7 +192,7 @@ impl Policy {
         let mut principal = None;
         if let Some(name) = author.user.clone() {
             let method = match (author.is_stored_user, self.user(&name)) {
-                (true, Some(_)) if name.is_source() => return false,
+                (true, Some(_)) if name.is_connector() => return false,
                 (true, Some(user)) => Method::Password(user.password.clone()),
                 (true, None) => return false,
                 // Like any external principal whose grant did not decide, it has only its name.

@@ -160,11 +160,11 @@ impl Policy {
 
     /// False if the principal logged in as a user that has since been removed, or with a password
     /// that is no longer valid, or if it has been revoked. No login is accepted under the name of a
-    /// source, which release 0.3 allowed a stored user to have.
+    /// sink or source, which release 0.3 allowed a stored user to have.
     pub fn accepts(&self, principal: &Principal) -> bool {
         let revoked = self.revoked_user(&principal.name);
         let is_revoked = revoked.is_some_and(|revoked| !revoked.accepts(&principal.method));
-        if is_revoked || principal.name.is_source() {
+        if is_revoked || principal.name.is_connector() {
             return false;
         }
         let Method::Password(hash) = &principal.method else {

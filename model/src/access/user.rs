@@ -26,6 +26,8 @@ pub enum UserNameError {
     ControlCharacter,
     #[error("a user name must not start with `source:`, which is reserved for sources")]
     SourcePrefix,
+    #[error("a user name must not start with `sink:`, which is reserved for sinks")]
+    SinkPrefix,
 }
 
 impl UserName {
@@ -34,11 +36,13 @@ impl UserName {
     pub const CLIENT_ID_PREFIX: &str = "clientid:";
     /// A source publishes under this prefix and its own name.
     pub const SOURCE_PREFIX: &str = "source:";
+    /// A sink republishes under this prefix and its own name.
+    pub const SINK_PREFIX: &str = "sink:";
 
     /// Validates a name from a token, a certificate or the HTTP backend. `None` also if it has one of
     /// the prefixes above, with which a client could gain another's rights.
     pub fn external(name: &str) -> Option<Self> {
-        if name.starts_with(Self::CLIENT_ID_PREFIX) || name.starts_with(Self::SOURCE_PREFIX) {
+        if name.starts_with(Self::CLIENT_ID_PREFIX) || Self::names_connector(name) {
             return None;
         }
         Self::new(name).ok()
@@ -50,7 +54,19 @@ impl UserName {
         if name.is_source() {
             return Err(UserNameError::SourcePrefix);
         }
+        if name.is_connector() {
+            return Err(UserNameError::SinkPrefix);
+        }
         Ok(name)
+    }
+
+    /// Whether this is the name of a sink or source.
+    pub fn is_connector(&self) -> bool {
+        Self::names_connector(self.as_str())
+    }
+
+    pub fn names_connector(name: &str) -> bool {
+        name.starts_with(Self::SOURCE_PREFIX) || name.starts_with(Self::SINK_PREFIX)
     }
 
     pub fn is_source(&self) -> bool {

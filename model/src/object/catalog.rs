@@ -11,8 +11,12 @@ use super::definition::{DeliveryPolicy, InvalidSpec, Object, ObjectKind, ObjectN
 use super::partition::{
     self, MAX_NUMBERS, ObjectShard, Partition, Partitioning, Partitionings, Phase, fair_limit,
 };
+use super::payload_schema::{
+    MAX_SCHEMA_BYTES, MAX_SCHEMAS, MAX_TOTAL_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry,
+};
 use super::placement::{Relocation, Relocations};
 use super::publisher::{ObjectUsage, Part};
+use super::sink::Edition;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, NodeId, ObjectId, Revision, Timestamp};
 use crate::session::event::selects_disconnects;
@@ -40,6 +44,7 @@ pub struct Catalog {
     pub(crate) usages: Table<Usages>,
     pub(crate) relocations: Table<Relocations>,
     pub(crate) partitionings: Table<Partitionings>,
+    pub(crate) schemas: SchemaRegistry,
     pub(crate) last_id: SingleRow<ObjectId>,
     by_name: OrdMap<(ObjectKind, ObjectName), ObjectId>,
     connectors: OrdSet<ObjectId>,
@@ -155,6 +160,15 @@ pub enum CatalogCommand {
         id: ObjectId,
         phase: Phase,
     },
+    /// Rejected unless `id` is the schema's next version. Needs cluster version 4.
+    AddSchema {
+        id: SchemaId,
+        descriptor_set: Vec<u8>,
+    },
+    /// Needs cluster version 4.
+    DeleteSchema {
+        name: ObjectName,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error, Archive, Serialize, Deserialize)]
@@ -184,6 +198,15 @@ pub enum CatalogRejection {
     TooManySinks,
     #[error("an object can have {MAX_NUMBERS} partitions in its lifetime; create another")]
     TooManyPartitions,
+    #[error("there is no schema named `{0}`")]
+    NoSchema(ObjectName),
+    #[error("sink `{0}` uses this schema, in its rule or for messages that wait from before an edit")]
+    SchemaInUse(ObjectName),
+    #[error(
+        "a schema can have {MAX_SCHEMA_BYTES} bytes, and a cluster {MAX_SCHEMAS} schemas of \
+         {MAX_TOTAL_SCHEMA_BYTES} bytes together, counting each version in use"
+    )]
+    SchemaLimit,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -195,6 +218,8 @@ pub enum CatalogChange {
     Relocated(ObjectId, Relocation),
     /// `ObjectSet`, with a new partitioning.
     ObjectPartitioned(Box<(Object, Partitioning)>),
+    SchemaAdded(Box<PayloadSchema>),
+    SchemaRemoved(ObjectName),
 }
 
 static DEFAULT_STATUS: ObjectStatus = ObjectStatus {
@@ -382,6 +407,16 @@ impl Catalog {
             .filter(move |sink| is_stream && sink.spec.input_stream() == Some(&object.name))
     }
 
+    pub const fn schemas(&self) -> &SchemaRegistry {
+        &self.schemas
+    }
+
+    /// The sinks of which any edition uses any version of the schema.
+    pub fn users_of_schema(&self, name: &ObjectName) -> impl Iterator<Item = &Object> {
+        self.connectors()
+            .filter(move |sink| sink.spec.used_schemas().any(|id| id.name == *name))
+    }
+
     pub(crate) fn captures_disconnects(&self) -> bool {
         !self.capturing_disconnects.is_empty()
     }
@@ -472,6 +507,7 @@ impl Catalog {
                     return Err(CatalogRejection::Exists(spec.kind(), name));
                 }
                 self.check_room(&spec)?;
+                self.check_schemas(spec.used_schemas())?;
                 if let Some(name) = spec.input_stream() {
                     let stream = self.find(ObjectKind::Stream, name);
                     let stream = stream.ok_or_else(|| CatalogRejection::NoStream(name.clone()))?;
@@ -503,6 +539,14 @@ impl Catalog {
                 if spec.input_stream() != expected.input_stream() {
                     return Err(CatalogRejection::FixedStream);
                 }
+                let mut spec = spec;
+                // The command may predate the pruning of an edition, whose schemas can be gone.
+                spec.prune_editions(|edition| {
+                    let was_earlier = |old: &Edition| old.number == edition.number;
+                    expected.earlier_editions().iter().any(was_earlier)
+                        && self.check_schemas(edition.schemas.iter()).is_err()
+                });
+                self.check_schemas(spec.used_schemas())?;
                 let mut partitioning = self.partitioning(object.id);
                 let object = Object { spec, ..object };
                 let count = object.spec.partitions();
@@ -536,6 +580,29 @@ impl Catalog {
                 }
                 Ok(CatalogChange::ObjectRemoved(object.id))
             }
+            CatalogCommand::AddSchema { id, descriptor_set } => {
+                let latest = self.schemas.latest(&id.name);
+                if id.version.checked_sub(1) != Some(latest.map_or(0, |old| old.id.version)) {
+                    return Err(CatalogRejection::Changed);
+                }
+                if !self.schemas.has_room_for(descriptor_set.len()) {
+                    return Err(CatalogRejection::SchemaLimit);
+                }
+                Ok(CatalogChange::SchemaAdded(Box::new(PayloadSchema {
+                    id,
+                    created: time,
+                    descriptor_set,
+                })))
+            }
+            CatalogCommand::DeleteSchema { name } => {
+                if self.schemas.latest(&name).is_none() {
+                    return Err(CatalogRejection::NoSchema(name));
+                }
+                if let Some(sink) = self.users_of_schema(&name).next() {
+                    return Err(CatalogRejection::SchemaInUse(sink.name.clone()));
+                }
+                Ok(CatalogChange::SchemaRemoved(name))
+            }
             CatalogCommand::Relocate { id, from, to } => {
                 self.partition(id).ok_or(CatalogRejection::Deleted)?;
                 Ok(CatalogChange::Relocated(id, Relocation { from, to, time }))
@@ -549,6 +616,31 @@ impl Catalog {
             CatalogCommand::SetStatus { .. } | CatalogCommand::SetUsage { .. } => {
                 Err(CatalogRejection::Deleted)
             }
+        }
+    }
+
+    /// The proposer has seen these versions, so one that is missing has just been removed.
+    fn check_schemas<'a>(
+        &self,
+        mut ids: impl Iterator<Item = &'a SchemaId>,
+    ) -> Result<(), CatalogRejection> {
+        if ids.any(|id| self.schemas.get(id).is_none()) {
+            return Err(CatalogRejection::Changed);
+        }
+        Ok(())
+    }
+
+    /// Removes the versions that have been replaced, and that no sink uses.
+    fn prune_schemas(&mut self) {
+        let mut unused = self.schemas.select(|id| !self.schemas.is_latest(id));
+        if unused.is_empty() {
+            return;
+        }
+        for used in self.connectors().flat_map(|sink| sink.spec.used_schemas()) {
+            unused.retain(|id| id != used);
+        }
+        for id in unused {
+            self.schemas.rows.remove(&id);
         }
     }
 
@@ -696,6 +788,7 @@ impl Catalog {
                 }
                 let id = object.id;
                 self.objects.insert(id, object);
+                self.prune_schemas();
                 self.derive_partitions(id);
                 self.by_topic = Arc::default();
             }
@@ -706,8 +799,18 @@ impl Catalog {
                 self.partitionings.remove(&id);
                 self.derive_partitions(id);
                 self.connectors.remove(&id);
+                self.prune_schemas();
                 self.capturing_disconnects.remove(&id);
                 self.by_topic = Arc::default();
+            }
+            CatalogChange::SchemaAdded(schema) => {
+                self.schemas.insert(*schema);
+                self.prune_schemas();
+            }
+            CatalogChange::SchemaRemoved(name) => {
+                for id in self.schemas.select(|id| id.name == name) {
+                    self.schemas.rows.remove(&id);
+                }
             }
             CatalogChange::Relocated(id, relocation) => _ = self.relocations.insert(id, relocation),
             CatalogChange::StatusSet(id, status) => {
@@ -752,6 +855,7 @@ impl Catalog {
             .with(self.usages.digest())
             .with(self.relocations.digest())
             .with(self.partitionings.digest())
+            .with(self.schemas.rows.digest())
             .with(self.last_id.digest())
     }
 
@@ -761,6 +865,7 @@ impl Catalog {
         self.usages.validate();
         self.relocations.validate();
         self.partitionings.validate();
+        self.schemas.rows.validate();
         assert_eq!(self.by_name.len(), self.objects.len());
     }
 }
@@ -774,6 +879,8 @@ impl CatalogCommand {
             | Self::SetUsage { .. }
             | Self::Relocate { .. }
             | Self::SetPhase { .. }
+            | Self::AddSchema { .. }
+            | Self::DeleteSchema { .. }
             | Self::PruneEditions { .. } => None,
         }
     }
@@ -788,6 +895,8 @@ impl CatalogCommand {
             Self::Create { spec, .. } => spec.encoded_bytes(),
             Self::Update { expected, spec, .. } => expected.encoded_bytes() + spec.encoded_bytes(),
             Self::Delete { .. } | Self::Relocate { .. } | Self::SetPhase { .. } => 0,
+            Self::AddSchema { descriptor_set, .. } => descriptor_set.len(),
+            Self::DeleteSchema { name } => name.as_str().len(),
             Self::PruneEditions { numbers, .. } => 8 * numbers.len(),
             Self::SetStatus { id, status } => Statuses::row_bytes(id, status),
             Self::SetUsage { id, usage } => Usages::row_bytes(id, usage),

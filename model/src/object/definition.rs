@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES};
 use super::partition::MAX_PARTITIONS;
+use super::payload_schema::SchemaId;
 use super::sink::{Edition, MAX_EDITIONS, SinkSpec, StreamInput};
 use super::v3;
 use crate::digest::RowHasher;
@@ -388,6 +389,18 @@ impl ObjectSpec {
         self.sink().map_or(&[], |sink| &sink.earlier)
     }
 
+    /// Those of the current edition.
+    pub fn schemas(&self) -> &[SchemaId] {
+        self.sink().map_or(&[], |sink| &sink.schemas)
+    }
+
+    /// Those of all editions, the current one first.
+    pub fn used_schemas(&self) -> impl Iterator<Item = &SchemaId> {
+        let earlier = self.earlier_editions().iter();
+        let earlier = earlier.flat_map(|edition| &edition.schemas);
+        self.schemas().iter().chain(earlier)
+    }
+
     pub fn prune_editions(&mut self, is_pruned: impl Fn(&Edition) -> bool) {
         if let Mode::Sink(sink) = &mut self.mode {
             sink.earlier.retain(|edition| !is_pruned(edition));
@@ -464,7 +477,8 @@ impl ObjectSpec {
     }
 
     fn connector_bytes(&self) -> usize {
-        self.connector().map_or(0, ConnectorSpec::encoded_bytes)
+        let schema_bytes = self.schemas().len() * SchemaId::MAX_ENCODED_BYTES;
+        self.connector().map_or(0, ConnectorSpec::encoded_bytes) + schema_bytes
     }
 
     fn topic_bytes(&self) -> usize {

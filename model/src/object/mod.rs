@@ -7,6 +7,8 @@
 //! - `definition`: names and settings.
 //! - `connector`: the settings and secrets of sinks and sources.
 //! - `sink`: the settings that only sinks have, and their earlier editions.
+//! - `payload_schema`: the Protobuf schemas that their rules use.
+//! - `births`: the Sparkplug births that they have read.
 //! - `catalog`: the objects in the view, and the commands that change them.
 //! - `partition`: how an object is divided among the object shards.
 //! - `shard_catalog`: the partitions of one shard.
@@ -15,10 +17,12 @@
 //! - `syntax`: the topics with which MQTT clients use them.
 //! - `v3`: the objects of cluster version 3.
 
+pub(crate) mod births;
 pub(crate) mod catalog;
 pub(crate) mod connector;
 mod definition;
 mod partition;
+mod payload_schema;
 mod placement;
 mod publisher;
 mod shard_catalog;
@@ -26,6 +30,7 @@ mod sink;
 mod syntax;
 mod v3;
 
+pub use births::{Birth, BirthBatch, BirthHistory, BirthKey, BirthPage, BirthTables};
 pub use catalog::{
     Catalog, CatalogChange, CatalogCommand, CatalogRejection, Fill, MAX_CONNECTORS, MAX_OBJECTS,
     MAX_SINKS_PER_STREAM, ObjectStatus,
@@ -38,6 +43,7 @@ pub use definition::{
 pub use partition::{
     MAX_PARTITIONS, ObjectShard, Partition, PartitionOffset, Partitioning, Phase, fair_limit,
 };
+pub use payload_schema::{MAX_SCHEMA_BYTES, PayloadSchema, SchemaId, SchemaRegistry};
 pub use placement::{ConnectorPlacement, HANDOVER_MS, NO_KAFKA_SUFFIX, Relocation};
 pub use publisher::{Holding, ObjectUsage, Part, Publisher};
 pub use shard_catalog::ShardCatalog;

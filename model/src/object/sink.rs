@@ -7,6 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::connector::{ConnectorSpec, MAX_CONNECTOR_BYTES, Options};
 use super::definition::ObjectName;
 use super::partition::PartitionOffset;
+use super::payload_schema::SchemaId;
 use super::syntax::StreamStart;
 use crate::digest::RowHasher;
 use crate::ids::{Offset, Timestamp};
@@ -24,6 +25,8 @@ pub struct SinkSpec {
     /// If set, the sink captures nothing. Its topics, if it has any, select among the stream's
     /// messages, and its size limit applies only to its dead letters.
     pub input: Option<StreamInput>,
+    /// The version of each schema that the rule names.
+    pub schemas: Vec<SchemaId>,
     pub(super) partitions: NonZeroU8,
 }
 
@@ -52,6 +55,7 @@ pub struct Edition {
     pub path: Option<String>,
     /// The options that shape a message, none of which is a secret.
     pub options: Options,
+    pub schemas: Vec<SchemaId>,
 }
 
 impl SinkSpec {
@@ -61,6 +65,7 @@ impl SinkSpec {
             edition: 0,
             earlier: Vec::new(),
             input: None,
+            schemas: Vec::new(),
             partitions: NonZeroU8::MIN,
         }
     }
@@ -85,6 +90,7 @@ impl SinkSpec {
         if let Some(input) = &self.input {
             input.hash(hasher);
         }
+        SchemaId::hash_all(&self.schemas, hasher);
         hasher.write_u64(self.edition);
         hasher.write_u64(self.earlier.len() as u64);
         for edition in &self.earlier {
@@ -120,6 +126,7 @@ impl Edition {
         128 + 16 * self.ends.len()
             + topics.chain(texts).sum::<usize>()
             + self.options.encoded_bytes()
+            + self.schemas.len() * SchemaId::MAX_ENCODED_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
@@ -138,5 +145,6 @@ impl Edition {
             hasher.write_str(text.as_deref().unwrap_or_default());
         }
         self.options.hash(hasher);
+        SchemaId::hash_all(&self.schemas, hasher);
     }
 }

@@ -60,6 +60,8 @@ impl CatalogCommand {
             Self::SetUsage { .. }
             | Self::Relocate { .. }
             | Self::PruneEditions { .. }
+            | Self::AddSchema { .. }
+            | Self::DeleteSchema { .. }
             | Self::SetPhase { .. } => false,
         }
     }

@@ -29,7 +29,7 @@ use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, ObjectId, Offset, Origin, Revision, Sequence, Timestamp,
     TokenId,
 };
-use crate::object::{CatalogCommand, Options};
+use crate::object::{BirthBatch, CatalogCommand, Options};
 use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
@@ -439,6 +439,8 @@ pub enum Command {
     },
     /// Changes the number of session shards. The origin founds the new ones.
     ResizeLog(Box<ResizeStep>),
+    /// Stores the Sparkplug births that a sink has read.
+    RecordBirths(Box<BirthBatch>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -482,6 +484,7 @@ impl Command {
             | Self::RetainOnce(_)
             | Self::ReleaseRetainedId { .. }
             | Self::ResizeLog(_)
+            | Self::RecordBirths(_)
             | Self::SetProfile(_)
             | Self::AdjustPlacement(_)
             | Self::ConfigureSealed(_) => Some(4),
@@ -515,6 +518,7 @@ impl Command {
             | Self::TakeWill { .. }
             | Self::RemoveWill { .. }
             | Self::RecordAlarms { .. }
+            | Self::RecordBirths(_)
             | Self::ReleaseRetainedId { .. }
             | Self::Barrier => Reach::Proposers,
             _ if self.is_cursor_commit() => Reach::Proposers,

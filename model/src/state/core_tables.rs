@@ -18,6 +18,7 @@ use crate::cluster::shard_map::ShardMap;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::{MAX_EVENTS, MAX_SHARDS};
+use crate::object::BirthTables;
 use crate::object::connector::ConnectorStates;
 use crate::session::PersistentSession;
 use crate::session::client_id::ClientId;
@@ -89,6 +90,7 @@ pub(super) struct CoreRows {
     pub(super) last_backup: Table<LastBackup>,
     pub(super) retained_writes: Table<RetainedWrites>,
     pub(super) connectors: Table<ConnectorStates>,
+    pub(super) births: BirthTables,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
     /// The entry that last changed `voters`. Not covered by the digest.
@@ -122,6 +124,8 @@ impl CoreRows {
             self.audit_log.digest(),
             self.publish_audit_log.digest(),
             self.connectors.digest(),
+            self.births.histories.digest(),
+            self.births.totals.digest(),
             self.alarm_history.digest(),
             self.last_backup.digest(),
             self.retained_writes.digest(),
@@ -146,6 +150,8 @@ impl CoreRows {
         self.audit_log.validate();
         self.publish_audit_log.validate();
         self.connectors.validate();
+        self.births.histories.validate();
+        self.births.totals.validate();
         self.alarm_history.validate();
         self.last_backup.validate();
         self.retained_writes.validate();

@@ -57,6 +57,7 @@ use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
+use crate::object::BirthTables;
 use crate::object::ConnectorState;
 use crate::session::ReactorCursor;
 use crate::session::client_id::ClientId;
@@ -642,6 +643,10 @@ impl ClusterState {
 
     pub fn connector_state(&self, id: ObjectId) -> Option<&ConnectorState> {
         self.core.rows.connectors.get(&id)
+    }
+
+    pub const fn births(&self) -> &BirthTables {
+        &self.core.rows.births
     }
 
     /// The audit entries with IDs up to `newest`, newest first.

@@ -24,6 +24,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ClaimWithWill { .. }
         | Command::StoreEvent { .. }
         | Command::SaveSourcePosition { .. }
+        | Command::RecordBirths(_)
         | Command::TakeWill { .. }
         | Command::RemoveWill { .. }
         | Command::Retain { .. }

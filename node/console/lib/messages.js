@@ -3,6 +3,7 @@
 import {
   absoluteTime,
   clientLink,
+  codeBlock,
   facts,
   inline,
   mono,
@@ -15,7 +16,7 @@ import { h } from './dom.js';
 import { button } from './form.js';
 import { bytes } from './format.js';
 import { userName } from './mqtt.js';
-import { payloadPreview, payloadViewer } from './payload.js';
+import { indentJson, payloadPreview, payloadViewer } from './payload.js';
 import { column } from './table.js';
 
 /** @import { Fact } from './components.js' */
@@ -24,7 +25,9 @@ import { column } from './table.js';
 /** @type {Column<Api.StoredMessageInfo>[]} */
 export const CONTENT_COLUMNS = [
   column('Topic', (message) => mono(message.topic)),
-  column('Payload', (message) => muted(payloadPreview(message.payload))),
+  column('Payload', ({ decoded, payload }) =>
+    muted(decoded ? mono(decoded) : payloadPreview(payload)),
+  ),
 ];
 
 /**
@@ -34,7 +37,12 @@ export const CONTENT_COLUMNS = [
  */
 export function viewButton(message) {
   const content = () =>
-    h('div.stack', messageFacts(message, storageFacts(message)), payloadViewer(message.payload));
+    h(
+      'div.stack',
+      messageFacts(message, storageFacts(message)),
+      message.decoded && codeBlock(indentJson(message.decoded)),
+      payloadViewer(message.payload),
+    );
   const open = () => openDialog(`Message ${message.id ?? message.offset}`, content, { wide: true });
   return button('View', open, { kind: 'quiet' });
 }

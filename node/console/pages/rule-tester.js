@@ -94,5 +94,6 @@ function noResult() {
 /** @param {Api.RuleTestResult} result */
 function describe({ outcome, output, reason }) {
   const [tone, title] = OUTCOMES[outcome];
-  return [notice(tone, title, reason && prose(reason)), output && codeBlock(indentJson(output))];
+  const outputs = output?.split('\n').map(indentJson).join('\n');
+  return [notice(tone, title, reason && prose(reason)), outputs && codeBlock(outputs)];
 }

@@ -11,7 +11,7 @@ use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{clients, diagnosis, publish, routes, subscribers, trace, traffic};
 use super::monitoring::{report, scrub};
-use super::objects::{roll_call, workers};
+use super::objects::{births, roll_call, workers};
 use super::{config, drain, fault_tolerance, safe_stop};
 
 /// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
@@ -114,6 +114,7 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             id,
             secrets_version,
         } => encode(&workers::stored_state(node, from, ObjectId::new(id), secrets_version).await),
+        Query::Births { sink, since, after } => encode(&births::page(node, sink, since, after).await),
         Query::ConnectedClients { from } => encode(&roll_call::list(node, &from).await),
         Query::ClientEpochs(clients) => encode(&roll_call::look_up(node, clients).await),
         Query::RepeatConnected { sink, clients } => {

@@ -90,6 +90,10 @@ async fn revoke_user(
             Problem::usage("this is the name of a source, with which no client can log in");
         return Err(problem.with_hint("stop it with a deny rule, or with `quorate source delete`"));
     }
+    if name.is_connector() {
+        let problem = Problem::usage("this is the name of a sink, with which no client can log in");
+        return Err(problem.with_hint("stop it with a deny rule, or with `quorate sink pause`"));
+    }
     require_finalized(&node, "users can only be banned, not revoked,").await?;
     if request.purge {
         discard::check(&caller, loss(&node, &name)).await?;

@@ -42,17 +42,21 @@ impl ImportArgs {
 
 /// Reads stdin if `file` is `-`.
 pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
+    Ok(decode_access_text(read_bytes(file)?)?)
+}
+
+/// `-` stands for stdin.
+pub(super) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
     let bytes = match file.to_str() {
         Some("-") => read_bounded(std::io::stdin()),
         _ => File::open(file).and_then(read_bounded),
     };
-    let bytes = bytes.map_err(|error| {
+    bytes.map_err(|error| {
         Failure::usage(
             format!("cannot read {}: {error}", file.display()),
             "give the path of a readable file, or - for stdin",
         )
-    })?;
-    Ok(decode_access_text(bytes)?)
+    })
 }
 
 pub(super) fn note_unconfirmed(nodes: &[String], output: &Output) {

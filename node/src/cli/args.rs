@@ -19,6 +19,7 @@ use super::node::NodeCommand;
 use super::objects::apply::ApplyArgs;
 use super::objects::delayed::DelayedCommand;
 use super::objects::queues::QueueCommand;
+use super::objects::schemas::SchemaCommand;
 use super::objects::sinks::SinkCommand;
 use super::objects::sources::SourceCommand;
 use super::objects::streams::StreamCommand;
@@ -98,6 +99,9 @@ pub(super) enum Command {
     /// Fetch messages from Kafka and other MQTT brokers
     #[command(subcommand, arg_required_else_help = true)]
     Source(SourceCommand),
+    /// Manage the Protobuf schemas with which rules decode payloads
+    #[command(subcommand, arg_required_else_help = true)]
+    Schema(SchemaCommand),
     /// List, cancel and release the messages published to $delayed/SECONDS/TOPIC
     #[command(subcommand, arg_required_else_help = true)]
     Delayed(DelayedCommand),

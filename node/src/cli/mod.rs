@@ -51,7 +51,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use self::args::{Cli, Command};
-use self::objects::{apply, delayed, queues, sinks, sources, streams};
+use self::objects::{apply, delayed, queues, schemas, sinks, sources, streams};
 use crate::process::block_on;
 use crate::terminal::{ColorChoice, Failure, Output};
 
@@ -98,6 +98,7 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Queue(command) => block_on(queues::run(global.client()?, command, output)),
         Command::Sink(command) => block_on(sinks::run(&global, command, output)),
         Command::Source(command) => block_on(sources::run(global.client()?, command, output)),
+        Command::Schema(command) => block_on(schemas::run(global.client()?, command, output)),
         Command::Delayed(command) => block_on(delayed::run(global.client()?, command, output)),
         Command::Apply(args) => block_on(apply::run(global.client()?, args, output)),
         Command::Export => block_on(apply::export(global.client()?, output)),

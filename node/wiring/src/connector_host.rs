@@ -1,7 +1,7 @@
 //! Connects the workers of sinks and sources to this node's cluster role.
 
 use futures::future::BoxFuture;
-use quorate_connectors::{ClientDirectory, Host, Unavailable};
+use quorate_connectors::{BirthStore, ClientDirectory, Host, LocalBroker, Unavailable};
 use quorate_model::ids::{ObjectId, Timestamp};
 use quorate_model::message_log::objects::{ObjectRequest, ObjectResponse};
 use quorate_model::object::ConnectorState;
@@ -31,7 +31,12 @@ pub trait NodeServices: Send + Sync + 'static {
         None
     }
 
-    /// See [`Host::publish`].
+    /// See [`Host::births`].
+    fn births(&self) -> Option<&dyn BirthStore> {
+        None
+    }
+
+    /// See [`LocalBroker::publish`].
     fn publish<'a>(
         &'a self,
         principal: &'a str,
@@ -78,6 +83,10 @@ impl Host for ConnectorHost {
         self.services.clients()
     }
 
+    fn births(&self) -> Option<&dyn BirthStore> {
+        self.services.births()
+    }
+
     fn request_objects(
         &self,
         request: ObjectRequest,
@@ -106,7 +115,9 @@ impl Host for ConnectorHost {
             Ok(())
         })
     }
+}
 
+impl LocalBroker for ConnectorHost {
     fn publish<'a>(
         &'a self,
         principal: &'a str,

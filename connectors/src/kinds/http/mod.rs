@@ -1,6 +1,7 @@
-//! The HTTP sink: webhooks with Standard Webhooks signatures.
+//! The HTTP sink: webhooks with Standard Webhooks signatures, and InfluxDB.
 
 mod connections;
+mod influxdb;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,6 +16,7 @@ use ring::hmac;
 use tokio::time::timeout;
 
 use self::connections::Connections;
+use self::influxdb::{INTEGERS, LineProtocol, MEASUREMENT, TAGS};
 use crate::contract::{
     Attempt, Delivery, Encoded, Fault, Kind, Limits, Open, OpenedSink, Order, Outcome, SendError,
     Sending, Sink, Unavailable, encode_all,
@@ -38,6 +40,7 @@ const BODY: OptionSpec = OptionSpec::new(
     "Template for a message, instead of JSON; a batch has one per line",
 )
 .shaping();
+const FORMAT: OptionSpec = OptionSpec::new("format", "json, or influxdb for its line protocol").or("json").shaping();
 const BATCH_SIZE: OptionSpec = OptionSpec::new(
     "batch_size",
     "Most messages per request; above 1, the body is a JSON array",
@@ -67,6 +70,10 @@ pub(super) const SINK: Kind = Kind {
         CONCURRENCY,
         REJECT_STATUS,
         QUERY,
+        FORMAT,
+        MEASUREMENT,
+        TAGS,
+        INTEGERS,
     ],
     open: Open::Sink(open),
 };
@@ -95,7 +102,39 @@ struct Format {
     headers: Vec<(HeaderName, Template)>,
     /// For the names that `headers` does not have.
     default_headers: Vec<(HeaderName, HeaderValue)>,
-    body: Option<Template>,
+    body: Body,
+}
+
+/// How each message of a request is encoded.
+enum Body {
+    Json,
+    Template(Template),
+    InfluxDb(LineProtocol),
+}
+
+impl Body {
+    fn new(settings: &Settings, escape: Escape) -> Result<Self, InvalidSetting> {
+        let template = settings.template(BODY, escape)?;
+        if settings.choice(FORMAT, &[("json", false), ("influxdb", true)])? {
+            if template.is_some() {
+                return Err(BODY.invalid("the format `influxdb` takes no template"));
+            }
+            return LineProtocol::new(settings).map(Self::InfluxDb);
+        }
+        for option in [MEASUREMENT, TAGS, INTEGERS] {
+            if settings.get(option).is_some() {
+                return Err(option.invalid("it needs the format `influxdb`"));
+            }
+        }
+        Ok(template.map_or(Self::Json, Self::Template))
+    }
+
+    const fn content_type(&self) -> &'static str {
+        match self {
+            Self::Json | Self::Template(_) => "application/json",
+            Self::InfluxDb(_) => "text/plain; charset=utf-8",
+        }
+    }
 }
 
 fn open(settings: &Settings) -> OpenedSink<'_> {
@@ -154,11 +193,12 @@ impl Format {
         } else {
             Escape::Body
         };
+        let body = Body::new(settings, escape)?;
         Ok(Self {
             path_and_query,
             headers,
-            default_headers: default_headers(settings)?,
-            body: settings.template(BODY, escape)?,
+            default_headers: default_headers(settings, &body)?,
+            body,
         })
     }
 
@@ -211,9 +251,9 @@ fn headers(settings: &Settings) -> Result<Vec<(HeaderName, Template)>, InvalidSe
     Ok(headers)
 }
 
-fn default_headers(settings: &Settings) -> Result<Vec<(HeaderName, HeaderValue)>, InvalidSetting> {
+fn default_headers(settings: &Settings, body: &Body) -> Result<Vec<(HeaderName, HeaderValue)>, InvalidSetting> {
     let mut defaults = vec![
-        (header::CONTENT_TYPE, String::from("application/json")),
+        (header::CONTENT_TYPE, String::from(body.content_type())),
         (
             header::USER_AGENT,
             format!("Quorate/{}", env!("CARGO_PKG_VERSION")),
@@ -290,13 +330,15 @@ impl HttpSink {
     }
 
     fn encode(&self, delivery: &Delivery<'_>) -> Result<Vec<u8>, Outcome> {
-        if let Some(template) = &self.formats[delivery.edition].body {
-            return delivery.render(template);
+        match &self.formats[delivery.edition].body {
+            Body::Template(template) => return delivery.render(template),
+            Body::InfluxDb(protocol) => return protocol.encode(delivery),
+            Body::Json => {}
         }
         // The header of a batch cannot identify its messages, so each gets its ID.
         let lacks_id = self.batch_size > 1 && *delivery.output().get("id") == Value::Missing;
         if lacks_id && let Value::Object(mut fields) = delivery.output().clone() {
-            fields.insert(0, ("id".into(), delivery.message.id.as_str().into()));
+            fields.insert(0, ("id".into(), Value::Text(delivery.id())));
             let mut json = Vec::new();
             Value::Object(fields).write_json(&mut json);
             return Ok(json);
@@ -323,7 +365,7 @@ impl HttpSink {
             }
         };
         let parts: Vec<&[u8]> = messages.iter().map(|(_, body)| body.as_slice()).collect();
-        let body = if self.batch_size > 1 && format.body.is_none() {
+        let body = if self.batch_size > 1 && matches!(format.body, Body::Json) {
             [b"[", parts.join(&b',').as_slice(), b"]"].concat()
         } else {
             parts.join(&b'\n')
@@ -387,14 +429,13 @@ fn classify_error(error: HttpError) -> SendError {
 
 /// A receiver may discard a request whose ID it has seen, so only equal batches share one.
 fn request_id(messages: &[Encoded<'_, Vec<u8>>]) -> String {
-    let first = &messages[0].0.message.id;
+    let first = messages[0].0.id();
     if messages.len() == 1 {
-        return first.clone();
+        return first.into_owned();
     }
-    let ids = messages
-        .iter()
-        .map(|(delivery, _)| delivery.message.id.as_bytes());
-    format!("{first}-{:016X}", ids.fold(0, stable_hash))
+    let ids = messages.iter().map(|(delivery, _)| delivery.id());
+    let hash = ids.fold(0, |hash, id| stable_hash(hash, id.as_bytes()));
+    format!("{first}-{hash:016X}")
 }
 
 fn sign(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {

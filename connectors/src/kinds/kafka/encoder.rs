@@ -85,7 +85,7 @@ impl Encoder {
     pub(super) fn encode(&self, delivery: &Delivery<'_>, topic: &str) -> Result<Record, Outcome> {
         let message = delivery.message;
         let mut headers = self.property_headers(delivery, topic)?;
-        headers.insert(MESSAGE_ID.into(), message.id.as_bytes().to_vec());
+        headers.insert(MESSAGE_ID.into(), delivery.id().as_bytes().to_vec());
         headers.insert("mqtt-topic".into(), message.topic.as_bytes().to_vec());
         for (name, template) in &self.headers {
             headers.insert(name.clone(), delivery.render(template)?);

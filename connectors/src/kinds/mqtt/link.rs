@@ -393,7 +393,7 @@ fn publish(
     }
 }
 
-fn seconds_until(expires: Instant) -> Result<u32, Outcome> {
+pub(super) fn seconds_until(expires: Instant) -> Result<u32, Outcome> {
     let remaining = expires.saturating_duration_since(Instant::now());
     if remaining.is_zero() {
         return Err(Outcome::Invalid(String::from(

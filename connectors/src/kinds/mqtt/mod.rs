@@ -4,6 +4,7 @@
 //! persistent one, in which the other broker keeps the messages until Quorate has them.
 
 mod link;
+pub(super) mod republish;
 mod retained;
 mod sink;
 mod source;

@@ -20,7 +20,7 @@ use crate::contract::{
 };
 use crate::loop_guard::LoopGuard;
 use crate::message_id::{ORIGIN, ORIGIN_SINCE_VERSION};
-use crate::settings::{PerEdition, Settings};
+use crate::settings::{InvalidSetting, PerEdition, Settings};
 
 /// A part of the largest window, so that the link stays busy while a request is being replaced.
 const MAX_REQUEST_MESSAGES: usize = MAX_BRIDGE_PENDING / 4;
@@ -35,7 +35,7 @@ struct MqttSink<'a> {
 }
 
 /// How one edition makes the topic and the payload.
-struct Shape<'a> {
+pub(super) struct Shape<'a> {
     topic: Option<Template>,
     body: Option<Template>,
     local_prefix: &'a str,
@@ -43,17 +43,17 @@ struct Shape<'a> {
     reshapes: bool,
 }
 
+/// What the encoding depends on, besides the edition.
+#[derive(Clone, Copy)]
+pub(super) struct Destination<'a> {
+    pub(super) guard: Option<&'a LoopGuard>,
+    pub(super) takes_origin: bool,
+    pub(super) keeps_retain: bool,
+}
+
 pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let bridge = Bridge::new(settings)?;
-    let shapes = settings.per_edition(|edition| {
-        Ok(Shape {
-            topic: edition.template(TOPIC, Escape::Topic)?,
-            body: edition.template(BODY, Escape::Body)?,
-            local_prefix: edition.text(LOCAL_PREFIX),
-            remote_prefix: edition.text(REMOTE_PREFIX),
-            reshapes: edition.reshapes(),
-        })
-    })?;
+    let shapes = settings.per_edition(Shape::new)?;
     Ok(Box::new(MqttSink {
         bridge,
         shapes,
@@ -133,8 +133,13 @@ impl MqttSink<'_> {
         peer: &Peer,
     ) -> Result<(), SendError> {
         let guard = self.bridge.loop_guard(peer.cluster_id.as_deref());
+        let destination = Destination {
+            guard: guard.as_ref(),
+            takes_origin: peer.cluster_version >= Some(ORIGIN_SINCE_VERSION),
+            keeps_retain: self.bridge.keeps_retain,
+        };
         let encoded = encode_all(request, |delivery| {
-            self.encode(delivery, peer, guard.as_ref())
+            self.shapes[delivery.edition].encode(delivery, destination)
         });
         if encoded.is_empty() {
             return Ok(());
@@ -153,34 +158,44 @@ impl MqttSink<'_> {
         }
         Err(failure.unwrap_or_else(|| stopped().into()))
     }
+}
 
-    fn encode(
+impl<'a> Shape<'a> {
+    pub(super) fn new(edition: &'a Settings) -> Result<Self, InvalidSetting> {
+        Ok(Self {
+            topic: edition.template(TOPIC, Escape::Topic)?,
+            body: edition.template(BODY, Escape::Body)?,
+            local_prefix: edition.text(LOCAL_PREFIX),
+            remote_prefix: edition.text(REMOTE_PREFIX),
+            reshapes: edition.reshapes(),
+        })
+    }
+
+    pub(super) fn encode(
         &self,
         delivery: &Delivery<'_>,
-        peer: &Peer,
-        guard: Option<&LoopGuard>,
+        destination: Destination<'_>,
     ) -> Result<Outgoing, Outcome> {
         let message = delivery.message;
-        let shape = &self.shapes[delivery.edition];
-        let topic = shape.remote_topic(delivery)?;
+        let topic = self.remote_topic(delivery)?;
         let mut parsed = Vec::new();
         let mut properties =
             parse_properties(message.record.properties, &mut parsed).unwrap_or_default();
-        let mut added = vec![(MESSAGE_ID, message.id.clone())];
-        if let Some(guard) = guard {
+        let mut added = vec![(MESSAGE_ID, delivery.id().into_owned())];
+        if let Some(guard) = destination.guard {
             let history = history_of(properties.user_properties);
             added.extend(guard.outbound(history, message.record.author, message.topic, &topic)?);
         }
-        let payload = match &shape.body {
+        let payload = match &self.body {
             Some(template) => delivery.render(template)?,
-            None if shape.reshapes => delivery.json(),
+            None if self.reshapes => delivery.json(),
             None => message.record.payload.to_vec(),
         };
-        if shape.body.is_some() || shape.reshapes {
+        if self.body.is_some() || self.reshapes {
             properties.payload_is_utf8 = None;
             properties.content_type = None;
         }
-        if peer.cluster_version >= Some(ORIGIN_SINCE_VERSION) {
+        if destination.takes_origin {
             added.push((ORIGIN, message.bridged_id.to_origin(&topic, &payload)));
         }
         let mut rebuilt = Vec::new();
@@ -194,13 +209,11 @@ impl MqttSink<'_> {
             topic,
             payload,
             properties: encoded,
-            retain: message.record.retain && self.bridge.keeps_retain,
+            retain: message.record.retain && destination.keeps_retain,
             expires: delivery.expires,
         })
     }
-}
 
-impl Shape<'_> {
     fn remote_topic(&self, delivery: &Delivery<'_>) -> Result<String, Outcome> {
         let template = self.topic.as_ref();
         let rendered = template

@@ -7,10 +7,11 @@ use serde::Deserialize;
 
 use super::errors::{INPUT_CODES, NO_PRIVILEGE, ROW_CLASSES};
 use crate::settings::{InvalidSetting, OptionSpec, Settings};
+use crate::sparkplug::has_standard_columns;
 
 pub(super) const TABLE: OptionSpec = OptionSpec::new(
     "table",
-    "Table to fill; initially mqtt_messages, or mqtt_clients for client events",
+    "Table to fill; initially mqtt_messages, mqtt_clients for client events, or sparkplug_metrics",
 )
 .shaping();
 pub(super) const UPSERT_KEY: OptionSpec = OptionSpec::new(
@@ -53,6 +54,17 @@ const CLIENTS: Layout = Layout {
     required: &["clientid", "connected", "version"],
     upsert_key: Some("clientid"),
     upsert_version: Some("version"),
+};
+
+const METRICS: Layout = Layout {
+    name: "sparkplug_metrics",
+    definition: "id text COLLATE \"C\" PRIMARY KEY, time timestamptz NOT NULL, \
+                 group_id text NOT NULL, node_id text NOT NULL, device_id text, \
+                 message_type text NOT NULL, name text, alias numeric(20), type text, value text, \
+                 number double precision",
+    required: &[],
+    upsert_key: None,
+    upsert_version: None,
 };
 
 /// Returns a [`Description`] as JSON. A type has no length, because a cast would truncate a value
@@ -158,7 +170,8 @@ impl<'a> TableSpec<'a> {
 
     /// `None` if the table exists, or its columns are for the operator to choose.
     pub(super) fn create_statement(&self, description: &Description) -> Option<String> {
-        if description.exists || self.settings.reshapes() {
+        let has_own_columns = self.settings.reshapes() && self.layout.name != METRICS.name;
+        if description.exists || has_own_columns {
             return None;
         }
         let table = &description.table;
@@ -272,6 +285,8 @@ fn default_layout(settings: &Settings) -> &'static Layout {
     topics.sort_unstable();
     if topics == [CONNECTED_PATTERN, DISCONNECTED_PATTERN] && !settings.reshapes() {
         &CLIENTS
+    } else if settings.rule.as_ref().is_some_and(has_standard_columns) {
+        &METRICS
     } else {
         &MESSAGES
     }

@@ -22,8 +22,8 @@ pub(super) fn cells<'a>(
     // PostgreSQL's text cannot hold U+0000. Such a payload is encoded if the row can say so.
     let payload = delivery.message.record.payload;
     let output = delivery.output();
-    let must_encode = payload.contains(&0)
-        && output.get("payload") == delivery.fields.get("payload")
+    let must_encode = output.get("payload") == delivery.fields.get("payload")
+        && payload.contains(&0)
         && columns
             .iter()
             .any(|column| column.field == "payload_encoding");

@@ -1,45 +1,58 @@
-//! Applies a sink's rule to messages, and sends one request.
+//! Applies a sink's rule to the messages of a request, and sends their outputs.
+//!
+//! A `FOREACH` rule makes many outputs of one message. They go to the target in consecutive *chunks*
+//! that obey its limits, and a message is evaluated only once a chunk has room for it. A message
+//! remembers which of its outputs the target has accepted, so that its retries make progress.
 
-use std::sync::OnceLock;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::FetchedMessage;
-use quorate_rules::Rule;
+use quorate_rules::{Output, Rule};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout};
 
+use super::births::Births;
+use super::reader::SinkReader;
 use super::scheduler::Response;
 use super::window::Loaded;
-use crate::contract::{Delivery, Outcome, SendError, Sink};
+use crate::contract::{Delivery, Fault, Outcome, SendError, Sink};
 use crate::message::Message;
 use crate::settings::{EditionId, Settings};
-use crate::worker::host::Host;
 use crate::worker::retry::timed_out;
+
+/// Each output counts with the size of its message, because a template can repeat that.
+const MAX_CHUNK_BYTES: usize = 8 << 20;
+/// If a target rejects this many chunks of a message and accepts none, it gets no further ones.
+const MAX_FRUITLESS_CHUNKS: usize = 32;
 
 /// Evaluates rules as of one moment.
 pub(super) struct Evaluator<'a> {
     settings: &'a Settings,
+    births: &'a Births,
     node: &'a str,
     clock: ClockOffset,
     now: Timestamp,
 }
 
 impl<'a> Evaluator<'a> {
-    pub(super) fn new(host: &'a dyn Host, settings: &'a Settings) -> Self {
+    pub(super) fn new(reader: SinkReader<'a>) -> Self {
         let mut clock = ClockOffset::default();
-        host.view(&mut |view| clock = view.clock_offset());
+        reader.host.view(&mut |view| clock = view.clock_offset());
         Self {
-            settings,
-            node: host.node_name(),
+            settings: reader.settings,
+            births: reader.births,
+            node: reader.host.node_name(),
             clock,
-            now: host.cluster_time(),
+            now: reader.host.cluster_time(),
         }
     }
 
-    /// The outcome of a message that need not wait for the target, as far as its topic and a `WHERE`
-    /// show that.
+    /// The outcome of a message that need not wait for the target, as far as its topic and the
+    /// rule's conditions show that.
     pub(super) fn screen(
         &self,
         stored: &FetchedMessage<'_>,
@@ -56,36 +69,47 @@ impl<'a> Evaluator<'a> {
             return None;
         }
         let message = Message::decode(stored, self.clock)?;
-        let mut delivery = self.prepare(&message, stored, edition);
-        delivery.outcome.take()
+        match self.prepare(&message, stored, edition) {
+            Ok(deliveries) => deliveries.is_empty().then_some(Outcome::Skipped),
+            Err(outcome) => Some(outcome),
+        }
     }
 
-    /// Applies the rule, which may settle the delivery.
+    /// Applies the rule, and returns a delivery for each output.
     fn prepare<'m>(
         &'m self,
         message: &'m Message<'m>,
         stored: &FetchedMessage<'_>,
         edition: EditionId,
-    ) -> Delivery<'m> {
+    ) -> Result<VecDeque<Delivery<'m>>, Outcome> {
         let to_instant =
             |time: Timestamp| Instant::now() + Duration::from_millis(time.millis_since(self.now));
-        let mut delivery = Delivery {
+        let fields = Arc::new(message.fields(self.node));
+        let delivery = |element: Option<u32>, selected| Delivery {
             message,
             offset: stored.offset,
+            element,
             edition,
-            fields: message.fields(self.node),
-            selected: None,
+            fields: Arc::clone(&fields),
+            selected,
             expires: message.record.expires.map(to_instant),
             outcome: OnceLock::new(),
         };
-        if let Some(rule) = &self.settings.edition(edition).rule {
-            match message.evaluate(rule, &delivery.fields, self.clock.to_wall(self.now)) {
-                Ok(Some(output)) => delivery.selected = Some(output),
-                Ok(None) => delivery.settle(Outcome::Skipped),
-                Err(error) => delivery.settle(Outcome::Invalid(format!("rule: {error}"))),
-            }
+        let settings = self.settings.edition(edition);
+        let Some(rule) = &settings.rule else {
+            return Ok(VecDeque::from([delivery(None, None)]));
+        };
+        let mut aliases = None;
+        if rule.decodes_sparkplug() {
+            aliases = self.births.aliases_for(stored);
         }
-        delivery
+        let now = self.clock.to_wall(self.now);
+        let outputs = message.evaluate(rule, &fields, now, &settings.schemas, aliases.as_deref());
+        let outputs = outputs.map_err(|error| Outcome::Invalid(format!("rule: {error}")))?;
+        let deliveries = outputs.into_iter().map(|Output { index, value }| {
+            delivery(rule.is_foreach().then_some(index), Some(value))
+        });
+        Ok(deliveries.collect())
     }
 }
 
@@ -93,41 +117,261 @@ pub(super) fn has_filter(settings: &Settings) -> bool {
     settings.rule.as_ref().is_some_and(Rule::has_filter)
 }
 
+/// What has become of the outputs of one message.
+#[derive(Default)]
+struct Tally {
+    /// See [`Loaded::accepted`].
+    accepted: Vec<bool>,
+    /// Whether that has grown, or the only output of a `SELECT` has been accepted.
+    has_progressed: bool,
+    /// `None` until the rule has been applied.
+    unsettled: Option<usize>,
+    /// The first outcome that makes the message a dead letter.
+    failure: Option<Outcome>,
+}
+
+impl Tally {
+    fn has_accepted(&self, element: Option<u32>) -> bool {
+        element.is_some_and(|index| self.accepted.get(index as usize) == Some(&true))
+    }
+
+    fn record(&mut self, element: Option<u32>, mut outcome: Outcome) {
+        self.unsettled = self.unsettled.map(|count| count - 1);
+        match &mut outcome {
+            Outcome::Skipped => {}
+            Outcome::Delivered => {
+                self.has_progressed = true;
+                if let Some(index) = element.map(|index| index as usize) {
+                    self.accepted.resize(self.accepted.len().max(index + 1), false);
+                    self.accepted[index] = true;
+                }
+            }
+            Outcome::Invalid(reason) | Outcome::Rejected(reason) => {
+                if let Some(index) = element {
+                    *reason = format!("element {}: {reason}", index + 1);
+                }
+                self.failure.get_or_insert(outcome);
+            }
+        }
+    }
+
+    /// `None` while any output is unsettled.
+    fn outcome(&self) -> Option<Outcome> {
+        if self.unsettled != Some(0) {
+            return None;
+        }
+        if self.failure.is_some() {
+            return self.failure.clone();
+        }
+        if self.has_progressed || !self.accepted.is_empty() {
+            return Some(Outcome::Delivered);
+        }
+        Some(Outcome::Skipped)
+    }
+}
+
+/// Deliveries that are sent together, each with the index of its message.
+type Chunk<'m> = Vec<(usize, Delivery<'m>)>;
+
+/// The most outputs in a chunk.
+#[derive(Clone, Copy)]
+struct ChunkLimits {
+    outputs: usize,
+    per_publisher: usize,
+    bytes: usize,
+}
+
+struct Attempt<'m> {
+    evaluator: &'m Evaluator<'m>,
+    messages: &'m [Loaded],
+    decoded: &'m [Option<Message<'m>>],
+    tallies: Vec<Tally>,
+    /// The unsent outputs of each message that has been evaluated.
+    queues: Vec<VecDeque<Delivery<'m>>>,
+    /// How many outputs have gone to the target, including repeated ones.
+    sent: usize,
+}
+
+impl<'m> Attempt<'m> {
+    /// Stops at the first error, so that no output overtakes one that has failed.
+    async fn run(&mut self, sink: &dyn Sink, limit: Duration) -> Option<SendError> {
+        let edition = self.evaluator.settings.edition(self.messages[0].edition);
+        let fans_out = edition.rule.as_ref().is_some_and(Rule::is_foreach);
+        let mut max_outputs = usize::MAX;
+        let mut rejected_chunks = 0;
+        loop {
+            // Otherwise the scheduler has applied the limits.
+            let mut limits = ChunkLimits {
+                outputs: usize::MAX,
+                per_publisher: usize::MAX,
+                bytes: usize::MAX,
+            };
+            if fans_out {
+                let of_sink = sink.limits();
+                limits.outputs = of_sink.messages.min(max_outputs);
+                limits.per_publisher = of_sink.messages_per_publisher;
+                limits.bytes = MAX_CHUNK_BYTES;
+            }
+            let chunk = self.next_chunk(limits).await;
+            if chunk.is_empty() {
+                return None;
+            }
+            let size = chunk.len();
+            self.sent += size;
+            let Some(error) = exchange(sink, &chunk, limit).await else {
+                self.settle(chunk);
+                max_outputs = max_outputs.saturating_mul(2);
+                continue;
+            };
+            // The scheduler finds the bad message, and this the bad outputs, so the others get through.
+            rejected_chunks += 1;
+            let may_isolate = fans_out
+                && self.messages.len() == 1
+                && (self.tallies[0].has_progressed || rejected_chunks < MAX_FRUITLESS_CHUNKS);
+            if error.fault != Fault::Rejected || !may_isolate {
+                self.settle(chunk);
+                return Some(error);
+            }
+            if let [(_, delivery)] = &chunk[..]
+                && !delivery.is_settled()
+            {
+                delivery.settle(Outcome::Rejected(error.reason));
+            }
+            self.settle(chunk);
+            max_outputs = size.div_ceil(2);
+        }
+    }
+
+    /// Empty once every output has been sent. Bounds how many are in memory, too.
+    async fn next_chunk(&mut self, limits: ChunkLimits) -> Chunk<'m> {
+        let messages = self.messages;
+        let mut chunk = Chunk::new();
+        let mut bytes = 0;
+        let mut passed = 0;
+        let mut by_publisher = HashMap::<u64, usize>::new();
+        for (index, loaded) in messages.iter().enumerate() {
+            if chunk.len() + passed >= limits.outputs || bytes >= limits.bytes {
+                break;
+            }
+            if index == self.queues.len() {
+                self.evaluate(index);
+                consume_budget().await;
+            }
+            let queue = &mut self.queues[index];
+            if queue.is_empty() {
+                continue;
+            }
+            let count = by_publisher.entry(loaded.lane).or_default();
+            while *count < limits.per_publisher
+                && chunk.len() < limits.outputs
+                && bytes < limits.bytes
+                && let Some(delivery) = queue.pop_front()
+            {
+                *count += 1;
+                bytes += loaded.size();
+                chunk.push((index, delivery));
+            }
+            passed += queue.len();
+        }
+        chunk
+    }
+
+    fn evaluate(&mut self, index: usize) {
+        let loaded = &self.messages[index];
+        let decoded: &'m [Option<Message<'m>>] = self.decoded;
+        let prepared = match &decoded[index] {
+            Some(message) => self
+                .evaluator
+                .prepare(message, &loaded.stored(), loaded.edition),
+            None => Err(Outcome::Invalid("the stored message is malformed".into())),
+        };
+        let tally = &mut self.tallies[index];
+        let mut queue = VecDeque::new();
+        match prepared {
+            Ok(deliveries) => queue = deliveries,
+            Err(outcome) => tally.failure = Some(outcome),
+        }
+        queue.retain(|delivery| !tally.has_accepted(delivery.element));
+        tally.unsettled = Some(queue.len());
+        self.queues.push(queue);
+    }
+
+    /// Counts the chunk's outcomes, and returns its other deliveries to their queues.
+    fn settle(&mut self, mut chunk: Chunk<'m>) {
+        for (index, delivery) in &chunk {
+            if let Some(outcome) = delivery.outcome.get() {
+                self.tallies[*index].record(delivery.element, outcome.clone());
+            }
+        }
+        while let Some((index, delivery)) = chunk.pop() {
+            let queue = &mut self.queues[index];
+            if !delivery.is_settled() {
+                queue.push_front(delivery);
+            } else if queue.is_empty() {
+                queue.shrink_to_fit();
+            }
+        }
+    }
+}
+
+/// Settles every delivery, unless it returns an error.
+async fn exchange(sink: &dyn Sink, chunk: &Chunk<'_>, limit: Duration) -> Option<SendError> {
+    let request: Vec<&Delivery<'_>> = chunk.iter().map(|(_, delivery)| delivery).collect();
+    let error = match timeout(limit, sink.send(&request)).await {
+        Ok(result) => result.err(),
+        Err(_) => Some(SendError::new(
+            sink.limits().timeout_fault,
+            timed_out(limit).reason,
+        )),
+    };
+    let of_request = error.is_none().then_some(Outcome::Delivered);
+    for delivery in request {
+        if let Some(outcome) = &of_request
+            && !delivery.is_settled()
+        {
+            delivery.settle(outcome.clone());
+        }
+    }
+    error
+}
+
+/// `limit` is the timeout of each chunk.
 pub(super) async fn send(
     sink: &dyn Sink,
     evaluator: Evaluator<'_>,
-    messages: &[Loaded],
+    messages: &mut [Loaded],
     limit: Duration,
 ) -> Response {
-    let mut decoded = Vec::with_capacity(messages.len());
-    for loaded in messages {
-        decoded.push(Message::decode(&loaded.stored(), evaluator.clock));
-    }
-    let mut deliveries = Vec::with_capacity(messages.len());
-    for (loaded, message) in messages.iter().zip(&decoded) {
-        let prepare = |message| evaluator.prepare(message, &loaded.stored(), loaded.edition);
-        deliveries.push(message.as_ref().map(prepare));
-        consume_budget().await;
-    }
-    let mut request: Vec<&Delivery<'_>> = deliveries.iter().flatten().collect();
-    request.retain(|delivery| !delivery.is_settled());
-    let mut error = None;
-    if !request.is_empty() {
-        error = match timeout(limit, sink.send(&request)).await {
-            Ok(result) => result.err(),
-            Err(_) => Some(SendError::new(
-                sink.limits().timeout_fault,
-                timed_out(limit).reason,
-            )),
-        };
-    }
-    let of_request = error.is_none().then_some(Outcome::Delivered);
-    let mut outcomes = Vec::with_capacity(messages.len());
-    for delivery in &deliveries {
-        outcomes.push(match delivery {
-            Some(delivery) => delivery.outcome.get().or(of_request.as_ref()).cloned(),
-            None => Some(Outcome::Invalid("the stored message is malformed".into())),
+    let mut tallies = Vec::with_capacity(messages.len());
+    for loaded in &mut *messages {
+        tallies.push(Tally {
+            accepted: std::mem::take(&mut loaded.accepted),
+            ..Tally::default()
         });
     }
-    Response { outcomes, error }
+    let mut decoded = Vec::with_capacity(messages.len());
+    for loaded in &*messages {
+        decoded.push(Message::decode(&loaded.stored(), evaluator.clock));
+    }
+    let mut attempt = Attempt {
+        evaluator: &evaluator,
+        messages,
+        decoded: &decoded,
+        tallies,
+        queues: Vec::new(),
+        sent: 0,
+    };
+    let error = attempt.run(sink, limit).await;
+    let tallies = std::mem::take(&mut attempt.tallies);
+    let response = Response {
+        outcomes: tallies.iter().map(Tally::outcome).collect(),
+        error,
+        has_progressed: tallies.iter().any(|tally| tally.has_progressed),
+        extra_outputs: attempt.sent.saturating_sub(messages.len()),
+    };
+    drop(attempt);
+    for (loaded, tally) in messages.iter_mut().zip(tallies) {
+        loaded.accepted = tally.accepted;
+    }
+    response
 }

@@ -218,16 +218,16 @@ impl<'a> Driver<'a> {
 
     fn start_requests(&mut self, now: Instant) -> Option<Instant> {
         loop {
-            let (id, request) = match self.scheduler.next(self.sink.limits(), now) {
+            let (id, mut request) = match self.scheduler.next(self.sink.limits(), now) {
                 Next::Send(id, request) => (id, request),
                 Next::WaitUntil(time) => return Some(time),
                 Next::Wait => return None,
             };
-            let evaluator = Evaluator::new(self.reader.host, self.reader.settings);
+            let evaluator = Evaluator::new(self.reader);
             let sink = self.sink;
             let limit = self.timeout;
             self.events.push(Box::pin(async move {
-                let response = attempt::send(sink, evaluator, &request.messages, limit).await;
+                let response = attempt::send(sink, evaluator, &mut request.messages, limit).await;
                 Event::Responded(id, request, response)
             }));
         }

@@ -3,7 +3,8 @@
 //! - The *scan* reads each message once, in order, while the window has room.
 //! - A *refill* reads the messages of deferred lanes again.
 //! - While the scan waits, the *sweep* reads on and settles what a `WHERE` excludes, so that this
-//!   does not fill the sink while its target is down or slow.
+//!   does not fill the sink while its target is down or slow. It also finds Sparkplug births before
+//!   a limit can remove them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::outcomes::publisher;
 use super::reader::SinkReader;
 use super::window::{HeldAs, LaneKey, Loaded, Window};
 use crate::contract::{Order, Outcome};
+use crate::settings::Settings;
 
 /// The sweep starts once the scan has not reached the end of the sink for this long.
 const MAX_HEALTHY_LAG: Duration = Duration::from_secs(2);
@@ -89,8 +91,9 @@ impl<'a> Intake<'a> {
     }
 
     pub(super) fn sweep_start(&self) -> Option<Offset> {
+        let has_use = |edition: &Settings| has_filter(edition) || edition.decodes_sparkplug();
         let is_needed = Instant::now() >= self.next_sweep
-            && self.reader.settings.editions().any(has_filter)
+            && self.reader.settings.editions().any(has_use)
             && self.reader.supports_gaps();
         is_needed.then_some(self.swept)
     }
@@ -214,6 +217,7 @@ impl<'a> Intake<'a> {
             lane,
             edition,
             held_as,
+            accepted: Vec::new(),
         };
         match evaluator.screen(stored, edition) {
             None => window.push(copy()),
@@ -237,6 +241,6 @@ impl<'a> Intake<'a> {
     }
 
     fn evaluator(&self) -> Evaluator<'a> {
-        Evaluator::new(self.reader.host, self.reader.settings)
+        Evaluator::new(self.reader)
     }
 }

@@ -3,12 +3,14 @@
 //! - `driver`: the event loop, which runs the reads, requests and checkpoints side by side.
 //! - `intake`: what to read next, and what becomes of each message that is read.
 //! - `attempt`, `reader`: one request to the target, and one to the object shard.
+//! - `births`: the Sparkplug births that name the metrics of messages.
 //! - `scheduler`: what to send next, and what follows from a response.
 //! - `outcomes`: what the next checkpoint commits.
 //! - `window`: the unsettled messages, by publisher.
 //! - `concurrency`, `health`: how much the target can take, and whether it works.
 
 mod attempt;
+mod births;
 mod concurrency;
 mod driver;
 mod health;
@@ -21,5 +23,6 @@ mod tests;
 mod v3;
 mod window;
 
+pub(super) use self::births::Births;
 pub(super) use self::driver::run;
 pub(super) use self::reader::SinkReader;

@@ -7,11 +7,13 @@ use quorate_model::message_log::objects::{ObjectTables, SinkBatch};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_model::object::Object;
 
+use super::births::Births;
 use super::v3;
 use crate::contract::Unavailable;
 use crate::settings::Settings;
+use crate::worker::birth_store::BirthStore;
 use crate::worker::host::Host;
-use crate::worker::sink_log::SinkLog;
+use crate::worker::sink_log::{SinkLog, rewinds};
 
 #[derive(Clone, Copy)]
 pub(in crate::worker) struct SinkReader<'a> {
@@ -19,9 +21,10 @@ pub(in crate::worker) struct SinkReader<'a> {
     pub(in crate::worker) settings: &'a Settings,
     pub(in crate::worker) host: &'a dyn Host,
     pub(in crate::worker) log: &'a SinkLog,
+    pub(in crate::worker) births: &'a Births,
 }
 
-impl SinkReader<'_> {
+impl<'a> SinkReader<'a> {
     /// Whether the shard can record outcomes beyond the cursor.
     pub(super) fn supports_gaps(self) -> bool {
         let mut supports_gaps = false;
@@ -40,13 +43,30 @@ impl SinkReader<'_> {
             )));
         }
         self.confirm_settings(&read.batch).await?;
+        if let Some(store) = self.birth_store(&read.batch)? {
+            let id = self.object.id;
+            self.births.record(store, id, rewinds(self.object), &read.batch).await?;
+            self.births.renew(store, id.object()).await?;
+        }
         Ok(read)
     }
 
     pub(super) async fn read_retries(self) -> Result<MessageBatch, Unavailable> {
         let retries = self.log.read_retries(self.object.id).await?;
         self.confirm_settings(&retries).await?;
+        if let Some(store) = self.birth_store(&retries)? {
+            self.births.renew(store, self.object.id.object()).await?;
+        }
         Ok(retries)
+    }
+
+    /// `None` if the messages need no births.
+    fn birth_store(self, batch: &MessageBatch) -> Result<Option<&'a dyn BirthStore>, Unavailable> {
+        if batch.is_empty() || !self.settings.editions().any(Settings::decodes_sparkplug) {
+            return Ok(None);
+        }
+        let store = self.host.births();
+        store.map(Some).ok_or_else(|| Unavailable::new("this node cannot store Sparkplug births"))
     }
 
     /// Those of the messages that a limit, an operator or another worker has taken.

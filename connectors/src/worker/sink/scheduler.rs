@@ -48,6 +48,10 @@ pub(super) struct Response {
     /// For each message of the request. `None` if it has failed with `error`.
     pub(super) outcomes: Vec<Option<Outcome>>,
     pub(super) error: Option<SendError>,
+    /// The target has accepted an output for the first time, even if its message is not delivered.
+    pub(super) has_progressed: bool,
+    /// How many more outputs were sent than the request has messages.
+    pub(super) extra_outputs: usize,
 }
 
 pub(super) enum Next {
@@ -108,7 +112,7 @@ impl Request {
 
 impl Response {
     pub(super) fn has_delivered(&self) -> bool {
-        self.outcomes.contains(&Some(Outcome::Delivered))
+        self.has_progressed || self.outcomes.contains(&Some(Outcome::Delivered))
     }
 
     /// The target's first objection to a single message.
@@ -298,6 +302,7 @@ impl Scheduler {
         let unsent =
             unsent.filter(|outcome| matches!(outcome, Outcome::Skipped | Outcome::Invalid(_)));
         self.next_send -= self.time_at_max_rate(unsent.count());
+        self.next_send += self.time_at_max_rate(response.extra_outputs);
         if let Some(bypass) = request.bypass.take() {
             if !response.has_delivered() {
                 return self.on_bypass_failed(attempt, request, bypass, &response, now);

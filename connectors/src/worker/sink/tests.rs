@@ -12,11 +12,12 @@ use quorate_model::object::{ConnectorSpec, Object, ObjectKind, ObjectName, Objec
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::change::Change;
 use quorate_model::state::view::ClusterView;
+use quorate_rules::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::SinkReader;
+use super::{Births, SinkReader};
 use crate::contract::{Attempt, Delivery, Fault, Limits, Order, SendError, Sending, Sink};
-use crate::settings::{Context, MAX_RATE, Settings};
+use crate::settings::{Context, MAX_RATE, Settings, Share};
 use crate::sockets::Sockets;
 use crate::worker::fixture::{MemoryHost, Shard};
 use crate::worker::retry::{Retrier, State, Status};
@@ -51,7 +52,9 @@ enum Mood {
 struct Target {
     mood: Mood,
     accepted: BTreeMap<Offset, u64>,
-    newest: BTreeMap<u64, Offset>,
+    /// The number of accepted outputs.
+    outputs: usize,
+    newest: BTreeMap<u64, (Offset, Option<u32>)>,
     requests: u64,
     in_flight: usize,
     max_in_flight: usize,
@@ -139,7 +142,10 @@ impl Sink for Rig {
             sleep_until(due).await;
             let mut target = self.target.lock();
             target.in_flight -= 1;
+            assert!(request.len() <= self.setup.batch_size);
+            let is_bad = |each: &&Delivery<'_>| *each.output().get("item") == Value::from("bad");
             let fault = fault
+                .or(request.iter().any(is_bad).then_some(Fault::Rejected))
                 .or(has(FAILING).then_some(Fault::Ambiguous))
                 .or(has(REJECTED).then_some(Fault::Rejected));
             if let Some(fault) = fault {
@@ -147,8 +153,10 @@ impl Sink for Rig {
             }
             for delivery in request {
                 let publisher = delivery.message.publisher();
-                let previous = target.newest.insert(publisher, delivery.offset);
-                assert!(previous < Some(delivery.offset), "repeated or out of order");
+                let position = (delivery.offset, delivery.element);
+                let previous = target.newest.insert(publisher, position);
+                assert!(previous < Some(position), "repeated or out of order");
+                target.outputs += 1;
                 target.accepted.insert(delivery.offset, publisher);
             }
             Ok(())
@@ -203,6 +211,7 @@ impl Rig {
             settings: &Settings::new(&spec, &Options::default(), &[], context).unwrap(),
             host: &*self.host,
             log: &log,
+            births: &Births::new(Share::WHOLE),
         };
         let status = Arc::clone(&self.status);
         let mut retrier = Retrier::new(self.host.clone(), String::new(), status, stop.clone());
@@ -517,4 +526,45 @@ async fn flood_of_dead_letters_needs_few_checkpoints_and_none_of_the_max_rate() 
     rig.run(rig.drain_within(1)).await;
     assert_eq!(rig.totals(), (1, 5_000));
     assert!(rig.shard().checkpoints <= 6);
+}
+
+const FOREACH: Setup = Setup {
+    rule: Some(r#"FOREACH payload.all DO item FROM "t""#),
+    ..SINGLE
+};
+
+#[tokio::test(start_paused = true)]
+async fn flaky_target_gets_each_output_once_and_in_order() {
+    for batch_size in [1, 7] {
+        let rig = Rig::new(Setup {
+            batch_size,
+            ..FOREACH
+        });
+        rig.run(async {
+            rig.set(Mood::Flaky);
+            rig.publish(5, 10, r#"{"all":[1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7,8,9,1,2]}"#);
+            rig.drain_within(600).await;
+            assert_eq!(rig.totals(), (10, 0));
+            assert_eq!(rig.target.lock().outputs, 200);
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_output_makes_a_dead_letter_after_the_others_are_delivered() {
+    for batch_size in [1, 3, 100] {
+        let rig = Rig::new(Setup {
+            batch_size,
+            ..FOREACH
+        });
+        rig.run(async {
+            rig.publish(1, 1, r#"{"all":[1,"bad",3,4,5]}"#);
+            rig.publish(2, 4, r#"{"all":[1,2]}"#);
+            rig.drain_within(20).await;
+            assert_eq!(rig.shard().dead_letters.len(), 1);
+            assert_eq!(rig.target.lock().outputs, 12);
+        })
+        .await;
+    }
 }

@@ -47,6 +47,8 @@ pub(super) struct Loaded {
     pub(super) lane: LaneKey,
     pub(super) edition: EditionId,
     pub(super) held_as: HeldAs,
+    /// Under a `FOREACH` rule, by index, the outputs that the target has accepted in earlier attempts.
+    pub(super) accepted: Vec<bool>,
 }
 
 /// How many of a lane's messages its next request takes. Only at `Full` does it share a request.
@@ -108,7 +110,7 @@ impl Loaded {
         }
     }
 
-    fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.topic.len() + self.body.len()
     }
 

@@ -15,8 +15,8 @@ use quorate_model::stable_hash::stable_hash;
 use quorate_model::topic::name::TopicName;
 use tokio::time::{Instant, sleep};
 
-use super::publisher::{Publisher, Step, principal};
 use crate::contract::{Incoming, IncomingMessage, Unavailable};
+use crate::publisher::{Publisher, Step};
 use crate::settings::Context;
 use crate::worker::host::Host;
 use crate::worker::retry::{Status, sanitize};
@@ -118,7 +118,7 @@ impl DeadLetters<'_> {
     }
 
     fn encode(&self, message: &IncomingMessage, reason: &str) -> DeadLetter {
-        let principal = principal(&self.context.name);
+        let principal = self.context.source_principal();
         let client_id = client_id(message);
         let now = self.host.cluster_time();
         let expiry_ms = message.expiry_s.map(|seconds| u64::from(seconds) * 1_000);

@@ -2,7 +2,6 @@
 //! after Quorate has acknowledged it or stored it as a dead letter.
 
 mod dead_letters;
-mod publisher;
 #[cfg(test)]
 mod tests;
 
@@ -15,11 +14,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::dead_letters::DeadLetters;
-use self::publisher::{Publisher, Step};
 use super::host::Host;
 use super::retry::{Retrier, within};
 use super::sink_log::SinkLog;
 use crate::contract::{Incoming, Opener, Source, Unavailable};
+use crate::publisher::{Publisher, Step};
 use crate::settings::{InvalidSetting, SKIP_REJECTED, Settings, TIMEOUT};
 
 /// About this much of a Kafka topic is published again when a node fails.
@@ -59,7 +58,7 @@ impl<'a> SourceWorker<'a> {
             host,
             opener,
             settings,
-            publisher: Publisher::new(host, &settings.context.name),
+            publisher: Publisher::new(host, settings.context.source_principal()),
             dead_letters: DeadLetters {
                 source: id,
                 host,

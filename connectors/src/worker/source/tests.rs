@@ -22,6 +22,7 @@ use super::SourceWorker;
 use crate::contract::{
     Attempt, Incoming, IncomingMessage, OpenedSink, OpenedSource, Opener, Source, Unavailable,
 };
+use crate::local_broker::LocalBroker;
 use crate::settings::{Context, SKIP_REJECTED, Settings};
 use crate::sockets::Sockets;
 use crate::worker::host::Host;
@@ -97,7 +98,9 @@ impl Host for Node {
         *self.position.lock() = position;
         Box::pin(ready(Ok(())))
     }
+}
 
+impl LocalBroker for Node {
     fn publish<'a>(
         &'a self,
         _: &'a str,

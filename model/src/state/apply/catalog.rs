@@ -4,10 +4,11 @@ use super::transaction::{CommandResult, Transaction};
 use crate::ids::ObjectId;
 use crate::object::catalog::CommandContext;
 use crate::object::{
-    CatalogChange, CatalogCommand, CatalogRejection, InvalidSpec, MAX_CONNECTOR_BYTES,
+    Birth, BirthBatch, BirthTables, CatalogChange, CatalogCommand, CatalogRejection, InvalidSpec, MAX_CONNECTOR_BYTES, Object,
 };
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
+use crate::topic::filter::{TopicFilter, pattern_matches};
 
 /// A connector's secrets stay out of the change, which every node receives.
 pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> CommandResult {
@@ -28,10 +29,13 @@ pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> Com
         CatalogChange::ObjectPartitioned(partitioned) => Some(&partitioned.0),
         CatalogChange::ObjectRemoved(id) => {
             connectors.remove(id);
+            tx.core.rows.births.retain(*id, |_| false);
             None
         }
         CatalogChange::StatusSet(..)
         | CatalogChange::Relocated(..)
+        | CatalogChange::SchemaAdded(_)
+        | CatalogChange::SchemaRemoved(_)
         | CatalogChange::UsageSet(..) => None,
     };
     if let Some(object) = set.filter(|object| object.spec.connector().is_some()) {
@@ -40,8 +44,43 @@ pub(super) fn execute(tx: &mut Transaction<'_>, command: &CatalogCommand) -> Com
             state.secrets = secrets.clone();
         }
         connectors.insert(object.id, state);
+        if let Some(old) = tx.view.catalog().get(object.id) {
+            forget_outdated_births(&mut tx.core.rows.births, old, object);
+        }
     }
     tx.emit(Change::Catalog(Box::new(change)));
+    Ok(Reply::Done)
+}
+
+/// A sink misses the births on a topic while it does not capture that, and those that a rewind skips.
+fn forget_outdated_births(births: &mut BirthTables, old: &Object, new: &Object) {
+    if rewinds(old) != rewinds(new) {
+        births.retain(old.id, |_| false);
+    } else if old.spec.captured_topics() != new.spec.captured_topics() {
+        births.retain(old.id, |topic| {
+            let matches = |filter: &TopicFilter| pattern_matches(filter.as_str(), topic);
+            old.spec.topics.iter().any(matches)
+        });
+    }
+}
+
+fn rewinds(sink: &Object) -> u32 {
+    sink.spec.input().map_or(0, |input| input.rewinds)
+}
+
+pub(super) fn record_births(tx: &mut Transaction<'_>, batch: &BirthBatch) -> CommandResult {
+    if !batch.births.iter().all(Birth::is_within_limits) {
+        return Err(Rejection::Catalog(InvalidSpec::ConnectorSize.into()));
+    }
+    let Some(partition) = tx.view.catalog().partition(batch.partition) else {
+        return Err(Rejection::Catalog(CatalogRejection::Deleted));
+    };
+    if rewinds(&partition.object) != batch.rewinds {
+        return Err(Rejection::Catalog(CatalogRejection::Changed));
+    }
+    for birth in &batch.births {
+        tx.core.rows.births.record(batch.partition, birth, tx.revision);
+    }
     Ok(Reply::Done)
 }
 

@@ -225,6 +225,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::SaveSourcePosition { source, position } => {
             catalog::save_source_position(tx, *source, position)
         }
+        Command::RecordBirths(batch) => catalog::record_births(tx, batch),
         Command::Catalog(command) => catalog::execute(tx, command),
         Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
         Command::Audit {

@@ -30,8 +30,9 @@ use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
+use crate::object::births::BirthTotal;
 use crate::object::{
-    ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Partitioning, Relocation,
+    BirthHistory, BirthKey, PayloadSchema,    ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Partitioning, Relocation,
 };
 use crate::quota::Quotas;
 use crate::retained::Retained;
@@ -128,6 +129,10 @@ pub(in crate::state) enum Chunk {
     RetainedWrites(Vec<(u16, Timestamp)>),
     ShardMap(Box<ShardMap>),
     Partitionings(Vec<(ObjectId, Partitioning)>),
+    /// Follows the objects, which keep the earlier versions from being pruned.
+    Schemas(Vec<PayloadSchema>),
+    BirthHistories(Vec<(BirthKey, BirthHistory)>),
+    BirthTotals(Vec<(ObjectId, BirthTotal)>),
 }
 
 /// The parts of the state that are not tables.

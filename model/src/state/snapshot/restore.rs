@@ -215,6 +215,13 @@ impl Restorer {
             Chunk::ObjectStatuses(rows) => self.view.catalog.statuses.extend(rows),
             Chunk::ObjectUsages(rows) => self.view.catalog.usages.extend(rows),
             Chunk::Partitionings(rows) => self.view.catalog.restore_partitionings(rows),
+            Chunk::Schemas(schemas) => {
+                for schema in schemas {
+                    self.view.catalog.schemas.insert(schema);
+                }
+            }
+            Chunk::BirthHistories(rows) => self.core.births.histories.extend(rows),
+            Chunk::BirthTotals(rows) => self.core.births.totals.extend(rows),
             Chunk::Relocations(rows) => self.view.catalog.relocations.extend(rows),
             Chunk::LastObjectId(id) => self.view.catalog.last_id.set(Some(id)),
             Chunk::ApiKeys(rows) => self.view.api_keys.extend(rows),

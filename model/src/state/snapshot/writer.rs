@@ -106,6 +106,10 @@ fn chunks(
     let draft = draft.map(|(_, draft)| policy_chunks(draft, true));
     let alarm_history = row_batches(&core.alarm_history)
         .map(|rows| Chunk::AlarmHistory(rows.into_iter().map(|(_, period)| period).collect()));
+    let schemas = row_batches(&view.catalog.schemas.rows).map(|rows| {
+        let schemas = rows.into_iter().map(|(_, schema)| Arc::unwrap_or_clone(schema));
+        Chunk::Schemas(schemas.collect())
+    });
     let contents = vec![
         boxed([Chunk::Header(header)]),
         boxed(row_batches(&view.members).map(Chunk::Members)),
@@ -145,6 +149,7 @@ fn chunks(
         boxed(row_batches(&view.catalog.usages).map(Chunk::ObjectUsages)),
         boxed(row_batches(&view.catalog.partitionings).map(Chunk::Partitionings)),
         boxed(row_batches(&view.catalog.relocations).map(Chunk::Relocations)),
+        boxed(schemas),
         boxed(view.catalog.last_id.get().copied().map(Chunk::LastObjectId)),
         boxed(clients.into_iter().flatten()),
         boxed(row_batches(&core.tombstones).map(Chunk::Tombstones)),
@@ -162,6 +167,8 @@ fn chunks(
         boxed(row_batches(&core.publish_audit_log).map(Chunk::PublishAuditLog)),
         boxed(row_batches(&core.config_secrets).map(Chunk::ConfigSecrets)),
         boxed(row_batches(&core.connectors).map(Chunk::Connectors)),
+        boxed(row_batches(&core.births.histories).map(Chunk::BirthHistories)),
+        boxed(row_batches(&core.births.totals).map(Chunk::BirthTotals)),
         boxed(row_batches(&core.last_backup).map(Chunk::LastBackup)),
         boxed(row_batches(&core.retained_writes).map(Chunk::RetainedWrites)),
         boxed(alarm_history),

@@ -235,9 +235,9 @@ pub struct RuleTest {
 /// What a rule does with a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RuleTestResult {
-    /// `output`, `other_topic` (FROM does not match), `filtered` (WHERE is false) or `dead_letter`.
+    /// `output`, `other_topic` (FROM does not match), `filtered` (by a condition) or `dead_letter`.
     pub outcome: String,
-    /// The output as the text of a JSON object; null if there is none.
+    /// The text of a JSON object, or with FOREACH one per line; null if there is no output.
     pub output: Option<String>,
     /// Why there is no output; null if there is one.
     pub reason: Option<String>,

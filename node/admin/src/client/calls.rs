@@ -27,6 +27,10 @@ fn object_path(kind: ObjectType, name: &str) -> String {
     format!("/api/v1/{kind}s/{}", escape(name))
 }
 
+fn schema_path(name: &str) -> String {
+    format!("/api/v1/schemas/{}", escape(name))
+}
+
 fn with_test_options(path: String, test: TestOptions) -> String {
     with_parameters(path, &[("no_test", test.no_test.then_some("true"))])
 }
@@ -681,6 +685,35 @@ impl AdminClient {
         let body = serde_json::to_vec(settings).map_err(|error| self.invalid_response(error))?;
         let path = format!("{}/preview", object_path(ObjectType::Sink, name));
         self.call(Method::POST, &path, body, WRITE_TIMEOUT).await
+    }
+
+    pub async fn test_rule(&self, test: &RuleTest) -> Result<RuleTestResult, ClientError> {
+        self.post("/api/v1/rule-test", test).await
+    }
+
+    pub async fn list_schemas(&self) -> Result<Vec<SchemaInfo>, ClientError> {
+        self.get("/api/v1/schemas").await
+    }
+
+    pub async fn create_schema(&self, schema: &NewSchema) -> Result<SchemaDetails, ClientError> {
+        self.post("/api/v1/schemas", schema).await
+    }
+
+    pub async fn show_schema(&self, name: &str) -> Result<SchemaDetails, ClientError> {
+        self.get(&schema_path(name)).await
+    }
+
+    pub async fn update_schema(
+        &self,
+        name: &str,
+        update: &SchemaUpdate,
+    ) -> Result<SchemaDetails, ClientError> {
+        let body = serde_json::to_vec(update).map_err(|error| self.invalid_response(error))?;
+        self.call(Method::PATCH, &schema_path(name), body, IMPORT_TIMEOUT).await
+    }
+
+    pub async fn delete_schema(&self, name: &str) -> Result<(), ClientError> {
+        self.delete(&schema_path(name)).await
     }
 
     pub async fn delete_object(&self, kind: ObjectType, name: &str) -> Result<(), ClientError> {

@@ -44,6 +44,8 @@ pub const STALE_HEADER: HeaderName = HeaderName::from_static("quorate-stale");
 pub const PUBLISH_PATH: &str = "/api/v1/publish";
 /// Fits a message of the default maximum size in base64.
 const MAX_PUBLISH_BYTES: usize = 1536 * 1024;
+/// Has room for the largest descriptor set in Base64.
+const MAX_SCHEMA_BODY_BYTES: usize = 512 * 1024;
 
 /// How a request reached this node. Handlers find it in the request's extensions, together with the
 /// [`Identity`] if a key was checked.
@@ -307,6 +309,8 @@ fn body_limit(head: &Parts) -> usize {
         MAX_ACCESS_TEXT_BYTES
     } else if head.uri.path() == PUBLISH_PATH {
         MAX_PUBLISH_BYTES
+    } else if head.uri.path().starts_with("/api/v1/schemas") {
+        MAX_SCHEMA_BODY_BYTES
     } else {
         MAX_BODY_BYTES
     }

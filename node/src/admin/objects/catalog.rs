@@ -157,9 +157,10 @@ pub(super) async fn create(
     let (name, declaration) = settings::parse_new(kind, settings)?;
     let version = cluster_version(node).await?;
     let spec = declaration.into_new(version);
-    let change = Change::create(name.clone(), spec, version)?;
+    let catalog = current(node).await?;
+    let change = Change::create(name.clone(), spec, catalog.schemas(), version)?;
     // A test can create a table, so it is skipped if the creation is going to be rejected.
-    let exists = local(node)?.find(kind, &name).is_some();
+    let exists = catalog.find(kind, &name).is_some();
     let mut needed_move = None;
     if !test.no_test
         && !exists
@@ -195,7 +196,7 @@ pub(super) async fn update(
     let object = find(&catalog, kind, name)?;
     let draft = settings::merge(object.spec.clone(), settings)?;
     let version = cluster_version(node).await?;
-    let mut change = Change::update(&object, draft, &stored, version)?;
+    let mut change = Change::update(&object, draft, &stored, catalog.schemas(), version)?;
     edits::plan(&mut change, options.reprocess, version)?;
     let changes = slice::from_ref(&change);
     discard::check(caller, loss::of_changes(node, &catalog, changes)).await?;

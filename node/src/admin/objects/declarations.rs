@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use quorate_admin::api::{ApplyPlan, ChangeAction, Code, ObjectSettings, PlannedChange, Problem};
-use quorate_connectors::definition::{MASK, has_masks};
+use quorate_connectors::definition::{MASK, check_version, has_masks};
 use quorate_connectors::escaping;
+use quorate_connectors::schemas::pin;
 use quorate_model::ids::ObjectId;
 use quorate_model::object::{
     CatalogCommand, CatalogRejection, MAX_CONNECTORS, MAX_OBJECTS, MAX_SINKS_PER_STREAM, Object,
-    ObjectKind, ObjectName, ObjectSpec, Options,
+    ObjectKind, ObjectName, ObjectSpec, Options, SchemaRegistry,
 };
 use serde::Deserialize;
 use toml::Spanned;
@@ -119,6 +120,7 @@ impl DeclaredObjects {
         &self,
         existing: impl IntoIterator<Item = &'a Object>,
         secrets: &StoredSecrets,
+        schemas: &SchemaRegistry,
         prunes: bool,
         cluster_version: u16,
     ) -> Result<Plan, Problem> {
@@ -134,7 +136,7 @@ impl DeclaredObjects {
             match missing.remove(&key(object)) {
                 Some(draft) => {
                     let draft = draft.into_update_of(&object.spec);
-                    let change = Change::update(object, draft, secrets, cluster_version);
+                    let change = Change::update(object, draft, secrets, schemas, cluster_version);
                     let mut change = change.map_err(|problem| about(&key(object), problem))?;
                     if change.info.settings.is_empty() {
                         plan.unchanged += 1;
@@ -163,7 +165,7 @@ impl DeclaredObjects {
         });
         for (key, draft) in missing {
             let spec = draft.into_new(cluster_version);
-            let change = Change::create(key.1.clone(), spec, cluster_version);
+            let change = Change::create(key.1.clone(), spec, schemas, cluster_version);
             plan.changes
                 .push(change.map_err(|problem| about(&key, problem))?);
         }
@@ -223,8 +225,11 @@ impl Change {
     pub(super) fn create(
         name: ObjectName,
         mut spec: ObjectSpec,
+        schemas: &SchemaRegistry,
         cluster_version: u16,
     ) -> Result<Self, Problem> {
+        check_version(&spec, cluster_version).map_err(Problem::usage)?;
+        pin(&mut spec, schemas).map_err(Problem::usage)?;
         escaping::resolve(&mut spec, None, cluster_version).map_err(Problem::usage)?;
         let secrets = seal(&mut spec, &Options::default())?;
         Ok(Self {
@@ -243,8 +248,11 @@ impl Change {
         object: &Object,
         mut spec: ObjectSpec,
         stored: &StoredSecrets,
+        schemas: &SchemaRegistry,
         cluster_version: u16,
     ) -> Result<Self, Problem> {
+        check_version(&spec, cluster_version).map_err(Problem::usage)?;
+        pin(&mut spec, schemas).map_err(Problem::usage)?;
         escaping::resolve(&mut spec, Some(&object.spec), cluster_version)
             .map_err(Problem::usage)?;
         let order = |spec: &ObjectSpec| spec.policy().map(|policy| policy.is_ordered);
@@ -273,6 +281,11 @@ impl Change {
         for (name, value) in secrets.iter() {
             if stored.get(name).is_some_and(|old| old != value) {
                 info.settings.push(format!("options.{name} = \"{MASK}\""));
+            }
+        }
+        for id in spec.schemas() {
+            if !object.spec.schemas().contains(id) {
+                info.settings.push(format!("schema = \"{id}\""));
             }
         }
         let command = CatalogCommand::Update {
@@ -357,7 +370,7 @@ mod tests {
             });
         }
         let plan =
-            DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), prunes, 4)?;
+            DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), &SchemaRegistry::default(), prunes, 4)?;
         let line = |change: &Change| format!("{} {}", change.audit_action(), change.audit_target());
         Ok(plan.changes.iter().map(line).collect())
     }
@@ -449,7 +462,7 @@ mod tests {
             spec: draft.into_new(3),
         };
         for version in [3, 4] {
-            let plan = file("new").plan([&sink], &StoredSecrets::new(), false, version);
+            let plan = file("new").plan([&sink], &StoredSecrets::new(), &SchemaRegistry::default(), false, version);
             let change = plan.unwrap().changes.remove(0);
             let CatalogCommand::Update { spec, .. } = change.command else {
                 panic!("expected an update");

@@ -114,7 +114,7 @@ pub(super) async fn preview(
     let (objects, stored) = catalog::current_with_secrets(node).await?;
     let sink = catalog::find(&objects, ObjectKind::Sink, name)?;
     let draft = settings::merge(sink.spec.clone(), given)?;
-    let mut change = Change::update(&sink, draft, &stored, version)?;
+    let mut change = Change::update(&sink, draft, &stored, objects.schemas(), version)?;
     plan(&mut change, false, version)?;
     let CatalogCommand::Update { mut spec, .. } = change.command else {
         unreachable!("the change is an update");
@@ -143,8 +143,8 @@ pub(super) async fn preview(
     let messages = blocking(move || {
         let number = partition.partition_number();
         let old =
-            Preview::new(&sink.spec, number, &node_name, clock, now).map_err(Problem::usage)?;
-        let new = Preview::new(&spec, number, &node_name, clock, now).map_err(Problem::usage)?;
+            Preview::new(&sink.spec, objects.schemas(), number, &node_name, clock, now).map_err(Problem::usage)?;
+        let new = Preview::new(&spec, objects.schemas(), number, &node_name, clock, now).map_err(Problem::usage)?;
         let mut messages = Vec::new();
         for (message, row) in listing.batch.messages().zip(&listing.pending) {
             let is_retry = row.is_some();

@@ -36,6 +36,8 @@ pub(super) async fn of_changes(
             | CatalogCommand::PruneEditions { .. }
             | CatalogCommand::SetStatus { .. }
             | CatalogCommand::Relocate { .. }
+            | CatalogCommand::AddSchema { .. }
+            | CatalogCommand::DeleteSchema { .. }
             | CatalogCommand::SetPhase { .. }
             | CatalogCommand::SetUsage { .. } => continue,
         };

@@ -10,6 +10,7 @@ use quorate_admin::PageRequest;
 use quorate_admin::api::{
     Code, MessageCount, MessageSelector, Payload, Problem, StoredMessageInfo, StoredMessagePage,
 };
+use quorate_connectors::schemas::PayloadDecoder;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{ObjectId, Offset};
 use quorate_model::message_log::objects::{
@@ -158,6 +159,8 @@ pub(super) async fn find(
     let clock = node.cluster.clock_offset();
     let mut messages = Vec::new();
     let partitions = partitions(node, object)?;
+    let catalog = node.view(|view| view.catalog().clone())?;
+    let decoder = catalog.get(object).map(|found| PayloadDecoder::new(&found.spec, catalog.schemas()));
     let mut next = from.unwrap_or_default();
     let mut bytes = 0;
     while let Some((partition, from)) = locate(&partitions, next) {
@@ -181,6 +184,10 @@ pub(super) async fn find(
             bytes += message.topic.len() + message.body.len();
             let mut info = pending_info(id, &message, pending.as_ref(), clock)?;
             add_hold_reason(node, &message, &mut info)?;
+            if let Some((decoder, record)) = decoder.as_ref().zip(Record::decode(message.body)) {
+                info.decoded = decoder.decode(message.topic, record.payload);
+                bytes += info.decoded.as_ref().map_or(0, String::len);
+            }
             messages.push(info);
         }
         if is_full(messages.len(), bytes) || Instant::now() >= deadline {
@@ -474,6 +481,7 @@ pub(super) fn message_info(
         expires: record.expires.map(|time| clock.format(time)),
         properties: properties(record.properties),
         payload: Payload::new(record.payload, record.payload.len()),
+        decoded: None,
         attempts: None,
         reason: None,
         due: record.delay.map(|delay| clock.format(delay.due)),

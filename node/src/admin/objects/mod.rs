@@ -1,13 +1,14 @@
 //! The handlers for streams, queues, sinks, sources and delayed messages. See
 //! `docs/design/streams-and-queues.md` and `docs/design/connectors.md`.
 //!
-//! - `streams`, `queues`, `sinks`, `sources`, `rules`, `delayed`, `apply`: the endpoints.
+//! - `streams`, `queues`, `sinks`, `sources`, `schemas`, `rules`, `delayed`, `apply`: the endpoints.
 //! - `catalog`: lists, creates, updates and deletes objects of any kind.
 //! - `stream_sinks`: starts and rewinds the sinks that read a stream.
 //! - `bulk`: retries or purges the messages of one publisher, or those with one reason.
 //! - `placement`: moves a sink or source to a node that can reach its server.
 //! - `workers`: runs this node's sinks and sources, and asks other nodes about theirs.
 //! - `roll_call`: tells a sink's worker which clients are connected.
+//! - `births`: stores the Sparkplug births that a sink's worker has read.
 //! - `held_back`: counts the delayed messages that a change of rights holds back.
 //! - `edits`: lets a sink's waiting messages keep their rule, and previews an edit on them.
 //! - `loss`: counts the messages that a change would discard.
@@ -16,6 +17,7 @@
 //! - `declarations`, `settings`: convert what operators write, without I/O.
 
 pub(super) mod apply;
+pub(super) mod births;
 mod bulk;
 mod catalog;
 pub(super) mod declarations;
@@ -29,6 +31,7 @@ pub(super) mod publishers;
 mod queues;
 pub(super) mod roll_call;
 pub(super) mod rules;
+mod schemas;
 mod settings;
 mod sinks;
 mod sources;
@@ -44,6 +47,7 @@ pub(super) fn router() -> Router {
         .merge(delayed::router())
         .merge(queues::router())
         .merge(rules::router())
+        .merge(schemas::router())
         .merge(sinks::router())
         .merge(sources::router())
         .merge(streams::router())

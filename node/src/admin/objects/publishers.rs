@@ -59,10 +59,11 @@ fn share(holding: &Holding, remedy: Option<String>) -> PublisherShare {
 fn stop_remedy(publisher: &Publisher, purge: &str) -> String {
     let user = whole_name(publisher.principal.as_deref());
     let client = whole_name(publisher.client_id.as_deref());
-    let source = user.and_then(|user| user.strip_prefix("source:"));
-    if let Some(source) = source.filter(|source| ObjectName::new(*source).is_ok()) {
-        let pause = with_name("quorate source pause", source, "");
-        return format!("If that source misbehaves, run `{pause}` and `{purge}`.");
+    if let Some((kind @ ("source" | "sink"), name)) = user.and_then(|user| user.split_once(':'))
+        && ObjectName::new(name).is_ok()
+    {
+        let pause = with_name(&format!("quorate {kind} pause"), name, "");
+        return format!("If that {kind} misbehaves, run `{pause}` and `{purge}`.");
     }
 
     let mut sentences = Vec::new();

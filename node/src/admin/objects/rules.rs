@@ -7,10 +7,12 @@ use quorate_admin::api::{ConnectorKind, OptionInfo, Problem, RuleTest, RuleTestR
 use quorate_connectors::{Input, KINDS, OptionSpec, RuleOutcome, Sample};
 use quorate_core::{SystemClock, TimeSource};
 use quorate_model::message_log::Author;
+use quorate_model::object::SchemaRegistry;
 use quorate_model::retained::QoS;
 use quorate_model::topic::name::TopicName;
 use utoipa_axum::routes;
 
+use super::catalog;
 use super::settings::kind_info;
 use crate::admin::access::blocking;
 use crate::admin::local_node::{HandlerState, Router};
@@ -31,12 +33,13 @@ async fn test_rule(
     State(node): HandlerState,
     JsonBody(test): JsonBody<RuleTest>,
 ) -> Result<Json<RuleTestResult>, Problem> {
-    let result = blocking(move || evaluate(&test, node.config.node.name.as_str())).await?;
+    let catalog = catalog::local(&node).unwrap_or_default();
+    let result = blocking(move || evaluate(&test, node.config.node.name.as_str(), catalog.schemas())).await?;
     Ok(Json(result))
 }
 
-/// The command line calls this directly, because it needs no cluster.
-pub(crate) fn evaluate(test: &RuleTest, node: &str) -> Result<RuleTestResult, Problem> {
+/// The command line calls this directly, unless the rule needs the schemas of a cluster.
+pub(crate) fn evaluate(test: &RuleTest, node: &str, schemas: &SchemaRegistry) -> Result<RuleTestResult, Problem> {
     let topic = TopicName::new(test.topic.as_str());
     let topic = topic.map_err(|error| Problem::usage(format!("invalid topic: {error}")))?;
     let sample = Sample {
@@ -55,7 +58,7 @@ pub(crate) fn evaluate(test: &RuleTest, node: &str) -> Result<RuleTestResult, Pr
         time: SystemClock.now(),
         node,
     };
-    let outcome = quorate_connectors::test_rule(&test.sql, sample);
+    let outcome = quorate_connectors::test_rule(&test.sql, sample, schemas);
     let outcome = outcome.map_err(|error| Problem::usage(format!("invalid rule: {error}")))?;
     Ok(result_info(outcome))
 }
@@ -73,6 +76,7 @@ pub(super) fn result_info(outcome: RuleOutcome) -> RuleTestResult {
             None,
             Some("the WHERE condition is false".into()),
         ),
+        RuleOutcome::NoElements => ("filtered", None, Some("the WHERE condition is false, or no element is selected".into())),
         RuleOutcome::DeadLetter(reason) => ("dead_letter", None, Some(reason)),
     };
     RuleTestResult {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
-use quorate_connectors::{ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers};
+use quorate_connectors::{BirthStore, ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers};
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{ConnectorState, Object, Options};
 use quorate_model::state::view::ClusterView;
@@ -43,6 +43,10 @@ pub(crate) fn start(node: &Arc<LocalNode>, runtime: &Handle) {
 
 impl NodeServices for Services {
     fn clients(&self) -> Option<&dyn ClientDirectory> {
+        Some(&*self.0)
+    }
+
+    fn births(&self) -> Option<&dyn BirthStore> {
         Some(&*self.0)
     }
 

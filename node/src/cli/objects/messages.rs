@@ -1,7 +1,7 @@
 //! Lists and purges the messages of an object, and resolves the dead letters of a queue or sink.
 
 use clap::{ArgGroup, Args};
-use quorate_admin::api::{
+use quorate_admin::api::{Payload, 
     BulkQuery, BulkResult, MessageCount, MessageSelector, StoredMessageInfo, StoredMessagePage,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
@@ -311,5 +311,8 @@ fn table(list: List, messages: &[StoredMessageInfo]) -> Table<'_, StoredMessageI
     table
         .right("ATTEMPTS", |message| Cell::optional(message.attempts))
         .left("REASON", |message| Cell::optional(message.reason.as_ref()))
-        .left("PAYLOAD", |message| preview(&message.payload))
+        .left("PAYLOAD", |message| match &message.decoded {
+            Some(json) => preview(&Payload::new(json.as_bytes(), json.len())),
+            None => preview(&message.payload),
+        })
 }

@@ -1,25 +1,31 @@
 //! `quorate sink`: manages sinks and their dead letters, and tests rules.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
+use data_encoding::BASE64;
 use quorate_admin::api::{
-    EditPreview, ObjectSettings, ObjectType, PayloadEncoding, RewindRequest, RuleTest,
+    EditPreview, ObjectSettings, ObjectType, OptionValue, PayloadEncoding, RewindRequest, RuleTest,
     RuleTestResult, Secret, TestOptions, UpdateOptions,
 };
+use quorate_connectors::{REPUBLISH_URL, schemas, sparkplug};
+use quorate_model::object::SchemaRegistry;
 
 use super::catalog::{Catalog, DeleteArgs, ListArgs, NameArgs, SettingArgs};
 use super::connector_flags::SinkFlags;
 use super::messages::{self, DeadLetterArgs, MessageArgs, PurgeArgs};
 use crate::admin::evaluate_rule;
+use crate::cli::access::read_bytes;
 use crate::cli::global::GlobalArgs;
 use crate::cli::prompt::Consent;
 use crate::terminal::{Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum SinkCommand {
-    /// Create a sink, which delivers messages to a webhook, PostgreSQL, Kafka or an MQTT broker
+    /// Create a sink, which delivers messages to a webhook, PostgreSQL, Kafka, an MQTT broker or this cluster
     #[command(
         override_usage = "quorate sink create <NAME> <--topic <FILTER>...|--sql <RULE>|\
-                                --stream <STREAM>> --to <URL> [OPTIONS]"
+                                --sparkplug|--stream <STREAM>> <--to <URL>|--republish <TOPIC>> [OPTIONS]"
     )]
     Create {
         /// Stream to read instead of capturing messages; --topic or --sql then select from it
@@ -71,7 +77,7 @@ pub(in crate::cli) enum SinkCommand {
     Purge(PurgeArgs),
     /// List, retry, export or purge the messages that the rule or the target has rejected
     DeadLetters(DeadLetterArgs),
-    /// Evaluate a rule on a sample message, without a node
+    /// Evaluate a rule on a sample message; only one with a schema needs a node
     Test(TestArgs),
 }
 
@@ -83,6 +89,13 @@ pub(in crate::cli) struct SinkArgs {
     /// mqtt(s)://HOST
     #[arg(long, value_name = "URL")]
     to: Option<String>,
+    /// Publish into this cluster, on this topic template, as the user sink:NAME
+    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["to", "topic-template"])]
+    republish: Option<String>,
+    /// Use the rule with an output for each Sparkplug B metric, of all groups or of one
+    #[arg(long, value_name = "GROUP", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "+", conflicts_with_all = ["sql", "topic"])]
+    sparkplug: Option<String>,
     /// Rule that selects and reshapes the messages, instead of --topic; '' removes it
     #[arg(long, value_name = "RULE", allow_hyphen_values = true)]
     sql: Option<String>,
@@ -112,6 +125,9 @@ pub(in crate::cli) struct TestArgs {
     /// Payload of the message
     #[arg(long, allow_hyphen_values = true)]
     payload: Option<String>,
+    /// Read the payload from a file, or from stdin with -
+    #[arg(long, value_name = "FILE", conflicts_with = "payload")]
+    payload_file: Option<PathBuf>,
     /// QoS of the message [default: 1]
     #[arg(long)]
     qos: Option<u8>,
@@ -128,12 +144,19 @@ pub(in crate::cli) struct TestArgs {
 
 impl SinkArgs {
     fn into_parts(self) -> Result<(NameArgs, ObjectSettings, TestOptions), Failure> {
+        let mut url = self.to;
+        let mut options = self.options.into_options()?;
+        if let Some(topic) = self.republish {
+            url = Some(REPUBLISH_URL.to_owned());
+            let template = OptionValue::Text(Secret::new(topic));
+            options.get_or_insert_default().insert(String::from("topic_template"), template);
+        }
         let settings = ObjectSettings {
-            url: self.to.map(Secret::new),
-            sql: self.sql,
+            url: url.map(Secret::new),
+            sql: self.sparkplug.as_deref().map(sparkplug::rule).or(self.sql),
             partitions: self.partitions,
             alarm_age: self.alarm_age,
-            options: self.options.into_options()?,
+            options,
             ..self.common.into_settings()
         };
         Ok((
@@ -152,7 +175,7 @@ pub(in crate::cli) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     if let SinkCommand::Test(args) = command {
-        return test(args, output);
+        return test(global, args, output).await;
     }
     let sinks = Catalog {
         client: &global.client()?,
@@ -203,11 +226,11 @@ pub(in crate::cli) async fn run(
 fn print_preview(preview: &EditPreview, json: bool, output: &Output) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for message in &preview.messages {
-        lines.extend([
-            ("topic", message.topic.clone()),
-            ("  old", describe_outcome(&message.old)),
-            ("  new", describe_outcome(&message.new)),
-        ]);
+        lines.push(("topic", message.topic.clone()));
+        for (label, result) in [("  old", &message.old), ("  new", &message.new)] {
+            let outcome = describe_outcome(result);
+            lines.extend(outcome.split('\n').map(|line| (label, line.to_owned())));
+        }
     }
     let waiting = preview.waiting;
     let effect = match &preview.reprocess_reason {
@@ -228,17 +251,25 @@ fn describe_outcome(result: &RuleTestResult) -> String {
     }
 }
 
-fn test(args: TestArgs, output: &Output) -> Result<(), Failure> {
+async fn test(global: &GlobalArgs, args: TestArgs, output: &Output) -> Result<(), Failure> {
+    let payload = match &args.payload_file {
+        Some(file) => read_bytes(file)?,
+        None => args.payload.unwrap_or_default().into_bytes(),
+    };
     let test = RuleTest {
         sql: args.sql,
         topic: args.topic,
-        payload: args.payload.unwrap_or_default(),
-        payload_encoding: PayloadEncoding::Plain,
+        payload: BASE64.encode(&payload),
+        payload_encoding: PayloadEncoding::Base64,
         qos: args.qos,
         client: args.client_id,
         user: args.user,
     };
-    let result = evaluate_rule(&test, "test-node")?;
+    let result = if schemas::is_needed_by(&test.sql) {
+ global.client()?.test_rule(&test).await?
+ } else {
+ evaluate_rule(&test, "test-node", &SchemaRegistry::default())?
+ };
     if args.json {
         return output.json(&result);
     }

@@ -36,12 +36,15 @@ const LIMITS: Limits = Limits {
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(100);
 
+/// A message's offset, and the index of one of its outputs.
+type Position = (Offset, Option<u32>);
+
 struct KafkaSink<'a> {
     config: SinkConfig<'a>,
     producer: tokio::sync::Mutex<Option<Arc<Producer>>>,
     /// The reports that ended requests have left for their retries. A purged message has no retry,
     /// so the oldest entries go when there are more than a producer can hold.
-    unclaimed: Mutex<BTreeMap<Offset, oneshot::Receiver<Report>>>,
+    unclaimed: Mutex<BTreeMap<Position, oneshot::Receiver<Report>>>,
     /// By topic, of those that exist.
     refusals: Mutex<HashMap<String, Refusal>>,
 }
@@ -165,7 +168,7 @@ impl<'a> Request<'a> {
             entries.push(Entry {
                 delivery,
                 topic,
-                report: sink.unclaimed.lock().remove(&delivery.offset),
+                report: sink.unclaimed.lock().remove(&position(delivery)),
                 introduces_to: None,
             });
         }
@@ -325,7 +328,7 @@ impl Drop for Request<'_> {
             };
             match report.try_recv() {
                 Ok(Report::Stored) => entry.delivery.settle(Outcome::Delivered),
-                Err(TryRecvError::Empty) => drop(unclaimed.insert(entry.delivery.offset, report)),
+                Err(TryRecvError::Empty) => drop(unclaimed.insert(position(entry.delivery), report)),
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
         }
@@ -333,6 +336,10 @@ impl Drop for Request<'_> {
             unclaimed.pop_first();
         }
     }
+}
+
+const fn position(delivery: &Delivery<'_>) -> Position {
+    (delivery.offset, delivery.element)
 }
 
 fn rejection(code: Code) -> String {

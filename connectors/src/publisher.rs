@@ -1,15 +1,15 @@
-//! Publishes a source's messages in order, and finds those that Quorate rejects.
+//! Publishes a connector's messages into this cluster in order, and finds those that Quorate rejects.
 
-use quorate_model::access::UserName;
 use quorate_mqtt::codec::parse_properties;
 use quorate_mqtt::packet::Publication;
 use quorate_mqtt::reason::ReasonCode;
 
 use crate::contract::{Incoming, IncomingMessage, Unavailable};
-use crate::worker::host::Host;
+use crate::local_broker::LocalBroker;
 
-pub(super) struct Publisher<'a> {
-    host: &'a dyn Host,
+pub(crate) struct Publisher<'a> {
+    broker: &'a dyn LocalBroker,
+    /// Also the client ID.
     principal: String,
     /// The most messages in one call. The broker refuses all that follow a rejected one, so without
     /// a limit, a batch of rejected messages would take quadratic time.
@@ -17,7 +17,7 @@ pub(super) struct Publisher<'a> {
 }
 
 /// What has happened to the first of some messages.
-pub(super) enum Step {
+pub(crate) enum Step {
     /// This many, and at least one.
     Published(usize),
     Skipped,
@@ -25,21 +25,16 @@ pub(super) enum Step {
     Rejected(String),
 }
 
-/// The user name and client ID of the source `name`.
-pub(super) fn principal(name: &str) -> String {
-    format!("{}{name}", UserName::SOURCE_PREFIX)
-}
-
 impl<'a> Publisher<'a> {
-    pub(super) fn new(host: &'a dyn Host, source_name: &str) -> Self {
+    pub(crate) const fn new(broker: &'a dyn LocalBroker, principal: String) -> Self {
         Self {
-            host,
-            principal: principal(source_name),
+            broker,
+            principal,
             window: usize::MAX,
         }
     }
 
-    pub(super) async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
+    pub(crate) async fn step(&mut self, batch: &[&Incoming]) -> Result<Step, Unavailable> {
         assert!(!batch.is_empty(), "there is nothing to publish");
         let mut messages = Vec::new();
         for incoming in batch.iter().take(self.window) {
@@ -55,7 +50,7 @@ impl<'a> Publisher<'a> {
         for (message, buffer) in messages.iter().zip(&mut buffers) {
             publications.push(publication(message, buffer));
         }
-        match self.host.publish(&self.principal, &publications).await {
+        match self.broker.publish(&self.principal, &publications).await {
             Ok(()) => {
                 self.window = self.window.saturating_mul(4);
                 Ok(Step::Published(messages.len()))

@@ -1,0 +1,247 @@
+//! Encodes a rule's output as a point in InfluxDB's line protocol.
+
+use std::fmt::Write;
+
+use quorate_rules::{Escape, Rule, Template, Value};
+
+use crate::contract::{Delivery, Outcome};
+use crate::settings::{InvalidSetting, OptionSpec, Settings};
+
+pub(super) const MEASUREMENT: OptionSpec = OptionSpec::new(
+    "measurement",
+    "Template for the InfluxDB measurement; the rule's columns become its fields",
+)
+.shaping();
+pub(super) const TAGS: OptionSpec = OptionSpec::new(
+    "tags",
+    "Columns that are InfluxDB tags instead of fields, separated by commas",
+)
+.shaping();
+pub(super) const INTEGERS: OptionSpec = OptionSpec::new(
+    "integers",
+    "InfluxDB fields that are integers, separated by commas; other numbers are floats",
+)
+.shaping();
+
+/// The column with the point's time.
+const TIME: &str = "time";
+const NANOS_PER_MILLI: i128 = 1_000_000;
+/// How many of a millisecond's nanoseconds each message of a `FOREACH` rule has for its elements.
+const ELEMENT_SLOTS: u64 = 1_000;
+
+pub(super) struct LineProtocol {
+    measurement: Template,
+    /// Sorted, as InfluxDB prefers them.
+    tags: Vec<String>,
+    integers: Vec<String>,
+}
+
+impl LineProtocol {
+    pub(super) fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        if !settings.reshapes() {
+            return Err(InvalidSetting::new(
+                "the format `influxdb` needs a rule that selects the tags and fields",
+            ));
+        }
+        let measurement = settings.template(MEASUREMENT, Escape::None)?;
+        Ok(Self {
+            measurement: measurement.ok_or_else(|| MEASUREMENT.invalid("give its name"))?,
+            tags: columns(settings, TAGS)?,
+            integers: columns(settings, INTEGERS)?,
+        })
+    }
+
+    pub(super) fn encode(&self, delivery: &Delivery<'_>) -> Result<Vec<u8>, Outcome> {
+        let measurement = delivery.render_text(&self.measurement)?;
+        let id = delivery.message.bridged_id;
+        let time = point_time(
+            delivery.output().get(TIME),
+            id.time().get(),
+            sequence(id.offset(), delivery.element),
+        );
+        let line = time.and_then(|time| self.line(&measurement, delivery.output(), time));
+        line.map(String::into_bytes)
+            .map_err(|reason| Outcome::Invalid(format!("line protocol: {reason}")))
+    }
+
+    fn line(&self, measurement: &str, output: &Value<'_>, time: i64) -> Result<String, String> {
+        if measurement.is_empty() || measurement.starts_with('#') {
+            return Err(format!("invalid measurement {measurement:?}"));
+        }
+        let mut line = String::new();
+        write_name(&mut line, measurement, ", ")?;
+        for tag in &self.tags {
+            let value = output.get(tag);
+            let text = to_text(value);
+            if !is_absent(value) && !text.is_empty() {
+                line.push(',');
+                write_name(&mut line, tag, ",= ")?;
+                line.push('=');
+                write_name(&mut line, &text, ",= ")?;
+            }
+        }
+        let Value::Object(columns) = output else {
+            return Err(String::from("the output is not an object"));
+        };
+        let mut separator = ' ';
+        for (name, value) in columns {
+            if name == TIME || is_absent(value) || self.tags.iter().any(|tag| tag == name) {
+                continue;
+            }
+            line.push(std::mem::replace(&mut separator, ','));
+            write_name(&mut line, name, ",= ")?;
+            line.push('=');
+            if self.integers.iter().any(|integer| integer == name) {
+                let number = to_integer(value).ok_or(format!("`{name}` is no 64-bit integer"))?;
+                let _ = write!(line, "{number}i");
+            } else {
+                write_field(&mut line, value);
+            }
+        }
+        if separator == ' ' {
+            return Err(String::from("the point has no field with a value"));
+        }
+        let _ = write!(line, " {time}");
+        Ok(line)
+    }
+}
+
+fn columns(settings: &Settings, option: OptionSpec) -> Result<Vec<String>, InvalidSetting> {
+    let selected = settings.rule.as_ref().map_or(&[][..], Rule::columns);
+    let mut names = Vec::new();
+    for name in settings.text(option).split_terminator(',').map(str::trim) {
+        if name == TIME || !selected.iter().any(|column| column.name == name) {
+            return Err(option.invalid(format!("`{name}` is not a column of the rule, other than `{TIME}`")));
+        }
+        names.push(name.to_owned());
+    }
+    names.sort_unstable();
+    names.dedup();
+    Ok(names)
+}
+
+const fn is_absent(value: &Value<'_>) -> bool {
+    matches!(value, Value::Missing | Value::Null)
+}
+
+fn to_text(value: &Value<'_>) -> String {
+    match value {
+        Value::Text(text) => text.to_string(),
+        Value::Bytes(bytes) => data_encoding::BASE64.encode(bytes),
+        _ => {
+            let mut json = Vec::new();
+            value.write_json(&mut json);
+            String::from_utf8(json).unwrap_or_default()
+        }
+    }
+}
+
+fn to_integer(value: &Value<'_>) -> Option<i64> {
+    match value {
+        Value::Int(number) => i64::try_from(*number).ok(),
+        Value::Float(number) if number.fract() == 0.0 => i64::try_from(*number as i128).ok(),
+        _ => None,
+    }
+}
+
+/// The protocol cannot escape a line break here, nor a backslash before a delimiter.
+fn write_name(line: &mut String, name: &str, delimiters: &str) -> Result<(), String> {
+    let mut characters = name.chars().peekable();
+    while let Some(character) = characters.next() {
+        let next = characters.peek();
+        let escapes_next =
+            character == '\\' && next.is_none_or(|next| ",= \\\"".contains(*next));
+        if character.is_control() || escapes_next {
+            return Err(format!("{name:?} cannot be a name or a tag's value"));
+        }
+        if delimiters.contains(character) {
+            line.push('\\');
+        }
+        line.push(character);
+    }
+    Ok(())
+}
+
+/// A whole number is a float too, because JSON writes 21.0 as 21, and a field has only one type.
+fn write_field(line: &mut String, value: &Value<'_>) {
+    let _ = match value {
+        Value::Bool(flag) => write!(line, "{flag}"),
+        Value::Int(number) => write!(line, "{number}"),
+        Value::Float(number) => write!(line, "{number:?}"),
+        _ => {
+            let text = to_text(value).replace('\\', "\\\\").replace('"', "\\\"");
+            write!(line, "\"{}\"", text.replace('\n', "\\n"))
+        }
+    };
+}
+
+/// Tells the points of one millisecond apart, and is the same for each retry.
+fn sequence(offset: u64, element: Option<u32>) -> i128 {
+    let number = element.map_or(offset, |index| offset * ELEMENT_SLOTS + u64::from(index));
+    i128::from(number) % NANOS_PER_MILLI
+}
+
+/// In Unix nanoseconds. The size of `given` shows its unit. A time in whole seconds or milliseconds
+/// gets `sequence` as its nanoseconds, because InfluxDB keeps only one point per series and time.
+fn point_time(given: &Value<'_>, received_ms: u64, sequence: i128) -> Result<i64, String> {
+    let invalid = || format!("`{TIME}` is not a Unix time");
+    let time = match given {
+        Value::Missing | Value::Null => i128::from(received_ms) * NANOS_PER_MILLI + sequence,
+        Value::Float(seconds) if seconds.abs() < 1e11 => {
+            (seconds * 1e3).round() as i128 * NANOS_PER_MILLI + sequence
+        }
+        _ => {
+            let number = i128::from(to_integer(given).ok_or_else(invalid)?);
+            match number.abs() {
+                ..100_000_000_000 => number * 1_000 * NANOS_PER_MILLI + sequence,
+                100_000_000_000..100_000_000_000_000 => number * NANOS_PER_MILLI + sequence,
+                100_000_000_000_000..100_000_000_000_000_000 => number * 1_000,
+                _ => number,
+            }
+        }
+    };
+    i64::try_from(time).map_err(|_| invalid())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(json: &str) -> Result<String, String> {
+        let protocol = LineProtocol {
+            measurement: Template::parse("m", &[], Escape::None).unwrap(),
+            tags: vec![String::from("t")],
+            integers: vec![String::from("n")],
+        };
+        protocol.line("a b", &Value::from_json(json.as_bytes()).unwrap(), 7)
+    }
+
+    #[test]
+    fn values_are_escaped_and_typed() {
+        let json = r#"{"t":"x=1, y","n":2.0,"f":3,"b":true,"s":"\"\\\nm v=1","z":null,"time":1}"#;
+        let expected = r#"a\ b,t=x\=1\,\ y n=2i,f=3,b=true,s="\"\\\nm v=1" 7"#;
+        assert_eq!(line(json).unwrap(), expected);
+        for invalid in [
+            r#"{"t":"a\nb","f":1}"#,
+            r#"{"t":"a\\","f":1}"#,
+            r#"{"n":1.5}"#,
+            r#"{"t":"a"}"#,
+        ] {
+            assert!(line(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn coarse_time_gets_the_sequence_as_its_nanoseconds() {
+        for (given, expected) in [
+            (Value::Missing, 2_000_005),
+            (Value::Int(1_700_000_000), 1_700_000_000_000_000_005),
+            (Value::Float(1_700_000_000.5), 1_700_000_000_500_000_005),
+            (Value::Int(1_700_000_000_001), 1_700_000_000_001_000_005),
+            (Value::Int(1_700_000_000_000_001), 1_700_000_000_000_001_000),
+        ] {
+            assert_eq!(point_time(&given, 2, 5), Ok(expected));
+        }
+        assert!(point_time(&Value::Int(99_000_000_000), 2, 5).is_err());
+    }
+}

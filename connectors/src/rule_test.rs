@@ -1,0 +1,180 @@
+//! Tries a rule on a sample message.
+
+use quorate_model::ids::Timestamp;
+use quorate_model::message_log::{Author, Record};
+use quorate_model::object::SchemaRegistry;
+use quorate_model::retained::QoS;
+use quorate_model::session::event::{
+    CONNECTED_PATTERN, ClientEvent, ConnectionFields, DISCONNECTED_PATTERN, Transition,
+};
+use quorate_rules::Rule;
+
+use crate::message::{Message, captured_filters, parse_rule, rule_filters};
+use crate::message_id::MessageId;
+use crate::schemas::{compile, latest_ids};
+use crate::settings::InvalidSetting;
+
+/// A message to try a rule on.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample<'a> {
+    pub topic: &'a str,
+    pub payload: &'a [u8],
+    pub qos: QoS,
+    pub author: Author<'a>,
+    /// The time of day.
+    pub time: Timestamp,
+    pub node: &'a str,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum RuleOutcome {
+    /// As JSON, one output per line.
+    Output(String),
+    OtherTopic,
+    Filtered,
+    /// A `FOREACH` rule has no output, because of its conditions or an empty array.
+    NoElements,
+    DeadLetter(String),
+}
+
+impl RuleOutcome {
+    pub(crate) fn without_output(rule: &Rule) -> Self {
+        if rule.is_foreach() {
+            Self::NoElements
+        } else {
+            Self::Filtered
+        }
+    }
+}
+
+/// A sample whose topic names an event stands for such an event of its author.
+pub fn test_rule(sql: &str, sample: Sample<'_>, registry: &SchemaRegistry) -> Result<RuleOutcome, InvalidSetting> {
+    let rule = parse_rule(sql).map_err(InvalidSetting::new)?;
+    let schemas = compile(&rule, &latest_ids(&rule, registry)?, registry)?;
+    let event = sample_event(sample);
+    let mut sample = sample;
+    if let Some((topic, payload)) = &event {
+        sample.topic = topic;
+        sample.payload = payload;
+        sample.author = Author::default();
+    }
+    if !rule_filters(&rule)
+        .iter()
+        .any(|filter| filter.overlaps(sample.topic))
+    {
+        return Ok(RuleOutcome::OtherTopic);
+    }
+    let record = Record {
+        qos: sample.qos,
+        retain: false,
+        publisher: None,
+        expires: None,
+        author: sample.author,
+        delay: None,
+        properties: &[],
+        payload: sample.payload,
+    };
+    let id = MessageId::new(sample.time, 0, 0);
+    let message = Message::new(id, sample.topic, record, sample.time);
+    let fields = message.fields(sample.node);
+    let outputs = match message.evaluate(&rule, &fields, sample.time, &schemas, None) {
+        Ok(outputs) if outputs.is_empty() => return Ok(RuleOutcome::without_output(&rule)),
+        Ok(outputs) => outputs,
+        Err(error) => return Ok(RuleOutcome::DeadLetter(error.to_string())),
+    };
+    let mut json = Vec::new();
+    for output in outputs {
+        output.value.write_json(&mut json);
+        json.push(b'\n');
+    }
+    json.pop();
+    Ok(RuleOutcome::Output(
+        String::from_utf8_lossy(&json).into_owned(),
+    ))
+}
+
+/// The topic and payload of the event that the sample's topic names, if any.
+fn sample_event(sample: Sample<'_>) -> Option<(String, Vec<u8>)> {
+    let now = sample.time.get();
+    let filters = captured_filters(sample.topic).ok()?;
+    let transition = match filters.first()?.as_str() {
+        CONNECTED_PATTERN => Transition::Connected {
+            keepalive: 60,
+            clean_start: true,
+            expiry_interval: 0,
+            connack: 0,
+        },
+        DISCONNECTED_PATTERN => Transition::Disconnected {
+            disconnected_at: now,
+            reason: "normal",
+        },
+        _ => return None,
+    };
+    let event = ClientEvent {
+        clientid: sample.author.client_id.unwrap_or_default(),
+        username: sample.author.principal,
+        node: sample.node,
+        epoch: 1,
+        ts: now,
+        connection: Some(ConnectionFields {
+            ipaddress: [192, 0, 2, 1].into(),
+            sockport: 1883,
+            proto_name: "MQTT",
+            proto_ver: 5,
+            connected_at: now,
+        }),
+        transition,
+    };
+    Some((event.topic().to_string(), event.payload()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(sql: &str, topic: &str, payload: &[u8]) -> RuleOutcome {
+        let sample = Sample {
+            topic,
+            payload,
+            qos: QoS::AtLeastOnce,
+            author: Author {
+                client_id: Some("c"),
+                principal: None,
+            },
+            time: Timestamp::new(1_000),
+            node: "n",
+        };
+        test_rule(sql, sample, &SchemaRegistry::default()).unwrap()
+    }
+
+    #[test]
+    fn binary_payload_is_marked_as_base64() {
+        let sql = r#"SELECT payload, payload_encoding FROM "t""#;
+        let expected = r#"{"payload":"/w==","payload_encoding":"base64"}"#;
+        assert_eq!(
+            outcome(sql, "t", &[0xff]),
+            RuleOutcome::Output(expected.into())
+        );
+        assert_eq!(outcome(sql, "u", b""), RuleOutcome::OtherTopic);
+    }
+
+    #[test]
+    fn disconnect_has_a_higher_version_than_the_connect_of_its_epoch() {
+        let sql = r#"SELECT clientid, connected, version FROM "$events/client/+""#;
+        for (topic, expected) in [
+            (
+                "$events/client/connected",
+                r#"{"clientid":"c","connected":true,"version":2}"#,
+            ),
+            (
+                "$events/client_disconnected",
+                r#"{"clientid":"c","connected":false,"version":3}"#,
+            ),
+        ] {
+            assert_eq!(
+                outcome(sql, topic, b""),
+                RuleOutcome::Output(expected.into())
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Binds rules to versions of the cluster's Protobuf schemas, and decodes payloads for display.
+
+use quorate_model::object::{ObjectName, ObjectSpec, SchemaId, SchemaRegistry};
+use quorate_rules::{Descriptors, Rule, Schemas, sparkplug};
+
+use crate::message::parse_rule;
+use crate::settings::InvalidSetting;
+
+/// A larger decoded payload is not shown.
+const MAX_DECODED_BYTES: usize = 64 * 1024;
+
+/// Validates a descriptor set, and returns the full names of its message types.
+pub fn message_types(descriptor_set: &[u8]) -> Result<Vec<String>, InvalidSetting> {
+    let descriptors = Descriptors::parse(descriptor_set).map_err(InvalidSetting::new)?;
+    Ok(descriptors.message_types().map(str::to_owned).collect())
+}
+
+/// Whether the rule is valid and names a schema.
+pub fn is_needed_by(sql: &str) -> bool {
+    parse_rule(sql).is_ok_and(|rule| !rule.schema_uses().is_empty())
+}
+
+/// Gives a sink the latest version of each schema that its rule names. Fails if one of those is
+/// missing, or lacks a type.
+pub fn pin(draft: &mut ObjectSpec, registry: &SchemaRegistry) -> Result<(), InvalidSetting> {
+    let mut ids = Vec::new();
+    if let Some(rule) = rule_of(draft) {
+        ids = latest_ids(&rule, registry)?;
+        compile(&rule, &ids, registry)?;
+    }
+    if ids != draft.schemas()
+        && let Some(sink) = draft.sink_mut()
+    {
+        sink.schemas = ids;
+    }
+    Ok(())
+}
+
+/// Fails unless the sink's rule works with this replacement of the schema `name`.
+pub fn check_replacement(
+    sink: &ObjectSpec,
+    name: &ObjectName,
+    descriptor_set: &[u8],
+    registry: &SchemaRegistry,
+) -> Result<(), InvalidSetting> {
+    let Some(rule) = rule_of(sink) else {
+        return Ok(());
+    };
+    let mut schemas = compile(&rule, sink.schemas(), registry)?;
+    let replacement = Descriptors::parse(descriptor_set).map_err(InvalidSetting::new)?;
+    schemas.insert(name.as_str(), replacement);
+    schemas.check(&rule).map_err(InvalidSetting::new)
+}
+
+fn rule_of(spec: &ObjectSpec) -> Option<Rule> {
+    parse_rule(spec.connector()?.sql.as_deref()?).ok()
+}
+
+pub(crate) fn latest_ids(
+    rule: &Rule,
+    registry: &SchemaRegistry,
+) -> Result<Vec<SchemaId>, InvalidSetting> {
+    let mut ids = Vec::new();
+    for usage in rule.schema_uses() {
+        let name = ObjectName::new(usage.schema.as_str()).ok();
+        let Some(schema) = name.and_then(|name| registry.latest(&name)) else {
+            return Err(InvalidSetting::new(format!(
+                "there is no schema named `{}`; add it with `quorate schema create`",
+                usage.schema
+            )));
+        };
+        ids.push(schema.id.clone());
+    }
+    ids.sort_unstable();
+    ids.dedup();
+    Ok(ids)
+}
+
+/// Fails unless these versions have every type that the rule names.
+pub(crate) fn compile(
+    rule: &Rule,
+    ids: &[SchemaId],
+    registry: &SchemaRegistry,
+) -> Result<Schemas, InvalidSetting> {
+    let mut schemas = Schemas::default();
+    for id in ids {
+        let stored = registry.get(id);
+        let stored = stored.ok_or_else(|| InvalidSetting::new(format!("schema {id} is missing")))?;
+        let descriptors = Descriptors::parse(&stored.descriptor_set);
+        schemas.insert(id.name.as_str(), descriptors.map_err(InvalidSetting::new)?);
+    }
+    schemas.check(rule).map_err(InvalidSetting::new)?;
+    Ok(schemas)
+}
+
+/// Shows an object's binary payloads as JSON: those on Sparkplug's topics, and those of a sink whose
+/// current rule decodes one Protobuf type.
+#[derive(Default)]
+pub struct PayloadDecoder {
+    protobuf: Option<(Descriptors, String)>,
+}
+
+impl PayloadDecoder {
+    pub fn new(spec: &ObjectSpec, registry: &SchemaRegistry) -> Self {
+        Self {
+            protobuf: only_type(spec, registry),
+        }
+    }
+
+    /// `None` if the payload has no known format, is malformed, or is too large to show.
+    pub fn decode(&self, topic: &str, payload: &[u8]) -> Option<String> {
+        let value = if sparkplug::Topic::parse(topic).is_some() {
+            sparkplug::decode(payload, None)
+        } else {
+            let (descriptors, message_type) = self.protobuf.as_ref()?;
+            descriptors.decode(message_type, payload)
+        };
+        let mut json = Vec::new();
+        value.ok()?.write_json(&mut json);
+        if json.len() > MAX_DECODED_BYTES {
+            return None;
+        }
+        String::from_utf8(json).ok()
+    }
+}
+
+fn only_type(spec: &ObjectSpec, registry: &SchemaRegistry) -> Option<(Descriptors, String)> {
+    let rule = rule_of(spec)?;
+    let [usage] = rule.schema_uses() else {
+        return None;
+    };
+    let schemas = compile(&rule, spec.schemas(), registry).ok()?;
+    let descriptors = schemas.get(&usage.schema)?.clone();
+    Some((descriptors, usage.message_type.clone()))
+}

@@ -1,0 +1,19 @@
+//! Where the cores keep the Sparkplug births that sinks have read.
+
+use quorate_model::ids::{ObjectId, Revision};
+use quorate_model::object::{BirthBatch, BirthPage};
+
+use crate::contract::Attempt;
+
+pub trait BirthStore: Send + Sync {
+    /// Completes once the births are committed.
+    fn record(&self, batch: BirthBatch) -> Attempt<'_, ()>;
+
+    /// A linearizable read of `BirthTables::page`.
+    fn load(
+        &self,
+        sink: ObjectId,
+        since: Revision,
+        after: Option<(String, u8)>,
+    ) -> Attempt<'_, BirthPage>;
+}

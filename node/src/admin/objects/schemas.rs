@@ -1,0 +1,225 @@
+//! The Protobuf schemas that rules decode with: `/api/v1/schemas`.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use data_encoding::BASE64;
+use quorate_admin::api::{
+    Code, DiscardOptions, NewSchema, ObjectSettings, PayloadEncoding, Problem, SchemaDetails,
+    SchemaInfo, SchemaUpdate, UpdateOptions,
+};
+use quorate_admin::{JsonBody, PathParam};
+use quorate_connectors::schemas::{check_replacement, message_types};
+use quorate_model::object::{
+    Catalog, CatalogCommand, CatalogRejection, MAX_SCHEMA_BYTES, ObjectKind, PayloadSchema,
+    SchemaId,
+};
+use quorate_model::state::command::Command;
+use utoipa_axum::routes;
+
+use super::catalog;
+use super::settings::parse_name;
+use crate::admin::access::{blocking, confirm};
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_schemas, create_schema))
+        .routes(routes!(show_schema, update_schema, delete_schema))
+}
+
+/// List schemas, sorted by name.
+#[utoipa::path(
+    get, path = "/api/v1/schemas", tag = "sinks and sources",
+    responses((status = OK, body = Vec<SchemaInfo>), Problem)
+)]
+async fn list_schemas(State(node): HandlerState) -> Result<Json<Vec<SchemaInfo>>, Problem> {
+    let catalog = catalog::local(&node)?;
+    let registry = catalog.schemas();
+    let latest = registry.iter().filter(|schema| registry.is_latest(&schema.id));
+    Ok(Json(latest.map(|schema| info(&node, &catalog, schema)).collect()))
+}
+
+/// Create a schema from a Protobuf descriptor set.
+#[utoipa::path(
+    post, path = "/api/v1/schemas", tag = "sinks and sources",
+    request_body = NewSchema,
+    responses((status = CREATED, body = SchemaDetails), Problem)
+)]
+async fn create_schema(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<NewSchema>,
+) -> Result<(StatusCode, Json<SchemaDetails>), Problem> {
+    let name = parse_name(&request.name)?;
+    let descriptor_set = validate(&request.descriptor_set).await?;
+    if catalog::cluster_version(&node).await? < 4 {
+        let problem = Problem::new(Code::Conflict, "schemas need cluster version 4");
+        return Err(problem.with_hint("finalize the upgrade first"));
+    }
+    if catalog::current(&node).await?.schemas().latest(&name).is_some() {
+        let error = format!("a schema named `{name}` exists already");
+        let hint = format!("to change it, run `quorate schema update {name}`");
+        return Err(Problem::new(Code::Conflict, error).with_hint(hint));
+    }
+    let id = SchemaId { name, version: 1 };
+    let command = CatalogCommand::AddSchema { id, descriptor_set };
+    commit(&node, &caller, "schema.create", request.name.clone(), command).await?;
+    Ok((StatusCode::CREATED, details(&node, &request.name).await?))
+}
+
+/// Get a schema with its message types.
+#[utoipa::path(
+    get, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Schema name")),
+    responses((status = OK, body = SchemaDetails), Problem)
+)]
+async fn show_schema(
+    State(node): HandlerState,
+    PathParam(name): PathParam<String>,
+) -> Result<Json<SchemaDetails>, Problem> {
+    details(&node, &name).await
+}
+
+/// Replace a schema, and edit its sinks to use the new version. Waiting messages keep the old one.
+///
+/// Repeating the request completes an interrupted attempt, and adds no version.
+#[utoipa::path(
+    patch, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Schema name"), DiscardOptions),
+    request_body = SchemaUpdate,
+    responses((status = OK, body = SchemaDetails), Problem)
+)]
+async fn update_schema(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+    JsonBody(request): JsonBody<SchemaUpdate>,
+) -> Result<Json<SchemaDetails>, Problem> {
+    let descriptor_set = validate(&request.descriptor_set).await?;
+    let before = catalog::current(&node).await?;
+    let latest = find(&before, &name)?;
+    let mut id = latest.id.clone();
+    if latest.descriptor_set != descriptor_set {
+        id.version += 1;
+        let checked = id.clone();
+        let command = blocking(move || replacement(&before, checked, descriptor_set)).await?;
+        commit(&node, &caller, "schema.update", id.to_string(), command).await?;
+    }
+    let after = catalog::current(&node).await?;
+    let is_outdated = |used: &SchemaId| used.name == id.name && used.version < id.version;
+    for sink in after.connectors() {
+        if sink.spec.schemas().iter().any(is_outdated) {
+            // Every edit gives a sink the latest versions.
+            let unchanged = ObjectSettings::default();
+            let options = UpdateOptions::default();
+            let sink = sink.name.as_str();
+            let edit = catalog::update(&node, &caller, ObjectKind::Sink, sink, &unchanged, options);
+            edit.await.map_err(|problem| Problem {
+                error: format!("sink `{sink}` lacks the new version so far: {}", problem.error),
+                ..problem
+            })?;
+        }
+    }
+    details(&node, &name).await
+}
+
+/// Delete a schema that no sink uses.
+#[utoipa::path(
+    delete, path = "/api/v1/schemas/{name}", tag = "sinks and sources",
+    params(("name" = String, Path, description = "Schema name")),
+    responses((status = NO_CONTENT, description = "Schema deleted"), Problem)
+)]
+async fn delete_schema(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(name): PathParam<String>,
+) -> Result<StatusCode, Problem> {
+    let catalog = catalog::current(&node).await?;
+    let command = CatalogCommand::DeleteSchema {
+        name: find(&catalog, &name)?.id.name.clone(),
+    };
+    commit(&node, &caller, "schema.delete", name, command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn validate(base64: &str) -> Result<Vec<u8>, Problem> {
+    let descriptor_set = PayloadEncoding::Base64.decode(base64)?;
+    if descriptor_set.len() > MAX_SCHEMA_BYTES {
+        return Err(Problem::usage(CatalogRejection::SchemaLimit));
+    }
+    blocking(move || match message_types(&descriptor_set) {
+        Ok(_) => Ok(descriptor_set),
+        Err(error) => Err(Problem::usage(error).with_hint(
+            "create the file with `protoc --include_imports --descriptor_set_out=FILE`",
+        )),
+    })
+    .await
+}
+
+/// Fails if the new version lacks a type that a sink's rule names.
+fn replacement(
+    catalog: &Catalog,
+    id: SchemaId,
+    descriptor_set: Vec<u8>,
+) -> Result<CatalogCommand, Problem> {
+    for sink in catalog.users_of_schema(&id.name) {
+        let checked = check_replacement(&sink.spec, &id.name, &descriptor_set, catalog.schemas());
+        checked.map_err(|error| {
+            Problem::new(Code::Conflict, format!("sink `{}`: {error}", sink.name))
+                .with_hint("keep the type until no rule names it")
+        })?;
+    }
+    Ok(CatalogCommand::AddSchema { id, descriptor_set })
+}
+
+async fn commit(
+    node: &LocalNode,
+    caller: &Caller,
+    action: &str,
+    target: String,
+    command: CatalogCommand,
+) -> Result<(), Problem> {
+    let command = Command::Catalog(Box::new(command));
+    let (revision, _) = node.commit(caller, action, target, command).await?;
+    confirm(node, revision).await.map(drop)
+}
+
+fn find<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a PayloadSchema, Problem> {
+    let name = parse_name(name)?;
+    catalog.schemas().latest(&name).ok_or_else(|| {
+        Problem::new(Code::NotFound, CatalogRejection::NoSchema(name).to_string())
+            .with_hint("run `quorate schema list` to see the names")
+    })
+}
+
+async fn details(node: &LocalNode, name: &str) -> Result<Json<SchemaDetails>, Problem> {
+    let catalog = catalog::local(node)?;
+    let stored = find(&catalog, name)?;
+    let schema = info(node, &catalog, stored);
+    let descriptor_set = stored.descriptor_set.clone();
+    blocking(move || {
+        Ok(Json(SchemaDetails {
+            schema,
+            message_types: message_types(&descriptor_set).map_err(Problem::usage)?,
+            descriptor_set: BASE64.encode(&descriptor_set),
+        }))
+    })
+    .await
+}
+
+fn info(node: &LocalNode, catalog: &Catalog, latest: &PayloadSchema) -> SchemaInfo {
+    let SchemaId { name, version } = &latest.id;
+    let ids = catalog.schemas().iter().map(|schema| &schema.id);
+    let earlier = ids.filter(|id| id.name == *name && id.version < *version);
+    let sinks = catalog.users_of_schema(name);
+    SchemaInfo {
+        name: name.to_string(),
+        version: *version,
+        created: node.cluster.clock_offset().format(latest.created),
+        bytes: latest.descriptor_set.len() as u64,
+        sinks: sinks.map(|sink| sink.name.to_string()).collect(),
+        earlier_versions: earlier.map(|id| id.version).collect(),
+    }
+}
