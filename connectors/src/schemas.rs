@@ -49,7 +49,7 @@ pub fn check_replacement(
     let mut schemas = compile(&rule, sink.schemas(), registry)?;
     let replacement = Descriptors::parse(descriptor_set).map_err(InvalidSetting::new)?;
     schemas.insert(name.as_str(), replacement);
-    schemas.check(&rule).map_err(InvalidSetting::new)
+    rule.check_schemas(&schemas).map_err(InvalidSetting::new)
 }
 
 fn rule_of(spec: &ObjectSpec) -> Option<Rule> {
@@ -89,7 +89,7 @@ pub(crate) fn compile(
         let descriptors = Descriptors::parse(&stored.descriptor_set);
         schemas.insert(id.name.as_str(), descriptors.map_err(InvalidSetting::new)?);
     }
-    schemas.check(rule).map_err(InvalidSetting::new)?;
+    rule.check_schemas(&schemas).map_err(InvalidSetting::new)?;
     Ok(schemas)
 }
 

@@ -35,7 +35,7 @@ export function schemasPage(signal) {
 
 /** @param {string} name */
 function sinkLink(name) {
-  return link(name, `/sinks/${segment(name)}`);
+  return link('/sink', { name }, name);
 }
 
 function fileField() {

@@ -24,6 +24,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from urllib.parse import urlencode
+from urllib.request import urlopen
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -250,6 +252,40 @@ class Postgres(ServerProcess):
         output = run([*command, "--set=ON_ERROR_STOP=1", self.url], input=sql)
         csv.field_size_limit(sys.maxsize)
         return [row or [""] for row in csv.reader(io.StringIO(output))]
+
+
+class InfluxDb(ServerProcess):
+    """InfluxDB 1, with the database `iot`."""
+
+    READY_TEXT = b"Listening for signals"
+
+    def __init__(self, port=None):
+        super().__init__(pki=None)
+        self.port = port or self.port
+        self.url = f"http://{HOST}:{self.port}"
+        self.write_url = f"{self.url}/write?db=iot"
+
+    def prepare(self):
+        self.config_file.write_text(
+            f'reporting-enabled = false\nbind-address = "{HOST}:{free_port()}"\n'
+            '[meta]\ndir = "meta"\n[data]\ndir = "data"\nwal-dir = "wal"\n'
+            f'[monitor]\nstore-enabled = false\n[http]\nbind-address = "{HOST}:{self.port}"\n'
+        )
+
+    def command(self):
+        return ["influxd", "-config", self.config_file]
+
+    def start(self):
+        super().start()
+        self.query("CREATE DATABASE iot")
+
+    def query(self, text):
+        """Returns the rows of the first series."""
+        form = urlencode({"db": "iot", "q": text}).encode()
+        with urlopen(f"{self.url}/query", form, TIMEOUT_SECONDS) as response:
+            [result] = json.load(response)["results"]
+        assert "error" not in result, result
+        return result["series"][0]["values"] if "series" in result else []
 
 
 def java(*arguments):

@@ -6,7 +6,7 @@ import pytest
 
 from quorate_e2e.cluster import HOST, local_cluster
 from quorate_e2e.pages import Reader
-from quorate_e2e.servers import Kafka, Mosquitto, Postgres, Webhook
+from quorate_e2e.servers import InfluxDb, Kafka, Mosquitto, Postgres, Webhook
 
 pytestmark = pytest.mark.usefixtures("private_network")
 
@@ -49,10 +49,19 @@ def test_webhooks(reader):
     reader.follow("guides/webhooks.md")
 
 
-@pytest.mark.parametrize("page", ["postgresql", "presence"])
+@pytest.mark.parametrize("page", ["postgresql", "presence", "payloads"])
 def test_database(postgres, reader, page):
     reader.environment["DATABASE_URL"] = postgres.url
     reader.follow(f"guides/{page}.md")
+
+
+def test_republish(reader):
+    reader.follow("guides/republish.md")
+
+
+def test_influxdb(reader):
+    with InfluxDb(port=8086):
+        reader.follow("guides/influxdb.md")
 
 
 def test_kafka(reader, pki):

@@ -149,6 +149,15 @@ def compact_away_end_of_batch(rig, kafka, size, is_transactional):
     return kept
 
 
+def test_sink_writes_a_record_for_each_element(rig, kafka):
+    rule = f'FOREACH payload DO item FROM "{rig.topic}"'
+    sink = rig.sink(create_topic(rig, kafka), sql=rule, body="${item}")
+    rig.deliver(sink, json.dumps(list(range(3000))), "[3000]")
+    records = list(kafka.read(rig.name))
+    assert [record.value() for record in records] == numbered(3001)
+    assert len({dict(record.headers())["message-id"] for record in records}) == 3001
+
+
 def test_default_record(rig, kafka):
     rig.deliver(rig.sink(create_topic(rig, kafka)), "x", UserProperty=("unit", "C"))
     [record] = kafka.read(rig.name)

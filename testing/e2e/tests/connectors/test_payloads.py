@@ -1,0 +1,315 @@
+"""Batches, Protobuf, Sparkplug B, InfluxDB and republishing."""
+
+import json
+import signal
+import subprocess
+
+import pysparkplug as sp
+import pytest
+
+from quorate_e2e.cluster import local_cluster
+from quorate_e2e.connectors import CommandFailed, Connector, execute
+from quorate_e2e.rig import Rig, payloads
+from quorate_e2e.servers import InfluxDb, Mosquitto, Postgres
+
+UNITS = 'syntax = "proto3"; package acme; enum Unit { NONE = 0; CELSIUS = 1; }'
+PROTO = """
+syntax = "proto3";
+package acme;
+import "units.proto";
+message Batch { repeated Reading readings = 1; }
+message Reading { %s }
+"""
+FIELDS = "uint64 count = 1; Unit unit = 2; bytes raw = 3; map<string, sint32> labels = 4;"
+
+
+@pytest.fixture(scope="module")
+def postgres(pki):
+    with Postgres(pki) as server:
+        yield server
+
+
+@pytest.fixture
+def fleet(binary, cleanup):
+    """A cluster whose workers run on two replicants."""
+    cluster = cleanup.enter_context(local_cluster(binary, 1, 2))
+    cluster.start()
+    return cluster
+
+
+def each(rig, columns="item AS n"):
+    return f'FOREACH payload DO {columns} FROM "{rig.name}/#"'
+
+
+def survivor(fleet, sink):
+    return next(node for node in fleet.replicants if node is not sink.assigned_node())
+
+
+def test_each_element_is_one_row_after_a_crash_within_a_message(fleet, cleanup, postgres):
+    # The second transaction of the message waits for a lock, so the crash comes after the first.
+    postgres.query("CREATE TABLE crash (id text PRIMARY KEY, n int UNIQUE)")
+    rule = 'FOREACH payload DO id, item AS n FROM "batch"'
+    sink = Connector.create(fleet.cores[0], "sink", "rows", postgres.url, table="crash", sql=rule)
+    rig = Rig(survivor(fleet, sink), cleanup)
+    psql = [postgres.programs / "psql", "--no-psqlrc", "--quiet", "-At", postgres.url]
+    with subprocess.Popen(psql, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as lock:
+        print("BEGIN; INSERT INTO crash VALUES ('', 8999); SELECT 1;", file=lock.stdin, flush=True)
+        lock.stdout.readline()
+        rig.publisher.publish("batch", json.dumps(list(range(9000))))
+        sink.wait_until("has stored a part", lambda: postgres.query("SELECT 1 FROM crash LIMIT 1"))
+        sink.assigned_node().stop(signal.SIGKILL)
+    sink.wait_drained(90)
+    rig.assert_dead_letters(sink)
+    assert postgres.query("SELECT n FROM crash ORDER BY id") == [[str(n)] for n in range(9000)]
+
+
+def test_rejected_element_does_not_cost_the_other_rows(rig, postgres):
+    postgres.query(f"CREATE TABLE {rig.name} (id text PRIMARY KEY, n int)")
+    sink = rig.sink(postgres.url, table=rig.name, sql=each(rig, "id, item AS n"))
+    rig.deliver(sink, '[1, "x", 3]', "[]", "[4]", "{")
+    rig.assert_dead_letters(sink, "element 2: PostgreSQL 22P02", "rule: ")
+    assert postgres.query(f"SELECT n FROM {rig.name} ORDER BY id") == [["1"], ["3"], ["4"]]
+
+
+def test_webhook_gets_a_request_for_each_element(rig, webhook):
+    sink = rig.sink(webhook.url, sql=each(rig), body="${id} ${n}")
+    rig.deliver(sink, "[7, 8, 9]")
+    ids = [request.headers["webhook-id"] for request in webhook.requests]
+    assert ids == [f"{ids[0][:32]}-{index:04}" for index in range(3)]
+    bodies = [request.body.decode() for request in webhook.requests]
+    assert bodies == [f"{output} {n}" for output, n in zip(ids, [7, 8, 9])]
+
+
+def test_batch_size_counts_elements(rig, webhook):
+    sink = rig.sink(webhook.url, sql=each(rig), batch_size=4)
+    rig.deliver(sink, "[0, 1, 2]", "[3, 4, 5, 6, 7, 8]")
+    batches = [json.loads(request.body) for request in webhook.requests]
+    assert [[item["n"] for item in batch] for batch in batches] == [[0, 1, 2, 3], [4, 5, 6, 7], [8]]
+    assert len({item["id"] for batch in batches for item in batch}) == 9
+
+
+def test_bridge_publishes_each_element_in_order(rig, pki):
+    with Mosquitto(pki) as broker:
+        subscriber = rig.subscriber(rig.topic, broker.port)
+        sink = rig.sink(broker.url, sql=each(rig), body="${n}")
+        rig.deliver(sink, "[0, 1, 2]", "[3, 4]")
+        messages = subscriber.receive(5)
+        assert payloads(messages) == [b"0", b"1", b"2", b"3", b"4"]
+        assert len({dict(each.properties.UserProperty)["message-id"] for each in messages}) == 5
+
+
+class Protoc:
+    """Compiles one version of `PROTO`."""
+
+    def __init__(self, directory, fields, source=PROTO):
+        self.directory = directory
+        directory.mkdir()
+        (directory / "units.proto").write_text(UNITS)
+        (directory / "batch.proto").write_text(source % fields)
+        self.descriptors = directory / "batch.pb"
+        self.run("--include_imports", f"--descriptor_set_out={self.descriptors}")
+
+    def run(self, *arguments, text=""):
+        command = ["protoc", *arguments, "batch.proto"]
+        options = {"cwd": self.directory, "input": text.encode(), "capture_output": True}
+        return subprocess.run(command, check=True, **options).stdout
+
+    def encode(self, text):
+        return self.run("--encode=acme.Batch", text=text)
+
+
+def decoding(rig, columns, message_type="acme.Batch"):
+    decode = f"schema_decode('{rig.name}', payload, '{message_type}')"
+    return f'FOREACH {decode} AS batch, batch.readings AS r DO {columns} FROM "{rig.name}/#"'
+
+
+def test_protobuf_fills_typed_columns(rig, postgres, tmp_path):
+    protoc = Protoc(tmp_path / "v1", FIELDS)
+    columns = "id, r.count AS count, r.unit AS unit, r.raw AS raw, r.labels AS labels"
+    rig.assert_refused("no schema named", postgres.url, sql=decoding(rig, columns))
+    rig.node.cli("schema", "create", rig.name, protoc.descriptors)
+    rig.assert_refused("acme.Other", postgres.url, sql=decoding(rig, columns, "acme.Other"))
+    postgres.query(
+        f"CREATE TABLE {rig.name} "
+        "(id text PRIMARY KEY, count numeric CHECK (count > 1), unit text, raw bytea, labels jsonb)"
+    )
+    sink = rig.sink(postgres.url, table=rig.name, sql=decoding(rig, columns))
+    labels = 'labels { key: "a" value: -1 }'
+    good = protoc.encode(f'readings {{ count: {2**64 - 1} unit: CELSIUS raw: "\\377" {labels} }}')
+    rig.deliver(sink, good, b"\xff\xff", protoc.encode("readings { count: 1 }"))
+    rows = postgres.query(f"SELECT count, unit, raw, labels FROM {rig.name}")
+    assert rows == [[str(2**64 - 1), "CELSIUS", "\\xff", '{"a": -1}']]
+    malformed, rejected = sink.run("dead-letters")["messages"]
+    assert "decoded" not in malformed
+    assert json.loads(rejected["decoded"])["readings"][0]["count"] == 1
+
+
+def test_waiting_messages_keep_their_schema_through_a_restore(rig, webhook, tmp_path):
+    old = Protoc(tmp_path / "v1", "int32 a = 1;")
+    new = Protoc(tmp_path / "v2", "int32 b = 1;")
+    other = Protoc(tmp_path / "v3", "", PROTO.replace("Batch", "Other"))
+    rig.node.cli("schema", "create", rig.name, old.descriptors)
+    sink = rig.sink(webhook.url, sql=decoding(rig, "r"))
+    sink.run("pause")
+    rig.publish(old.encode("readings { a: 1 }"))
+    assert sink.name in execute(rig.node, "schema", "update", rig.name, other.descriptors).stderr
+    for _ in range(2):
+        schema = rig.node.query("schema", "update", rig.name, new.descriptors)["schema"]
+        assert (schema["version"], schema["earlier_versions"]) == (2, [1])
+    rig.publish(new.encode("readings { b: 2 }"))
+    rig.node.cli("backup", "create", tmp_path / "backup")
+
+    node = rig.other_node(tmp_path / "backup")
+    restored = Connector(node, "sink", sink.name)
+    restored.run("resume")
+    restored.wait_drained()
+    assert [json.loads(request.body)["r"] for request in webhook.requests] == [{"a": 1}, {"b": 2}]
+    assert "uses this schema" in execute(node, "schema", "delete", rig.name).stderr
+    restored.delete()
+    assert node.query("schema", "show", rig.name)["schema"]["earlier_versions"] == []
+    node.cli("schema", "delete", rig.name)
+
+
+class Device:
+    """A Sparkplug device, whose data has neither names nor types."""
+
+    def __init__(self, client, group):
+        self.client = client
+        self.topic = f"spBv1.0/{group}/%s/edge/pump"
+
+    def send(self, kind, payload, qos):
+        if qos:
+            self.client.publish(self.topic % kind, payload.encode())
+        else:
+            self.client.paho.publish(self.topic % kind, payload.encode())
+            self.client.check_response()
+
+    def birth(self, *names):
+        """The aliases are the positions of the names."""
+        metrics = [metric(name, alias, 0) for alias, name in enumerate(names)]
+        self.send("DBIRTH", sp.DBirth(1_700_000_000_000, 1, tuple(metrics)), qos=0)
+
+    def data(self, *values):
+        metrics = [metric(None, alias, value) for alias, value in enumerate(values)]
+        self.send("DDATA", sp.DData(1_700_000_000_000, 2, tuple(metrics)), qos=1)
+
+
+def metric(name, alias, value):
+    return sp.Metric(None, name, sp.DataType.INT32, value=value, alias=alias)
+
+
+def data_rows(postgres, table):
+    query = f"SELECT name, number FROM {table} WHERE message_type = 'DDATA' ORDER BY id"
+    return [(name, int(number)) for name, number in postgres.query(query)]
+
+
+def test_rebirth_while_the_database_is_down_and_the_worker_is_killed(fleet, cleanup, postgres):
+    sink = Connector.create(fleet.cores[0], "sink", "plant", postgres.url, sparkplug=True)
+    rig = Rig(survivor(fleet, sink), cleanup)
+    device = Device(rig.publisher, "plant")
+    device.birth("flow", "level")
+    device.data(-1, -2)
+    sink.wait_drained()
+    postgres.stop()
+    try:
+        device.data(3, 4)
+        device.birth("level", "flow")
+        device.data(5, 6, 7)
+        sink.wait_for_worker(state="failing")
+        sink.assigned_node().stop(signal.SIGKILL)
+        sink.wait_until("has moved", lambda: sink.assigned_node() is rig.node, 90)
+        device.birth("speed")
+        device.data(8, 9)
+    finally:
+        postgres.start()
+    sink.wait_drained(90)
+    rig.assert_dead_letters(sink)
+    assert data_rows(postgres, "sparkplug_metrics") == [
+        *[("flow", -1), ("level", -2), ("flow", 3), ("level", 4)],
+        *[("level", 5), ("flow", 6), ("", 7), ("speed", 8), ("", 9)],
+    ]
+    assert postgres.query(
+        "SELECT group_id, node_id, device_id, type, extract(epoch FROM time)::int, count(*) "
+        "FROM sparkplug_metrics WHERE name = 'flow' GROUP BY 1, 2, 3, 4, 5"
+    ) == [["plant", "edge", "pump", "Int32", "1700000000", "5"]]
+
+
+def test_aliases_outlast_excluded_births_new_partitions_and_dead_letters(rig, postgres):
+    postgres.query(
+        f"CREATE TABLE {rig.name} (id text PRIMARY KEY, message_type text, name text, number int, "
+        "CONSTRAINT small CHECK (number < 9))"
+    )
+    rule = (
+        "FOREACH spb_decode(payload) AS d, d.metrics AS m "
+        "DO id, 'DDATA' AS message_type, m.name AS name, m.value AS number "
+        f'FROM "spBv1.0/{rig.name}/DDATA/#"'
+    )
+    sink = rig.sink(postgres.url, table=rig.name, sql=rule)
+    device = Device(rig.publisher, rig.name)
+    device.data(1)
+    device.birth("first")
+    device.data(9)
+    device.birth("second")
+    device.data(2)
+    sink.wait_drained()
+    sink.run("update", partitions=3)
+    device.data(3)
+    device.birth("third")
+    device.data(4)
+    sink.wait_drained()
+    postgres.query(f"ALTER TABLE {rig.name} DROP CONSTRAINT small")
+    sink.run("dead-letters", retry=True)
+    sink.wait_drained()
+    expected = [("", 1), ("first", 9), ("second", 2), ("second", 3), ("third", 4)]
+    assert sorted(data_rows(postgres, rig.name)) == sorted(expected)
+
+
+def test_influxdb_keeps_each_point_of_a_burst_once(rig):
+    with InfluxDb() as influx:
+        rule = 'SELECT payload.tag AS site, payload.v AS v, payload.n AS n, payload.s AS s FROM "%s"'
+        options = {"format": "influxdb", "measurement": "my data", "tags": "site", "integers": "n"}
+        rig.node.cli("stream", "create", rig.name, "--topic", rig.topic)
+        sink = rig.sink(
+            influx.write_url, sql=rule % rig.topic, stream=rig.name, batch_size=50, **options
+        )
+        text = 'a "b" \\ c\nevil v=1'
+        burst = [{"tag": "a, b=c", "v": n / 2 if n % 2 else n, "n": n} for n in range(200)]
+        rig.deliver(sink, *burst, {"v": 1, "s": text}, {"v": "text"}, {"tag": "a\nb", "v": 1})
+        rig.assert_dead_letters(sink, "field type conflict", "line protocol")
+        sink.run("rewind", **{"from": "earliest", "yes": True})
+        sink.wait_drained()
+        rows = influx.query("SELECT n FROM \"my data\" WHERE site = 'a, b=c'")
+        assert sorted(n for _, n in rows) == list(range(200))
+        assert [s for _, s in influx.query('SELECT s FROM "my data"')] == [text.replace("\n", "\\n")]
+        assert influx.query("SHOW MEASUREMENTS") == [["my data"]]
+        assert influx.query("SHOW FIELD KEYS") == [["n", "integer"], ["s", "string"], ["v", "float"]]
+
+
+def test_republishing_sinks_that_feed_each_other_do_not_loop(rig):
+    subscriber = rig.subscriber(f"{rig.name}/#")
+    sinks = [
+        rig.sink("cluster://local", topic_template=f"${{topic}}/{suffix}") for suffix in ("x", "y")
+    ]
+    rig.publish("m")
+    suffixes = {message.topic.removeprefix(rig.topic) for message in subscriber.receive(5)}
+    assert suffixes == {"", "/x", "/y", "/x/y", "/y/x"}
+    for sink in sinks:
+        sink.wait_for_worker(delivered=2, skipped=3)
+    assert subscriber.messages.empty()
+
+
+def test_republishing_sink_has_its_own_user(rig):
+    node = rig.other_node()
+    rig = Rig(node, rig.cleanup)
+    with pytest.raises(CommandFailed, match="topic_template"):
+        rig.sink("cluster://local")
+    sink = rig.sink("cluster://local", sql=each(rig), topic_template="out/${n}")
+    add_user = node.command("user", "add", f"sink:{sink.name}", "--password-stdin")
+    refusal = subprocess.run(add_user, input="secret", capture_output=True, text=True, check=False)
+    assert "reserved for sinks" in refusal.stderr
+    node.cli("acl", "add", "deny", "--user", f"sink:{sink.name}", "--topic", "out/2")
+    node.cli("acl", "add", "allow", "--topic", "#")
+    subscriber = rig.subscriber("out/#")
+    rig.deliver(sink, "[1, 2, 3]")
+    assert [message.topic for message in subscriber.receive(2)] == ["out/1", "out/3"]
+    rig.assert_dead_letters(sink, f"element 2: the user `sink:{sink.name}` may not publish")
