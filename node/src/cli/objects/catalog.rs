@@ -11,6 +11,7 @@ use quorate_admin::api::{
     TestOptions, UpdateOptions, WorkerState,
 };
 use quorate_admin::{AdminClient, PageRequest};
+use quorate_connectors::REPUBLISH_URL;
 use quorate_model::topic::reserved::QUEUE_PREFIX;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -145,6 +146,9 @@ impl Catalog<'_> {
             ObjectType::Stream | ObjectType::Queue => {
                 self.output.warning(ORIGINAL_TOPICS);
                 format!("created {kind} {name}; clients subscribe to ${kind}/{name}")
+            }
+            ObjectType::Sink if info.connector.as_ref().is_some_and(|sink| sink.url == REPUBLISH_URL) => {
+                format!("created sink {name}; it publishes as the user sink:{name}")
             }
             ObjectType::Sink => format!("created sink {name}"),
             ObjectType::Source => {
