@@ -289,7 +289,9 @@ impl<'a> Delivery<'a> {
     }
 
     pub(crate) fn render(&self, template: &Template) -> Result<Vec<u8>, Outcome> {
-        let rendered = self.message.render(template, self.element, self.output(), &self.fields);
+        let rendered = self
+            .message
+            .render(template, self.element, self.output(), &self.fields);
         rendered.map_err(|error| Outcome::Invalid(format!("template: {error}")))
     }
 

@@ -78,7 +78,10 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
     let Some(connector) = draft.connector().filter(|_| cluster_version < 4) else {
         return Ok(());
     };
-    let rule = connector.sql.as_deref().and_then(|sql| parse_rule(sql).ok());
+    let rule = connector
+        .sql
+        .as_deref()
+        .and_then(|sql| parse_rule(sql).ok());
     let feature = if rule.is_some_and(|rule| {
         rule.is_foreach() || rule.decodes_sparkplug() || !rule.schema_uses().is_empty()
     }) {
@@ -200,7 +203,11 @@ pub(crate) fn load(
 }
 
 fn bind_schemas(settings: &mut Settings, ids: &[SchemaId]) -> Result<(), InvalidSetting> {
-    if let Some((rule, registry)) = settings.rule.as_ref().zip(settings.context.schemas.as_ref()) {
+    if let Some((rule, registry)) = settings
+        .rule
+        .as_ref()
+        .zip(settings.context.schemas.as_ref())
+    {
         settings.schemas = compile(rule, ids, registry)?;
     }
     Ok(())

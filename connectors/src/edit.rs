@@ -4,7 +4,9 @@
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::FetchedMessage;
-use quorate_model::object::{Edition, ObjectKind, ObjectSpec, Options, PartitionOffset, SchemaRegistry};
+use quorate_model::object::{
+    Edition, ObjectKind, ObjectSpec, Options, PartitionOffset, SchemaRegistry,
+};
 use quorate_rules::Escape;
 
 use crate::contract::Kind;
@@ -281,7 +283,15 @@ mod tests {
             addressees: Addressees::default(),
             body: &record.to_bytes(),
         };
-        let preview = Preview::new(spec, &SchemaRegistry::default(), 0, "node", ClockOffset::default(), stored.time).unwrap();
+        let preview = Preview::new(
+            spec,
+            &SchemaRegistry::default(),
+            0,
+            "node",
+            ClockOffset::default(),
+            stored.time,
+        )
+        .unwrap();
         match preview.outcome(&stored, is_retry) {
             RuleOutcome::Output(body) => body,
             RuleOutcome::DeadLetter(_) => String::from("dead"),

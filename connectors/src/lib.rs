@@ -46,5 +46,6 @@ pub use message::{Message, captured_filters};
 pub use rule_test::{RuleOutcome, Sample, test_rule};
 pub use settings::{Input, InvalidSetting, OptionSpec, Settings, escaping};
 pub use worker::{
-    BirthStore, ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status, Workers,
+    BirthStore, ClientDirectory, ClientEpochs, ClientPage, ConnectedClient, Host, State, Status,
+    Workers,
 };

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{FetchedMessage, Record};
-use quorate_model::session::event::{
-    CONNECTED_PATTERN, DISCONNECTED_PATTERN,
-};
+use quorate_model::session::event::{CONNECTED_PATTERN, DISCONNECTED_PATTERN};
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::parse_properties;
 use quorate_rules::sparkplug::Aliases;
-use quorate_rules::{Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, Template, Value};
+use quorate_rules::{
+    Context, Environment, EvalError, Output, Rule, Schema, Schemas, SyntaxError, Template, Value,
+};
 
 use crate::message_id::MessageId;
 
@@ -94,7 +94,12 @@ impl<'a> Message<'a> {
         })
     }
 
-    pub(crate) fn new(id: MessageId, topic: &'a str, record: Record<'a>, received: Timestamp) -> Self {
+    pub(crate) fn new(
+        id: MessageId,
+        topic: &'a str,
+        record: Record<'a>,
+        received: Timestamp,
+    ) -> Self {
         Self {
             id: id.to_string(),
             id_bits: id.bits(),

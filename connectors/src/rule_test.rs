@@ -48,7 +48,11 @@ impl RuleOutcome {
 }
 
 /// A sample whose topic names an event stands for such an event of its author.
-pub fn test_rule(sql: &str, sample: Sample<'_>, registry: &SchemaRegistry) -> Result<RuleOutcome, InvalidSetting> {
+pub fn test_rule(
+    sql: &str,
+    sample: Sample<'_>,
+    registry: &SchemaRegistry,
+) -> Result<RuleOutcome, InvalidSetting> {
     let rule = parse_rule(sql).map_err(InvalidSetting::new)?;
     let schemas = compile(&rule, &latest_ids(&rule, registry)?, registry)?;
     let event = sample_event(sample);

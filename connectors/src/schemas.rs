@@ -85,7 +85,8 @@ pub(crate) fn compile(
     let mut schemas = Schemas::default();
     for id in ids {
         let stored = registry.get(id);
-        let stored = stored.ok_or_else(|| InvalidSetting::new(format!("schema {id} is missing")))?;
+        let stored =
+            stored.ok_or_else(|| InvalidSetting::new(format!("schema {id} is missing")))?;
         let descriptors = Descriptors::parse(&stored.descriptor_set);
         schemas.insert(id.name.as_str(), descriptors.map_err(InvalidSetting::new)?);
     }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, ObjectId};
-use quorate_model::object::{ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, SchemaRegistry};
+use quorate_model::object::{
+    ConnectorPlacement, Object, ObjectKind, ObjectSpec, Options, SchemaRegistry,
+};
 use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::view::ClusterView;
 use tokio::task::JoinHandle;

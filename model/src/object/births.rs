@@ -209,7 +209,10 @@ impl BirthTables {
 
     /// In any partition.
     fn has_topic(&self, key: &BirthKey) -> bool {
-        let first = self.histories.range(first_key(key.sink, &key.topic)..).next();
+        let first = self
+            .histories
+            .range(first_key(key.sink, &key.topic)..)
+            .next();
         first.is_some_and(|(other, _)| other.sink == key.sink && other.topic == key.topic)
     }
 }
@@ -295,7 +298,12 @@ mod tests {
         let expected = [(1, b"a"), (3, b"b")].map(|(at, data)| (Offset::new(at), data.to_vec()));
         assert_eq!(history(&tables, "t").unwrap().versions, expected);
         assert_eq!(tables.page(SINK, Revision::new(2), None).histories.len(), 1);
-        assert!(tables.page(SINK, Revision::new(3), None).histories.is_empty());
+        assert!(
+            tables
+                .page(SINK, Revision::new(3), None)
+                .histories
+                .is_empty()
+        );
     }
 
     #[test]

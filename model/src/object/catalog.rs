@@ -200,7 +200,9 @@ pub enum CatalogRejection {
     TooManyPartitions,
     #[error("there is no schema named `{0}`")]
     NoSchema(ObjectName),
-    #[error("sink `{0}` uses this schema, in its rule or for messages that wait from before an edit")]
+    #[error(
+        "sink `{0}` uses this schema, in its rule or for messages that wait from before an edit"
+    )]
     SchemaInUse(ObjectName),
     #[error(
         "a schema can have {MAX_SCHEMA_BYTES} bytes, and a cluster {MAX_SCHEMAS} schemas of \

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::definition::ObjectName;
 use crate::digest::RowHasher;
 use crate::ids::Timestamp;
-use super::definition::ObjectName;
 use crate::table::{Schema, Table};
 
 pub const MAX_SCHEMA_BYTES: usize = 256 * 1024;

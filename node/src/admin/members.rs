@@ -142,7 +142,11 @@ pub(super) enum Query {
     /// To a core: `(Options, String)`, the secrets and position of one of the sender's connectors
     ConnectorState { id: u64, secrets_version: u32 },
     /// To a core: `String`, a `BirthPage` in Base64
-    Births { sink: u64, since: u64, after: Option<(String, u8)> },
+    Births {
+        sink: u64,
+        since: u64,
+        after: Option<(String, u8)>,
+    },
     /// To a core: `ClientPage`, the connected clients from this ID on
     ConnectedClients { from: String },
     /// To a core: `ClientEpochs`

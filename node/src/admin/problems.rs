@@ -259,7 +259,9 @@ fn from_catalog_rejection(rejection: &CatalogRejection) -> Problem {
     match rejection {
         CatalogRejection::Exists(kind, name) => problem(Code::Conflict)
             .with_hint(format!("to change it, run `quorate {kind} update {name}`")),
-        CatalogRejection::Deleted | CatalogRejection::NoStream(_) | CatalogRejection::NoSchema(_) => problem(Code::NotFound),
+        CatalogRejection::Deleted
+        | CatalogRejection::NoStream(_)
+        | CatalogRejection::NoSchema(_) => problem(Code::NotFound),
         CatalogRejection::Changed => problem(Code::TryAgain),
         CatalogRejection::FixedSetting
         | CatalogRejection::FixedStream

@@ -114,7 +114,9 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             id,
             secrets_version,
         } => encode(&workers::stored_state(node, from, ObjectId::new(id), secrets_version).await),
-        Query::Births { sink, since, after } => encode(&births::page(node, sink, since, after).await),
+        Query::Births { sink, since, after } => {
+            encode(&births::page(node, sink, since, after).await)
+        }
         Query::ConnectedClients { from } => encode(&roll_call::list(node, &from).await),
         Query::ClientEpochs(clients) => encode(&roll_call::look_up(node, clients).await),
         Query::RepeatConnected { sink, clients } => {

@@ -111,7 +111,9 @@ fn columns(settings: &Settings, option: OptionSpec) -> Result<Vec<String>, Inval
     let mut names = Vec::new();
     for name in settings.text(option).split_terminator(',').map(str::trim) {
         if name == TIME || !selected.iter().any(|column| column.name == name) {
-            return Err(option.invalid(format!("`{name}` is not a column of the rule, other than `{TIME}`")));
+            return Err(option.invalid(format!(
+                "`{name}` is not a column of the rule, other than `{TIME}`"
+            )));
         }
         names.push(name.to_owned());
     }
@@ -149,8 +151,7 @@ fn write_name(line: &mut String, name: &str, delimiters: &str) -> Result<(), Str
     let mut characters = name.chars().peekable();
     while let Some(character) = characters.next() {
         let next = characters.peek();
-        let escapes_next =
-            character == '\\' && next.is_none_or(|next| ",= \\\"".contains(*next));
+        let escapes_next = character == '\\' && next.is_none_or(|next| ",= \\\"".contains(*next));
         if character.is_control() || escapes_next {
             return Err(format!("{name:?} cannot be a name or a tag's value"));
         }

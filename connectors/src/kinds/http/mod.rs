@@ -40,7 +40,9 @@ const BODY: OptionSpec = OptionSpec::new(
     "Template for a message, instead of JSON; a batch has one per line",
 )
 .shaping();
-const FORMAT: OptionSpec = OptionSpec::new("format", "json, or influxdb for its line protocol").or("json").shaping();
+const FORMAT: OptionSpec = OptionSpec::new("format", "json, or influxdb for its line protocol")
+    .or("json")
+    .shaping();
 const BATCH_SIZE: OptionSpec = OptionSpec::new(
     "batch_size",
     "Most messages per request; above 1, the body is a JSON array",
@@ -251,7 +253,10 @@ fn headers(settings: &Settings) -> Result<Vec<(HeaderName, Template)>, InvalidSe
     Ok(headers)
 }
 
-fn default_headers(settings: &Settings, body: &Body) -> Result<Vec<(HeaderName, HeaderValue)>, InvalidSetting> {
+fn default_headers(
+    settings: &Settings,
+    body: &Body,
+) -> Result<Vec<(HeaderName, HeaderValue)>, InvalidSetting> {
     let mut defaults = vec![
         (header::CONTENT_TYPE, String::from(body.content_type())),
         (

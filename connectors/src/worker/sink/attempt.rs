@@ -142,7 +142,8 @@ impl Tally {
             Outcome::Delivered => {
                 self.has_progressed = true;
                 if let Some(index) = element.map(|index| index as usize) {
-                    self.accepted.resize(self.accepted.len().max(index + 1), false);
+                    self.accepted
+                        .resize(self.accepted.len().max(index + 1), false);
                     self.accepted[index] = true;
                 }
             }

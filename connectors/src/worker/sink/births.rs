@@ -63,8 +63,12 @@ impl Births {
         }
         // The publisher's connection is older than this generation of partitions.
         let earlier = by_partition.range(..self.share.partition - self.share.index);
-        let (_, latest) = earlier.max_by_key(|(number, history)| (history.latest_time, **number))?;
-        latest.versions.last().map(|(_, aliases)| Arc::clone(aliases))
+        let (_, latest) =
+            earlier.max_by_key(|(number, history)| (history.latest_time, **number))?;
+        latest
+            .versions
+            .last()
+            .map(|(_, aliases)| Arc::clone(aliases))
     }
 
     /// Stores the births of a read that continues an earlier one, or starts at the cursor.

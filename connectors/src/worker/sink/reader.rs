@@ -45,7 +45,9 @@ impl<'a> SinkReader<'a> {
         self.confirm_settings(&read.batch).await?;
         if let Some(store) = self.birth_store(&read.batch)? {
             let id = self.object.id;
-            self.births.record(store, id, rewinds(self.object), &read.batch).await?;
+            self.births
+                .record(store, id, rewinds(self.object), &read.batch)
+                .await?;
             self.births.renew(store, id.object()).await?;
         }
         Ok(read)
@@ -66,7 +68,9 @@ impl<'a> SinkReader<'a> {
             return Ok(None);
         }
         let store = self.host.births();
-        store.map(Some).ok_or_else(|| Unavailable::new("this node cannot store Sparkplug births"))
+        store
+            .map(Some)
+            .ok_or_else(|| Unavailable::new("this node cannot store Sparkplug births"))
     }
 
     /// Those of the messages that a limit, an operator or another worker has taken.

@@ -542,7 +542,11 @@ async fn flaky_target_gets_each_output_once_and_in_order() {
         });
         rig.run(async {
             rig.set(Mood::Flaky);
-            rig.publish(5, 10, r#"{"all":[1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7,8,9,1,2]}"#);
+            rig.publish(
+                5,
+                10,
+                r#"{"all":[1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7,8,9,1,2]}"#,
+            );
             rig.drain_within(600).await;
             assert_eq!(rig.totals(), (10, 0));
             assert_eq!(rig.target.lock().outputs, 200);

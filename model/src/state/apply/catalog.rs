@@ -4,7 +4,8 @@ use super::transaction::{CommandResult, Transaction};
 use crate::ids::ObjectId;
 use crate::object::catalog::CommandContext;
 use crate::object::{
-    Birth, BirthBatch, BirthTables, CatalogChange, CatalogCommand, CatalogRejection, InvalidSpec, MAX_CONNECTOR_BYTES, Object,
+    Birth, BirthBatch, BirthTables, CatalogChange, CatalogCommand, CatalogRejection, InvalidSpec,
+    MAX_CONNECTOR_BYTES, Object,
 };
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
@@ -79,7 +80,10 @@ pub(super) fn record_births(tx: &mut Transaction<'_>, batch: &BirthBatch) -> Com
         return Err(Rejection::Catalog(CatalogRejection::Changed));
     }
     for birth in &batch.births {
-        tx.core.rows.births.record(batch.partition, birth, tx.revision);
+        tx.core
+            .rows
+            .births
+            .record(batch.partition, birth, tx.revision);
     }
     Ok(Reply::Done)
 }

@@ -32,7 +32,8 @@ use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, NodeId, ObjectId, Origin, Revision, Timestamp, TokenId};
 use crate::object::births::BirthTotal;
 use crate::object::{
-    BirthHistory, BirthKey, PayloadSchema,    ConnectorState, Object, ObjectStatus, ObjectUsage, Options, Partitioning, Relocation,
+    BirthHistory, BirthKey, ConnectorState, Object, ObjectStatus, ObjectUsage, Options,
+    Partitioning, PayloadSchema, Relocation,
 };
 use crate::quota::Quotas;
 use crate::retained::Retained;

@@ -107,7 +107,9 @@ fn chunks(
     let alarm_history = row_batches(&core.alarm_history)
         .map(|rows| Chunk::AlarmHistory(rows.into_iter().map(|(_, period)| period).collect()));
     let schemas = row_batches(&view.catalog.schemas.rows).map(|rows| {
-        let schemas = rows.into_iter().map(|(_, schema)| Arc::unwrap_or_clone(schema));
+        let schemas = rows
+            .into_iter()
+            .map(|(_, schema)| Arc::unwrap_or_clone(schema));
         Chunk::Schemas(schemas.collect())
     });
     let contents = vec![

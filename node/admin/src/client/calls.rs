@@ -709,7 +709,8 @@ impl AdminClient {
         update: &SchemaUpdate,
     ) -> Result<SchemaDetails, ClientError> {
         let body = serde_json::to_vec(update).map_err(|error| self.invalid_response(error))?;
-        self.call(Method::PATCH, &schema_path(name), body, IMPORT_TIMEOUT).await
+        self.call(Method::PATCH, &schema_path(name), body, IMPORT_TIMEOUT)
+            .await
     }
 
     pub async fn delete_schema(&self, name: &str) -> Result<(), ClientError> {

@@ -83,7 +83,13 @@ async fn apply(
 ) -> Result<ApplyPlan, Problem> {
     let version = catalog::cluster_version(node).await?;
     let (before, secrets) = catalog::current_with_secrets(node).await?;
-    let mut plan = declared.plan(before.iter(), &secrets, before.schemas(), options.prune, version)?;
+    let mut plan = declared.plan(
+        before.iter(),
+        &secrets,
+        before.schemas(),
+        options.prune,
+        version,
+    )?;
     stream_sinks::resolve_declared_starts(node, &before, &mut plan.changes).await?;
     if options.dry_run {
         return Ok(plan.into_info());
@@ -98,7 +104,13 @@ async fn apply(
     // Only the outcome counts: a change is also rejected if another core has applied the same file.
     let (after, secrets) = catalog::current_with_secrets(node).await?;
     let revision = node.view(|view| view.revision())?;
-    let remaining = declared.plan(after.iter(), &secrets, after.schemas(), options.prune, version)?;
+    let remaining = declared.plan(
+        after.iter(),
+        &secrets,
+        after.schemas(),
+        options.prune,
+        version,
+    )?;
     if let Some(Change { info, .. }) = remaining.changes.first() {
         let error = format!(
             "{} `{}` conflicts with a concurrent change",

@@ -369,8 +369,13 @@ mod tests {
                 spec: draft.into_new(version),
             });
         }
-        let plan =
-            DeclaredObjects::parse(after)?.plan(&objects, &StoredSecrets::new(), &SchemaRegistry::default(), prunes, 4)?;
+        let plan = DeclaredObjects::parse(after)?.plan(
+            &objects,
+            &StoredSecrets::new(),
+            &SchemaRegistry::default(),
+            prunes,
+            4,
+        )?;
         let line = |change: &Change| format!("{} {}", change.audit_action(), change.audit_target());
         Ok(plan.changes.iter().map(line).collect())
     }
@@ -462,7 +467,13 @@ mod tests {
             spec: draft.into_new(3),
         };
         for version in [3, 4] {
-            let plan = file("new").plan([&sink], &StoredSecrets::new(), &SchemaRegistry::default(), false, version);
+            let plan = file("new").plan(
+                [&sink],
+                &StoredSecrets::new(),
+                &SchemaRegistry::default(),
+                false,
+                version,
+            );
             let change = plan.unwrap().changes.remove(0);
             let CatalogCommand::Update { spec, .. } = change.command else {
                 panic!("expected an update");

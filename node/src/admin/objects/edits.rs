@@ -142,9 +142,17 @@ pub(super) async fn preview(
     let now = node.cluster.clock().now();
     let messages = blocking(move || {
         let number = partition.partition_number();
-        let old =
-            Preview::new(&sink.spec, objects.schemas(), number, &node_name, clock, now).map_err(Problem::usage)?;
-        let new = Preview::new(&spec, objects.schemas(), number, &node_name, clock, now).map_err(Problem::usage)?;
+        let old = Preview::new(
+            &sink.spec,
+            objects.schemas(),
+            number,
+            &node_name,
+            clock,
+            now,
+        )
+        .map_err(Problem::usage)?;
+        let new = Preview::new(&spec, objects.schemas(), number, &node_name, clock, now)
+            .map_err(Problem::usage)?;
         let mut messages = Vec::new();
         for (message, row) in listing.batch.messages().zip(&listing.pending) {
             let is_retry = row.is_some();

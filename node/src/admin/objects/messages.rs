@@ -160,7 +160,9 @@ pub(super) async fn find(
     let mut messages = Vec::new();
     let partitions = partitions(node, object)?;
     let catalog = node.view(|view| view.catalog().clone())?;
-    let decoder = catalog.get(object).map(|found| PayloadDecoder::new(&found.spec, catalog.schemas()));
+    let decoder = catalog
+        .get(object)
+        .map(|found| PayloadDecoder::new(&found.spec, catalog.schemas()));
     let mut next = from.unwrap_or_default();
     let mut bytes = 0;
     while let Some((partition, from)) = locate(&partitions, next) {

@@ -34,12 +34,18 @@ async fn test_rule(
     JsonBody(test): JsonBody<RuleTest>,
 ) -> Result<Json<RuleTestResult>, Problem> {
     let catalog = catalog::local(&node).unwrap_or_default();
-    let result = blocking(move || evaluate(&test, node.config.node.name.as_str(), catalog.schemas())).await?;
+    let result =
+        blocking(move || evaluate(&test, node.config.node.name.as_str(), catalog.schemas()))
+            .await?;
     Ok(Json(result))
 }
 
 /// The command line calls this directly, unless the rule needs the schemas of a cluster.
-pub(crate) fn evaluate(test: &RuleTest, node: &str, schemas: &SchemaRegistry) -> Result<RuleTestResult, Problem> {
+pub(crate) fn evaluate(
+    test: &RuleTest,
+    node: &str,
+    schemas: &SchemaRegistry,
+) -> Result<RuleTestResult, Problem> {
     let topic = TopicName::new(test.topic.as_str());
     let topic = topic.map_err(|error| Problem::usage(format!("invalid topic: {error}")))?;
     let sample = Sample {
@@ -76,7 +82,11 @@ pub(super) fn result_info(outcome: RuleOutcome) -> RuleTestResult {
             None,
             Some("the WHERE condition is false".into()),
         ),
-        RuleOutcome::NoElements => ("filtered", None, Some("the WHERE condition is false, or no element is selected".into())),
+        RuleOutcome::NoElements => (
+            "filtered",
+            None,
+            Some("the WHERE condition is false, or no element is selected".into()),
+        ),
         RuleOutcome::DeadLetter(reason) => ("dead_letter", None, Some(reason)),
     };
     RuleTestResult {

@@ -37,8 +37,12 @@ pub(super) fn router() -> Router {
 async fn list_schemas(State(node): HandlerState) -> Result<Json<Vec<SchemaInfo>>, Problem> {
     let catalog = catalog::local(&node)?;
     let registry = catalog.schemas();
-    let latest = registry.iter().filter(|schema| registry.is_latest(&schema.id));
-    Ok(Json(latest.map(|schema| info(&node, &catalog, schema)).collect()))
+    let latest = registry
+        .iter()
+        .filter(|schema| registry.is_latest(&schema.id));
+    Ok(Json(
+        latest.map(|schema| info(&node, &catalog, schema)).collect(),
+    ))
 }
 
 /// Create a schema from a Protobuf descriptor set.
@@ -58,14 +62,26 @@ async fn create_schema(
         let problem = Problem::new(Code::Conflict, "schemas need cluster version 4");
         return Err(problem.with_hint("finalize the upgrade first"));
     }
-    if catalog::current(&node).await?.schemas().latest(&name).is_some() {
+    if catalog::current(&node)
+        .await?
+        .schemas()
+        .latest(&name)
+        .is_some()
+    {
         let error = format!("a schema named `{name}` exists already");
         let hint = format!("to change it, run `quorate schema update {name}`");
         return Err(Problem::new(Code::Conflict, error).with_hint(hint));
     }
     let id = SchemaId { name, version: 1 };
     let command = CatalogCommand::AddSchema { id, descriptor_set };
-    commit(&node, &caller, "schema.create", request.name.clone(), command).await?;
+    commit(
+        &node,
+        &caller,
+        "schema.create",
+        request.name.clone(),
+        command,
+    )
+    .await?;
     Ok((StatusCode::CREATED, details(&node, &request.name).await?))
 }
 
@@ -117,7 +133,10 @@ async fn update_schema(
             let sink = sink.name.as_str();
             let edit = catalog::update(&node, &caller, ObjectKind::Sink, sink, &unchanged, options);
             edit.await.map_err(|problem| Problem {
-                error: format!("sink `{sink}` lacks the new version so far: {}", problem.error),
+                error: format!(
+                    "sink `{sink}` lacks the new version so far: {}",
+                    problem.error
+                ),
                 ..problem
             })?;
         }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use quorate_admin::api::{Code, ObjectSettings, ObjectType, Problem, WorkerInfo, WorkerState};
-use quorate_connectors::{BirthStore, ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers};
+use quorate_connectors::{
+    BirthStore, ClientDirectory, NetworkOpener, State, Status, Unavailable, Workers,
+};
 use quorate_model::ids::{NodeId, ObjectId};
 use quorate_model::object::{ConnectorState, Object, Options};
 use quorate_model::state::view::ClusterView;

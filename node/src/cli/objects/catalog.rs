@@ -147,7 +147,12 @@ impl Catalog<'_> {
                 self.output.warning(ORIGINAL_TOPICS);
                 format!("created {kind} {name}; clients subscribe to ${kind}/{name}")
             }
-            ObjectType::Sink if info.connector.as_ref().is_some_and(|sink| sink.url == REPUBLISH_URL) => {
+            ObjectType::Sink
+                if info
+                    .connector
+                    .as_ref()
+                    .is_some_and(|sink| sink.url == REPUBLISH_URL) =>
+            {
                 format!("created sink {name}; it publishes as the user sink:{name}")
             }
             ObjectType::Sink => format!("created sink {name}"),

@@ -1,8 +1,9 @@
 //! Lists and purges the messages of an object, and resolves the dead letters of a queue or sink.
 
 use clap::{ArgGroup, Args};
-use quorate_admin::api::{Payload, 
-    BulkQuery, BulkResult, MessageCount, MessageSelector, StoredMessageInfo, StoredMessagePage,
+use quorate_admin::api::{
+    BulkQuery, BulkResult, MessageCount, MessageSelector, Payload, StoredMessageInfo,
+    StoredMessagePage,
 };
 use quorate_admin::{AdminClient, ClientError, PageRequest};
 

@@ -57,7 +57,11 @@ pub(in crate::cli) async fn run(
                 descriptor_set: read_base64(&file)?,
             };
             let created = client.create_schema(&request).await?;
-            output.outcome(target.json, &created, &format!("created schema {}", request.name))
+            output.outcome(
+                target.json,
+                &created,
+                &format!("created schema {}", request.name),
+            )
         }
         SchemaCommand::List { json } => {
             let schemas = client.list_schemas().await?;
@@ -84,7 +88,11 @@ pub(in crate::cli) async fn run(
         }
         SchemaCommand::Delete(NameArgs { name, json }) => {
             client.delete_schema(&name).await?;
-            output.outcome(json, &json!({ "name": name }), &format!("deleted schema {name}"))
+            output.outcome(
+                json,
+                &json!({ "name": name }),
+                &format!("deleted schema {name}"),
+            )
         }
     }
 }

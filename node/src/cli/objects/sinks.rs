@@ -149,7 +149,9 @@ impl SinkArgs {
         if let Some(topic) = self.republish {
             url = Some(REPUBLISH_URL.to_owned());
             let template = OptionValue::Text(Secret::new(topic));
-            options.get_or_insert_default().insert(String::from("topic_template"), template);
+            options
+                .get_or_insert_default()
+                .insert(String::from("topic_template"), template);
         }
         let settings = ObjectSettings {
             url: url.map(Secret::new),
@@ -266,10 +268,10 @@ async fn test(global: &GlobalArgs, args: TestArgs, output: &Output) -> Result<()
         user: args.user,
     };
     let result = if schemas::is_needed_by(&test.sql) {
- global.client()?.test_rule(&test).await?
- } else {
- evaluate_rule(&test, "test-node", &SchemaRegistry::default())?
- };
+        global.client()?.test_rule(&test).await?
+    } else {
+        evaluate_rule(&test, "test-node", &SchemaRegistry::default())?
+    };
     if args.json {
         return output.json(&result);
     }
