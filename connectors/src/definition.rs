@@ -82,9 +82,7 @@ pub fn check_version(draft: &ObjectSpec, cluster_version: u16) -> Result<(), Inv
         .sql
         .as_deref()
         .and_then(|sql| parse_rule(sql).ok());
-    let feature = if rule.is_some_and(|rule| {
-        rule.is_foreach() || rule.decodes_sparkplug() || !rule.schema_uses().is_empty()
-    }) {
+    let feature = if rule.is_some_and(|rule| rule.needs_version_4()) {
         "this rule"
     } else if connector.url == REPUBLISH_URL {
         "republishing"

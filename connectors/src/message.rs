@@ -174,10 +174,11 @@ impl<'a> Message<'a> {
             now_ms: now.get(),
             seed: self.id_bits,
         };
+        let element_id = |index| self.element_id(index);
         let context = Context {
             schemas: Some(schemas),
             aliases,
-            element_id: Some(&|index| self.element_id(index)),
+            element_id: Some(&element_id),
         };
         rule.outputs(fields, &environment, context)
     }

@@ -1,10 +1,12 @@
 //! Binds rules to versions of the cluster's Protobuf schemas, and decodes payloads for display.
 
-use quorate_model::object::{ObjectName, ObjectSpec, SchemaId, SchemaRegistry};
-use quorate_rules::{Descriptors, Rule, Schemas, sparkplug};
+use quorate_model::object::{MAX_SCHEMA_BYTES, ObjectName, ObjectSpec, SchemaId, SchemaRegistry};
+use quorate_rules::{Descriptors, MAX_DESCRIPTOR_SET_BYTES, Rule, Schemas, sparkplug};
 
 use crate::message::parse_rule;
 use crate::settings::InvalidSetting;
+
+const _: () = assert!(MAX_SCHEMA_BYTES == MAX_DESCRIPTOR_SET_BYTES);
 
 /// A larger decoded payload is not shown.
 const MAX_DECODED_BYTES: usize = 64 * 1024;

@@ -371,7 +371,7 @@ impl Task {
             .connector()
             .map_or(0, |connector| connector.secrets_version);
         let state = host.load_state(*id, secrets_version).await?;
-        let broker: Arc<dyn LocalBroker> = self.shared.host.clone();
+        let broker: Arc<dyn LocalBroker> = Arc::<dyn Host>::clone(&self.shared.host);
         let context = Context {
             name: name.to_string(),
             fingerprint: stable_hash(created.get(), format!("{}/{name}", id.object()).as_bytes()),

@@ -57,7 +57,7 @@ pub struct BirthHistory {
 
 /// Sums up the histories of one sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct BirthTotal {
+pub(crate) struct BirthTotal {
     bytes: u64,
     changed: Revision,
 }

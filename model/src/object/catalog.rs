@@ -527,7 +527,10 @@ impl Catalog {
                 Ok(self.change_of(object, partitioning))
             }
             CatalogCommand::Update {
-                id, expected, spec, ..
+                id,
+                expected,
+                mut spec,
+                ..
             } => {
                 spec.check()?;
                 let object = self.get(id).ok_or(CatalogRejection::Deleted)?.clone();
@@ -541,7 +544,6 @@ impl Catalog {
                 if spec.input_stream() != expected.input_stream() {
                     return Err(CatalogRejection::FixedStream);
                 }
-                let mut spec = spec;
                 // The command may predate the pruning of an edition, whose schemas can be gone.
                 spec.prune_editions(|edition| {
                     let was_earlier = |old: &Edition| old.number == edition.number;

@@ -92,7 +92,8 @@ impl LineProtocol {
             write_name(&mut line, name, ",= ")?;
             line.push('=');
             if self.integers.iter().any(|integer| integer == name) {
-                let number = to_integer(value).ok_or(format!("`{name}` is no 64-bit integer"))?;
+                let number =
+                    to_integer(value).ok_or_else(|| format!("`{name}` is no 64-bit integer"))?;
                 let _ = write!(line, "{number}i");
             } else {
                 write_field(&mut line, value);

@@ -123,22 +123,18 @@ async fn update_schema(
         let command = blocking(move || replacement(&before, checked, descriptor_set)).await?;
         commit(&node, &caller, "schema.update", id.to_string(), command).await?;
     }
-    let after = catalog::current(&node).await?;
-    let is_outdated = |used: &SchemaId| used.name == id.name && used.version < id.version;
-    for sink in after.connectors() {
-        if sink.spec.schemas().iter().any(is_outdated) {
-            // Every edit gives a sink the latest versions.
-            let unchanged = ObjectSettings::default();
-            let options = UpdateOptions::default();
-            let sink = sink.name.as_str();
-            let edit = catalog::update(&node, &caller, ObjectKind::Sink, sink, &unchanged, options);
-            edit.await.map_err(|problem| Problem {
-                error: format!(
-                    "sink `{sink}` lacks the new version so far: {}",
-                    problem.error
-                ),
-                ..problem
-            })?;
+    let outdated = outdated_sinks(&catalog::current(&node).await?, &id);
+    for sink in outdated {
+        // Every edit gives a sink the latest versions.
+        let unchanged = ObjectSettings::default();
+        let options = UpdateOptions::default();
+        let edit = catalog::update(&node, &caller, ObjectKind::Sink, &sink, &unchanged, options);
+        if let Err(problem) = edit.await {
+            let error = format!(
+                "sink `{sink}` lacks the new version so far: {}",
+                problem.error
+            );
+            return Err(Problem { error, ..problem });
         }
     }
     details(&node, &name).await
@@ -191,6 +187,15 @@ fn replacement(
         })?;
     }
     Ok(CatalogCommand::AddSchema { id, descriptor_set })
+}
+
+/// The names of the sinks whose current rule uses a version before `latest`.
+fn outdated_sinks(catalog: &Catalog, latest: &SchemaId) -> Vec<String> {
+    let is_outdated = |id: &SchemaId| id.name == latest.name && id.version < latest.version;
+    let sinks = catalog
+        .connectors()
+        .filter(|sink| sink.spec.schemas().iter().any(is_outdated));
+    sinks.map(|sink| sink.name.to_string()).collect()
 }
 
 async fn commit(
