@@ -179,7 +179,7 @@ impl DeadLetters<'_> {
     async fn retry_batch(&self, log: &SinkLog) -> Result<(), Unavailable> {
         let (offsets, messages) = self.read_retries().await?;
         let batch: Vec<&Incoming> = messages.iter().collect();
-        let mut publisher = Publisher::new(self.host, &self.context.name);
+        let mut publisher = Publisher::new(self.host, self.context.source_principal());
         let mut outcomes = ObjectOutcomes {
             id: self.source,
             ..ObjectOutcomes::default()
