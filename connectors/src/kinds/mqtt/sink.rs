@@ -11,7 +11,7 @@ use quorate_rules::{Escape, Template};
 
 use super::link::{Link, MAX_REQUESTS, Outgoing, Peer, stopped};
 use super::{
-    BODY, Bridge, LOCAL_PREFIX, MAX_INFLIGHT, PIPELINE, REMOTE_PREFIX, TOPIC, history_of,
+    BODY, Bridge, LOCAL_PREFIX, MAX_INFLIGHT, PIPELINE, REMOTE_PREFIX, RETAIN, TOPIC, history_of,
     replace_prefix, with_properties,
 };
 use crate::contract::{
@@ -51,8 +51,20 @@ pub(super) struct Destination<'a> {
     pub(super) keeps_retain: bool,
 }
 
+pub(super) fn check_retain(settings: &Settings) -> Result<(), InvalidSetting> {
+    let share = settings.context.share;
+    if settings.is_on(RETAIN)? && share.count > 1 && !share.is_closed {
+        return Err(InvalidSetting::new(
+            "with several partitions, an older retained message could replace a newer one; set \
+             `retain` to false",
+        ));
+    }
+    Ok(())
+}
+
 pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
     let bridge = Bridge::new(settings)?;
+    check_retain(settings)?;
     let shapes = settings.per_edition(Shape::new)?;
     Ok(Box::new(MqttSink {
         bridge,

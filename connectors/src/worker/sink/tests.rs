@@ -67,6 +67,7 @@ struct Setup {
     rule: Option<&'static str>,
     max_rate: Option<&'static str>,
     cluster_version: u16,
+    is_closed: bool,
 }
 
 const SINGLE: Setup = Setup {
@@ -74,9 +75,14 @@ const SINGLE: Setup = Setup {
     rule: None,
     max_rate: None,
     cluster_version: 4,
+    is_closed: false,
 };
 const BATCHED: Setup = Setup {
     batch_size: 100,
+    ..SINGLE
+};
+const CLOSED: Setup = Setup {
+    is_closed: true,
     ..SINGLE
 };
 const FILTERED: Setup = Setup {
@@ -196,7 +202,8 @@ impl Rig {
         if let Some(max_rate) = self.setup.max_rate {
             spec.options.set(MAX_RATE.name, max_rate);
         }
-        let context = Context::for_connection_test(Sockets::new(0));
+        let mut context = Context::for_connection_test(Sockets::new(0));
+        context.share.is_closed = self.setup.is_closed;
         let stop = context.stop.clone();
         let log = SinkLog::new(self.host.clone());
         // These leave the worker the smallest window.
@@ -218,13 +225,12 @@ impl Rig {
         let script = async {
             script.await;
             stop.cancel();
-            log.commit_cursors().await
+            std::future::pending::<std::convert::Infallible>().await
         };
         tokio::select! {
             biased;
             result = super::run(reader, self, &mut retrier) => result.unwrap(),
-            never = log.commit_cursors() => match never {},
-            never = log.wake_waiters() => match never {},
+            never = log.run() => match never {},
             never = script => match never {},
         }
         for (offset, (_, payload)) in &self.shard().acked {
@@ -464,6 +470,41 @@ async fn messages_wait_while_everything_fails() {
             let believed = if fault == Fault::Rejected { 7 } else { 0 };
             assert_eq!(rig.totals().1, believed, "{fault:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_partition_gives_up_bad_messages_although_none_succeeds() {
+    for (publishers, messages, payload, seconds) in [
+        (1, 1, FAILING, 60),
+        (1, 3, FAILING, 600),
+        (20, 20, FAILING, 600),
+        (1, 2, HANGING, 3_600),
+    ] {
+        let rig = Rig::new(CLOSED);
+        rig.publish(publishers, messages, payload);
+        rig.run(rig.drain_within(seconds)).await;
+        assert_eq!(rig.totals(), (0, messages as usize));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_partition_waits_for_the_end_of_an_outage() {
+    for (fault, publishers, seconds) in [
+        (Fault::Unavailable, 3, 3_600),
+        (Fault::Overloaded, 3, 60),
+        (Fault::Ambiguous, 500, 600),
+    ] {
+        let rig = Rig::new(CLOSED);
+        rig.set(Mood::Broken(fault));
+        rig.publish(publishers, publishers, GOOD);
+        rig.run(async {
+            wait(seconds).await;
+            rig.set(Mood::Healthy);
+            rig.drain_within(60).await;
+        })
+        .await;
+        assert_eq!(rig.totals(), (publishers as usize, 0), "{fault:?}");
     }
 }
 
