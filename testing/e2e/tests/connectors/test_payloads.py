@@ -266,7 +266,9 @@ def test_aliases_outlast_excluded_births_new_partitions_and_dead_letters(rig, po
 
 def test_influxdb_keeps_each_point_of_a_burst_once(rig):
     with InfluxDb() as influx:
-        rule = 'SELECT payload.tag AS site, payload.v AS v, payload.n AS n, payload.s AS s FROM "%s"'
+        rule = (
+            'SELECT payload.tag AS site, payload.v AS v, payload.n AS n, payload.s AS s FROM "%s"'
+        )
         options = {"format": "influxdb", "measurement": "my data", "tags": "site", "integers": "n"}
         rig.node.cli("stream", "create", rig.name, "--topic", rig.topic)
         sink = rig.sink(
@@ -280,9 +282,15 @@ def test_influxdb_keeps_each_point_of_a_burst_once(rig):
         sink.wait_drained()
         rows = influx.query("SELECT n FROM \"my data\" WHERE site = 'a, b=c'")
         assert sorted(n for _, n in rows) == list(range(200))
-        assert [s for _, s in influx.query('SELECT s FROM "my data"')] == [text.replace("\n", "\\n")]
+        assert [s for _, s in influx.query('SELECT s FROM "my data"')] == [
+            text.replace("\n", "\\n")
+        ]
         assert influx.query("SHOW MEASUREMENTS") == [["my data"]]
-        assert influx.query("SHOW FIELD KEYS") == [["n", "integer"], ["s", "string"], ["v", "float"]]
+        assert influx.query("SHOW FIELD KEYS") == [
+            ["n", "integer"],
+            ["s", "string"],
+            ["v", "float"],
+        ]
 
 
 def test_republishing_sinks_that_feed_each_other_do_not_loop(rig):
