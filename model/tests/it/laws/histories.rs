@@ -26,8 +26,8 @@ use quorate_model::ids::{
 };
 use quorate_model::message_log::UnreleasedId;
 use quorate_model::object::{
-    CatalogCommand, Holding, ObjectKind, ObjectName, ObjectSpec, ObjectStatus, ObjectUsage,
-    Options, Publisher,
+    Birth, BirthBatch, CatalogCommand, Holding, ObjectKind, ObjectName, ObjectSpec, ObjectStatus,
+    ObjectUsage, Options, Publisher, SchemaId,
 };
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
@@ -251,6 +251,7 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (will_id(), will()).prop_map(|(id, event)| Command::StoreEvent { id, event }),
         1 => ((0..3_u64).prop_map(ObjectId::new), "[ab]")
             .prop_map(|(source, position)| Command::SaveSourcePosition { source, position }),
+        1 => births().prop_map(|batch| Command::RecordBirths(Box::new(batch))),
         1 => will_id().prop_map(|id| Command::RemoveWill { id }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
@@ -556,8 +557,31 @@ fn catalog_command() -> impl Strategy<Value = CatalogCommand> {
             from: NodeId::new(1),
             to: NodeId::new(to),
         }),
+        ("[ab]", 1..=2_u32).prop_map(|(name, version)| CatalogCommand::AddSchema {
+            descriptor_set: name.as_bytes().to_vec(),
+            id: SchemaId {
+                name: ObjectName::new(name).unwrap(),
+                version
+            },
+        }),
+        "[ab]".prop_map(|name| CatalogCommand::DeleteSchema {
+            name: ObjectName::new(name).unwrap()
+        }),
         id().prop_map(|id| CatalogCommand::Delete { id })
     ]
+}
+
+fn births() -> impl Strategy<Value = BirthBatch> {
+    (0..3_u64, "[ab]", 0..4_u64, "[ab]?").prop_map(|(sink, topic, offset, metrics)| BirthBatch {
+        partition: ObjectId::new(sink),
+        rewinds: 0,
+        births: vec![Birth {
+            topic,
+            offset: Offset::new(offset),
+            time: Timestamp::new(offset),
+            metrics: metrics.into_bytes(),
+        }],
+    })
 }
 
 fn alarm() -> impl Strategy<Value = LogAlarm> {
