@@ -219,10 +219,7 @@ fn logins_of_a_person_displace_only_that_subject() {
         cluster.accepts(log_in_person(id, "busy"));
     }
     let view = cluster.state.view();
-    assert_eq!(
-        view.api_keys().count(),
-        2 + crate::limits::MAX_LOGINS_PER_OPERATOR
-    );
+    assert_eq!(view.api_keys().count(), 2 + limits::MAX_LOGINS_PER_OPERATOR);
     let namesake = Holder::Person {
         issuer: "https://id",
         subject: "namesake",
