@@ -330,7 +330,7 @@ impl Workers {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             let runtime = match builder.enable_all().build() {
                 Ok(runtime) => runtime,
-                Err(error) => return tracing::error!(%error, "cannot start the client of the authentication backends"),
+                Err(error) => return tracing::error!(%error, "cannot start the auth runtime"),
             };
             runtime.block_on(async {
                 let mut tasks = JoinSet::new();

@@ -86,7 +86,8 @@ export function externalAuthenticators(auth) {
   const sources = ['secret', 'extra_secrets', 'public_key', 'extra_public_keys', 'jwks_url'];
   const hasJwtKey = sources.some((key) => auth[`jwt.${key}`]?.length > 0);
   const hasDatabase = auth['postgres.servers']?.length > 0;
-  return [hasJwtKey && 'jwt', auth['http.url'] && 'http', hasDatabase && 'postgres'].filter(Boolean);
+  const names = [hasJwtKey && 'jwt', auth['http.url'] && 'http', hasDatabase && 'postgres'];
+  return names.filter(Boolean);
 }
 
 /**

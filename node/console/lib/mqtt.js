@@ -22,7 +22,7 @@ const DISCONNECT_REASONS = new Map([
   ['protocol_error', ['Protocol error', 'bad', 'The client sent a packet that violates MQTT.']],
   ['packet_too_large', ['Packet too large', 'bad', 'A packet exceeded mqtt.max_packet_size.']],
   ['quota_exceeded', ['Quota exceeded', 'bad', 'The client exceeded a limit of the broker.']],
-  ['server_busy', ['Server busy', 'bad', 'The node was overloaded or cut off, or a backend failed.']],
+  ['server_busy', ['Server busy', 'bad', 'The node was busy or cut off, or a backend failed.']],
   ['redirected', ['Redirected', 'info', 'The node told the client to use another node.']],
   ['shutdown', ['Node shutdown', 'info', 'The node was stopped.']],
   ['bad_credentials', ['Bad credentials', 'bad', 'Its password or token was refused.']],
