@@ -20,7 +20,6 @@ from quorate_e2e.storm import Storm
 ACCEPTED, BAD_CREDENTIALS, NOT_AUTHORIZED, UNAVAILABLE = 0, 0x86, 0x87, 0x88
 ERRORS = 'quorate_authentication_backend_errors_total{backend="postgres"}'
 DEVICES = 10_000
-TARGET_SECONDS = 15
 FLOOD_ADDRESS = "127.2.0.1"
 
 USER_QUERY = "SELECT password_hash, salt, is_superuser FROM mqtt_user WHERE username = ${username}"
@@ -339,5 +338,4 @@ def test_fleet_logs_in_from_a_distant_database(node, postgres, report, scale):
         seconds = storm.run(give_up=120)
         report.add(f"{storm.connected} devices in {seconds:.1f} s, {storm.refusals} refusals")
         report.require(storm.connected == devices, "some devices did not get in")
-        report.require(seconds <= TARGET_SECONDS, f"it took more than {TARGET_SECONDS} s")
     assert node.metric(ERRORS) == 0

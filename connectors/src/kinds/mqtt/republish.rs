@@ -5,7 +5,7 @@ use quorate_model::access::UserName;
 use quorate_model::retained::QoS;
 
 use super::link::{Outgoing, seconds_until};
-use super::sink::{Destination, Shape, check_retain};
+use super::sink::{Destination, Shape, keeps_retain};
 use super::{BODY, RETAIN, TOPIC};
 use crate::contract::{
     Attempt, Delivery, Fault, Incoming, IncomingMessage, Kind, Limits, Open, OpenedSink, Order,
@@ -50,13 +50,12 @@ fn open(settings: &Settings) -> OpenedSink<'_> {
     if settings.get(TOPIC).is_none() {
         return Err(TOPIC.invalid("give the topic to which the sink publishes"));
     }
-    check_retain(settings)?;
     let context = &settings.context;
     Ok(Box::new(RepublishSink {
         settings,
         shapes: settings.per_edition(Shape::new)?,
         guard: LoopGuard::new(context, REPUBLISH_URL, Some(&context.cluster_id), None),
-        keeps_retain: settings.is_on(RETAIN)?,
+        keeps_retain: keeps_retain(settings)?,
     }))
 }
 

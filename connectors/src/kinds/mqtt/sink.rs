@@ -51,20 +51,23 @@ pub(super) struct Destination<'a> {
     pub(super) keeps_retain: bool,
 }
 
-pub(super) fn check_retain(settings: &Settings) -> Result<(), InvalidSetting> {
+/// Whether this worker keeps the RETAIN flag. Closed partitions do not follow a later edit that
+/// turns it on, because their workers still run side by side.
+pub(super) fn keeps_retain(settings: &Settings) -> Result<bool, InvalidSetting> {
     let share = settings.context.share;
-    if settings.is_on(RETAIN)? && share.count > 1 && !share.is_closed {
+    let is_wanted = settings.is_on(RETAIN)?;
+    if is_wanted && share.count > 1 && !share.is_closed {
         return Err(InvalidSetting::new(
             "with several partitions, an older retained message could replace a newer one; set \
              `retain` to false",
         ));
     }
-    Ok(())
+    Ok(is_wanted && share.count == 1)
 }
 
 pub(super) fn open_sink(settings: &Settings) -> OpenedSink<'_> {
-    let bridge = Bridge::new(settings)?;
-    check_retain(settings)?;
+    let mut bridge = Bridge::new(settings)?;
+    bridge.keeps_retain = keeps_retain(settings)?;
     let shapes = settings.per_edition(Shape::new)?;
     Ok(Box::new(MqttSink {
         bridge,

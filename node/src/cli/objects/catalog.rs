@@ -209,9 +209,11 @@ impl Catalog<'_> {
             if count < lowest {
                 lowest = count;
                 progressed_at = Instant::now();
-                self.output.note(&format!(
-                    "waiting for the former partitions: {count} messages left"
-                ));
+                if count > 0 {
+                    self.output.note(&format!(
+                        "waiting for the former partitions: {count} messages left"
+                    ));
+                }
             } else if progressed_at.elapsed() >= HANDOVER_PATIENCE {
                 break;
             }
@@ -516,6 +518,10 @@ fn source_lines(stats: &ObjectStatistics) -> [(&'static str, String); 5] {
     ]
 }
 
+pub(super) fn partition_count() -> clap::builder::RangedI64ValueParser<u8> {
+    clap::value_parser!(u8).range(1..=i64::from(quorate_model::object::MAX_PARTITIONS))
+}
+
 /// `None` unless a change in the number of partitions is in progress.
 fn closing_messages(info: &ObjectInfo) -> Option<u64> {
     let partitions = info.partitions.iter();
@@ -537,7 +543,9 @@ fn partition_lines(info: &ObjectInfo) -> Vec<(&'static str, String)> {
         if let Some(node) = &partition.node {
             text.push_str(&format!(", node {node}"));
         }
-        if let Some(messages) = partition.messages {
+        if partition.state == PartitionState::Drained {
+            text.push_str(", kept for its dead letters");
+        } else if let Some(messages) = partition.messages {
             text.push_str(&format!(", {messages} messages"));
         }
         lines.push(("partition", text));

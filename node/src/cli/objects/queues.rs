@@ -53,7 +53,7 @@ pub(in crate::cli) struct QueueSettingArgs {
     #[arg(long, value_name = "N")]
     prefetch: Option<u16>,
     /// Parts into which the publishers are divided, each on another shard [initially: 1]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = super::catalog::partition_count())]
     partitions: Option<u8>,
     /// Time for a consumer to acknowledge a message [initially: 30s]
     #[arg(long, value_name = "DURATION")]

@@ -102,7 +102,7 @@ pub(in crate::cli) struct SinkArgs {
     #[command(flatten)]
     common: SettingArgs,
     /// Parts into which the publishers are divided, each with a worker on another node [initially: 1]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = super::catalog::partition_count())]
     partitions: Option<u8>,
     /// Age of an undelivered message that raises an alarm, or off [initially: 15m]
     #[arg(long, value_name = "DURATION")]
