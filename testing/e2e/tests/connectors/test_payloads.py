@@ -315,8 +315,8 @@ def test_republishing_sink_has_its_own_user(rig):
     add_user = node.command("user", "add", f"sink:{sink.name}", "--password-stdin")
     refusal = subprocess.run(add_user, input="secret", capture_output=True, text=True, check=False)
     assert "reserved for sinks" in refusal.stderr
-    node.cli("acl", "add", "deny", "--user", f"sink:{sink.name}", "--topic", "out/2")
-    node.cli("acl", "add", "allow", "--topic", "#")
+    node.cli("acl", "add", "deny", f"--user=sink:{sink.name}", "--action=all", "--topic=out/2")
+    node.cli("acl", "add", "allow", "--action=all", "--topic=#")
     subscriber = rig.subscriber("out/#")
     rig.deliver(sink, "[1, 2, 3]")
     assert [message.topic for message in subscriber.receive(2)] == ["out/1", "out/3"]
