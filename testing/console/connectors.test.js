@@ -219,6 +219,26 @@ test('a mistake in a rule is selected', async (tab) => {
   assert.equal(await tab.main.locator('textarea:focus').evaluate(selection), 'nonsense');
 });
 
+test('a schema is uploaded, replaced and deleted', async (tab) => {
+  /** Submits the descriptor set of a file with one empty message type, whose name is one letter. */
+  async function upload(opener, action, type, values = {}) {
+    const buffer = Buffer.from(`\n\x0e\n\x07a.proto"\x03\n\x01${type}`);
+    await tab.button(opener).click();
+    const file = { name: 'a.pb', mimeType: 'application/octet-stream', buffer };
+    await tab.dialog.getByLabel('Descriptor set').setInputFiles(file);
+    await tab.submit(tab.dialog, values, action);
+    await tab.dialog.waitFor({ state: 'detached' });
+  }
+  await open(tab, 'schemas');
+  await upload('Create schema', 'Create schema', 'A', { Name: 'meters' });
+  await upload('Replace', 'Replace schema', 'B');
+  await tab.button('Types').click();
+  await tab.sees(/^B$/, tab.dialog);
+  await tab.button('Close', tab.dialog).click();
+  await tab.complete(tab.button('Delete'), 'Delete schema');
+  await tab.sees('No schemas');
+});
+
 test('a source is created, edited, paused and deleted', async (tab) => {
   const subscriber = await cluster.connect('subscriber', { node: 'rep1' });
   await subscriber.subscribeAsync('local/#', { qos: 1 });
