@@ -88,6 +88,8 @@ mod tests {
              sections are node, cluster, transport, broker, listeners, mqtt, sessions, \
              quotas, auth, admin, log";
         let admin_keys = schema::children(&["admin"]).into_iter();
+        // That is a section, not a variable.
+        let admin_keys = admin_keys.filter(|key| *key != "oidc");
         let admin_variables =
             admin_keys.map(|key| format!("QUORATE_ADMIN__{}", key.to_uppercase()));
         let admin_hint = format!(

@@ -202,7 +202,8 @@ fn unknown_keys_in_flags_get_suggestions() {
         ),
         (
             "roles=core",
-            "unknown section `roles` (--set roles); did you mean `node.roles`?",
+            "unknown section `roles` (--set roles); did you mean `node.roles` or \
+             `admin.oidc.roles`?",
         ),
         (
             "log.level.x=debug",
