@@ -1337,9 +1337,10 @@ impl Connections {
         !self.postponed.is_empty()
     }
 
-    /// Makes the oldest postponed writes part of this turn.
+    /// Makes the oldest postponed writes part of this turn. Each can bring an ack, so they are fewer
+    /// than a turn reads: otherwise, the other clients' input would queue behind those acks.
     pub(crate) fn resume_postponed_writes(&mut self) {
-        for _ in 0..self.max_writes {
+        for _ in 0..self.max_writes.div_ceil(4) {
             let Some(key) = self.postponed.pop_front() else {
                 // A broadcast can leave room for every connection.
                 return self.postponed.shrink_to(self.max_writes);
