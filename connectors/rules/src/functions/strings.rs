@@ -220,7 +220,7 @@ fn sprintf<'a>(call: &Call<'_, 'a>) -> Output<'a> {
             "~" => out.push(b'~'),
             "n" => out.push(b'\n'),
             "s" | "ts" | "p" | "tp" | "w" | "b" | "B" => {
-                call.budget.write_plain(next()?, &mut out)?
+                call.budget.write_plain(next()?, &mut out)?;
             }
             float => {
                 let decimals = float_decimals(float).ok_or_else(invalid)?;

@@ -121,7 +121,7 @@ impl Declaration {
                 }
                 (ALIAS_FIELD, WireValue::Varint(alias)) => declaration.alias = Some(alias),
                 (DATATYPE_FIELD, WireValue::Varint(code)) => {
-                    declaration.datatype = Some(code as u32)
+                    declaration.datatype = Some(code as u32);
                 }
                 _ => {}
             }
