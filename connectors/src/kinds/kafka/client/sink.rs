@@ -329,7 +329,7 @@ impl Drop for Request<'_> {
             match report.try_recv() {
                 Ok(Report::Stored) => entry.delivery.settle(Outcome::Delivered),
                 Err(TryRecvError::Empty) => {
-                    drop(unclaimed.insert(position(entry.delivery), report))
+                    drop(unclaimed.insert(position(entry.delivery), report));
                 }
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
