@@ -301,7 +301,7 @@ impl Scan {
                     node,
                     continuation(object.partition(range.start.number), None),
                 )
-                .await?
+                .await?;
             }
             None => scan.enter(node, PartitionOffset::default()).await?,
         }
